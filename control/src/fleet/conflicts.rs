@@ -41,7 +41,8 @@ pub(crate) fn among<'a>(alive: impl IntoIterator<Item = &'a v1::NodeRecord>) -> 
     let codes = codes.iter().filter(|(_, codes)| codes.len() > 1).map(|(id, codes)| {
         let each: Vec<String> = codes.iter().map(|(code, node)| format!("`{code}` (node `{node}`)")).collect();
         format!(
-            "region number {id} has {} codes, {}: clients treat them as one region; give each region a number of its own (`region.id`)",
+            "region number {id} has {} codes, {}: clients treat them as one region; to finish renaming it, rerun `causeway init` or \
+             `causeway join` with the new --region on its other nodes, or else give each region a number of its own (`region.id`)",
             codes.len(),
             each.join(" and ")
         )

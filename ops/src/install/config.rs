@@ -55,7 +55,9 @@ impl Config {
     }
 
     pub(crate) fn remove<T>(&mut self, key: Key<T>) {
-        *self.entry(key.name) = Item::None;
+        if self.contains(key.name) {
+            *self.entry(key.name) = Item::None;
+        }
     }
 
     /// Takes the value of the key `name` from `other`, if that has one.
@@ -102,6 +104,26 @@ impl Config {
             Value::Boolean(flag) => flag.value().to_string().parse().ok(),
             _ => None,
         }
+    }
+
+    /// Empty if the key is not set.
+    pub(crate) fn list(&self, key: Key<Vec<String>>) -> Vec<String> {
+        self.item(key.name).and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+    }
+
+    /// Ignores comments, order and notation.
+    pub(crate) fn has_same_values(&self, other: &Self) -> bool {
+        self.values() == other.values()
+    }
+
+    /// As [`Self::has_same_values`], for the key `name`.
+    pub(crate) fn has_same_value(&self, other: &Self, name: &str) -> bool {
+        let value = |config: &Self| name.split('.').try_fold(config.values()?, |section, part| section.get(part).cloned());
+        value(self) == value(other)
+    }
+
+    fn values(&self) -> Option<toml::Value> {
+        self.to_string().parse().ok().map(toml::Value::Table)
     }
 
     /// Whether it has a key or a section called `name`.

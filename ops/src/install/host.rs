@@ -114,7 +114,7 @@ impl Host {
     }
 
     /// Whether the node runs, or is about to.
-    async fn runs(&self) -> bool {
+    pub(crate) async fn runs(&self) -> bool {
         match &self.runner {
             Runner::System(service) => service.runs().await,
             Runner::Supervisor(node, _) => node.supervisor().is_some(),

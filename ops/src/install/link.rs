@@ -11,6 +11,8 @@ mod managed;
 #[cfg(target_os = "linux")]
 mod publisher;
 #[cfg(target_os = "linux")]
+pub(crate) mod repair;
+#[cfg(target_os = "linux")]
 pub(crate) mod service;
 #[cfg(target_os = "linux")]
 mod summary;

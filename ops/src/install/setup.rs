@@ -2,6 +2,7 @@
 
 mod addresses;
 mod advice;
+pub(crate) mod change;
 mod check;
 mod hairpin;
 pub(crate) mod init;

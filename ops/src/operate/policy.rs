@@ -4,6 +4,8 @@
 //! the text refers to it as `fleet:NAME`. Units and key lists are rewritten as release 0.3.0 reads them, for a mixed fleet and a
 //! rollback. Nodes validate the rest.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod edit;
 mod identity;
 pub(crate) mod plan;
 pub(crate) mod preview;

@@ -59,3 +59,8 @@ async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Cre
     operator.change_tokens(Action::Create(Token { id: id.clone(), secret_hash: hash.to_vec().into(), ..token })).await?;
     Ok(Created { id, token: ticket.expose_text() })
 }
+
+/// A shell would expand the brackets of an IPv6 address.
+pub(crate) fn quote(token: &str) -> String {
+    if token.contains('[') { format!("'{token}'") } else { token.to_owned() }
+}

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod blocked_prober;
+mod change;
 mod link_reports;
 mod managed;
 mod moved;

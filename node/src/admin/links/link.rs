@@ -232,6 +232,7 @@ impl Link {
             failover: self.record.report.message.failover,
             no_working_entry: self.has_no_working_entry(in_service),
             fetched_at_us: self.record.contact.at_us,
+            next_step: self.next_step(),
         }
     }
 }

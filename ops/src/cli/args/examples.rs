@@ -16,7 +16,10 @@ causeway status --ssh root@relay.example.com"
 causeway init relay.example.com --headscale https://hs.example.com
 
 # Without a DNS name, for a tailnet
-causeway init 203.0.113.7 --region fra --tailscale"
+causeway init 203.0.113.7 --region fra --tailscale
+
+# Later, move the installed node to another name
+causeway init derp.example.com --headscale https://hs.example.com --yes"
         }
         "join" => {
             r"

@@ -14,11 +14,16 @@ use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 /// Start a relay on this server, as a fleet of one.
 ///
 /// Writes the configuration, starts the service, checks the relay as a client would, and prints the commands that link it
-/// and add regions. If a check fails, nothing is left installed. It never overwrites an installation, and is safe to rerun.
+/// and add regions. If a check fails, nothing is left installed. Safe to rerun.
+///
+/// On a server that has a node, it shows what the arguments would change, and applies that once you confirm it. Omitted options
+/// and your own edits stay.
+///
+/// A new fleet needs --headscale, --tailscale or --open.
 ///
 /// A DNS name gets a certificate from Let's Encrypt, whose terms you thereby accept. An address gets a self-signed one.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("admission").required(true))]
+#[command(group = ArgGroup::new("admission"))]
 pub(crate) struct InitArgs {
     /// The DNS name or IP address at which clients reach this server.
     #[arg(value_parser = parse_host)]
@@ -44,6 +49,8 @@ pub(crate) struct InitArgs {
 ///
 /// Checks the token, the clock and the ports, gets the mesh key, starts the service, and checks the relay as a client would.
 /// Safe to rerun. A standalone node can join too, and keeps its name and certificate.
+///
+/// On a member, it shows what the arguments would change, and applies that once you confirm it. The token may then be expired.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     /// A token from `causeway token join`, or `-` to read it from standard input.
@@ -65,6 +72,9 @@ pub(crate) struct NodeArgs {
     /// HOST or this machine's name; for `init`, otherwise home].
     #[arg(long, value_name = "CODE", value_parser = parse_region)]
     pub(crate) region: Option<String>,
+    /// The region's name, as clients show it [default: that of its city, or its code].
+    #[arg(long, value_name = "TEXT", value_parser = parse_region_name)]
+    pub(crate) region_name: Option<String>,
     /// The region's ID in the DERP map; 900 to 999 are for self-hosted relays [default: a free one from 901].
     #[arg(long, value_name = "ID", value_parser = number::<u64>(1..=REGION_ID_MAX))]
     pub(crate) region_id: Option<u64>,
@@ -81,6 +91,9 @@ pub(crate) struct NodeArgs {
     /// Run behind this reverse proxy, which has the certificate, and print the block for its configuration.
     #[arg(long, value_enum, group = "certificate")]
     pub(crate) proxy: Option<Proxy>,
+    /// Get the certificate from Let's Encrypt, also in place of an installed node's other one.
+    #[arg(long, group = "certificate")]
+    pub(crate) acme: bool,
     /// Use a self-signed certificate for a DNS name too.
     #[arg(long, group = "certificate")]
     pub(crate) self_signed: bool,
@@ -102,7 +115,7 @@ pub(crate) struct NodeArgs {
     /// Change or replace an existing node without asking.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Print the configuration without changing anything.
+    /// Print the configuration, or the difference from the installed one, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -155,6 +168,14 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
         Err(_) if is_host_name(&host) => Ok(host),
         Err(_) => Err("expected a DNS name or an IP address, with any port in --port"),
     }
+}
+
+fn parse_region_name(name: &str) -> Result<String, &'static str> {
+    let name = name.trim();
+    if !(1..=64).contains(&name.len()) || name.contains(char::is_control) {
+        return Err("expected one line of up to 64 bytes, such as Frankfurt");
+    }
+    Ok(name.to_owned())
 }
 
 fn parse_region(code: &str) -> Result<String, &'static str> {

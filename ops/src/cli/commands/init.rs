@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 
+use super::change::Rerun;
 use super::setup::{options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
@@ -12,7 +13,7 @@ use crate::install::config::{Config, key};
 use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
-use crate::operate::tokens::JOIN_USES;
+use crate::operate::tokens::{self, JOIN_USES};
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let admission = match args.headscale.clone() {
@@ -24,11 +25,33 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let origin = origin(args);
     let stop = interrupted()?;
+    let has_admission = args.headscale.is_some() || args.tailscale || args.open;
+    let rerun = Rerun {
+        args: &args.node,
+        node: &request.node,
+        admission: has_admission.then_some(&request.admission),
+        line: Some(&origin),
+    };
+    if Box::pin(rerun.change(&mut installation, &stop, output)).await? {
+        return installation.finish(&stop).await;
+    }
+    if !has_admission {
+        return Err(Failure::Usage(match &installation.existing {
+            None => "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
+            Some(_) if installation.is_changeable() => "nothing was changed: to change the installed node, add --yes".to_owned(),
+            Some(_) => format!("`init` cannot change this node: edit {}, and restart the node", installation.file.display()),
+        }));
+    }
     if let Some(config) = installation.existing.clone() {
         if installation.origin().as_ref() != Some(&origin) {
+            let remedy = if installation.is_changeable() {
+                "add --yes; --dry-run shows the difference"
+            } else {
+                "edit that file or use `causeway policy`"
+            };
             return Err(anyhow!(
-                "{} exists, and is not from this command line. To change the node, edit that file or use `causeway policy`. To \
-                 add regions, run `causeway token join`. To start over, {}",
+                "{} exists, and is not from this command line. To change the node, {remedy}. To add regions, run \
+                 `causeway token join`. To start over, {}",
                 installation.file.display(),
                 installation.removal()
             )
@@ -71,6 +94,9 @@ fn origin(args: &InitArgs) -> String {
     if let Some(region) = &args.node.region {
         line += &format!(" --region {}", quote::shell(region));
     }
+    if let Some(name) = &args.node.region_name {
+        line += &format!(" --region-name {}", quote::shell(name));
+    }
     if let Some(id) = args.node.region_id {
         line += &format!(" --region-id {id}");
     }
@@ -85,6 +111,9 @@ fn origin(args: &InitArgs) -> String {
     }
     if let Some(proxy) = args.node.proxy {
         line += &format!(" --proxy {proxy:?}").to_lowercase();
+    }
+    if args.node.acme {
+        line += " --acme";
     }
     if args.node.self_signed {
         line += " --self-signed";
@@ -103,8 +132,8 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
     let (Some(link), Some(join)) = (&started.link_token, &started.join_token) else {
         return format!("{relay}\n\nFor new tokens, run `causeway token link` or `causeway token join`.");
     };
-    let link = quote_token(link);
-    let join = quote_token(join);
+    let link = tokens::quote(link);
+    let join = tokens::quote(join);
     let place = if args.tailscale { "a machine that may edit the tailnet policy" } else { "the Headscale server" };
     let flag = if args.tailscale { " --tailscale" } else { "" };
     let manage =
@@ -124,9 +153,4 @@ To add a region, run this on another server (valid for an hour and {JOIN_USES} u
 
     causeway join {join} --region CODE"
     )
-}
-
-/// A shell would expand the brackets of an IPv6 address.
-fn quote_token(token: &str) -> String {
-    if token.contains('[') { format!("'{token}'") } else { token.to_owned() }
 }

@@ -3,6 +3,7 @@
 use anyhow::Context;
 use causeway_proto::tunnel::ticket::Kind;
 
+use super::change::Rerun;
 use super::setup::{options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note, one_line};
@@ -32,8 +33,17 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
             next_steps.clone_from(&candidate.next_steps);
             candidate.join(&mut installation, &stop).await?;
         }
-        None if args.node.dry_run => return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output),
-        None => note(&format!("this node is in the fleet already, so {} stays as it is", installation.file.display())),
+        None => {
+            let rerun = Rerun { args: &args.node, node: &request.node, admission: None, line: None };
+            if Box::pin(rerun.change(&mut installation, &stop, output)).await? {
+                return installation.finish(&stop).await;
+            }
+            if args.node.dry_run {
+                return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output);
+            }
+            let hint = if installation.is_changeable() { "; with --yes, other arguments change it" } else { "" };
+            note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
+        }
     }
     let relay = stop.run_until_cancelled(join::verify(&mut installation, args.node.wait)).await;
     if let Some(relay) = installation.tolerate(relay)? {

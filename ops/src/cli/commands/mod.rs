@@ -1,5 +1,7 @@
 //! The implementation of each command in [`super::args`].
 
+#[cfg(target_os = "linux")]
+mod change;
 mod client;
 pub(crate) mod cluster;
 pub(crate) mod completion;

@@ -12,6 +12,7 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
     let certificate = match (args.cert_file.clone(), args.key_file.clone()) {
         (Some(cert_file), Some(key_file)) => Certificate::Files { cert_file, key_file },
         _ if args.proxy.is_some() => Certificate::Proxy,
+        _ if args.acme => Certificate::Acme,
         _ if args.self_signed => Certificate::SelfSigned,
         _ => Certificate::Automatic,
     };
@@ -20,6 +21,7 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
         has_dynamic_dns: args.dynamic_dns,
         port: args.port,
         region: args.region.clone(),
+        region_name: args.region_name.clone(),
         region_id: args.region_id,
         name: args.name.clone(),
         certificate,

@@ -21,6 +21,7 @@ pub(crate) const ADMISSION_TAILSCALED_SOCKET: Key<PathBuf> = Key::new("admission
 pub(crate) const ADMISSION_VERIFY_URL: Key<String> = Key::new("admission.verify_url");
 pub(crate) const ADMISSION_VERIFY_URL_PLAIN: Key<bool> = Key::new("admission.verify_url_plain");
 pub(crate) const ADVERTISE_CAN_PORT80: Key<bool> = Key::new("advertise.can_port80");
+pub(crate) const ADVERTISE_CERT_NAME: Key<String> = Key::new("advertise.cert_name");
 pub(crate) const ADVERTISE_DERP_PORT: Key<u16> = Key::new("advertise.derp_port");
 pub(crate) const ADVERTISE_HOST_NAME: Key<String> = Key::new("advertise.host_name");
 pub(crate) const ADVERTISE_IPV4: Key<String> = Key::new("advertise.ipv4");
@@ -60,6 +61,8 @@ pub(crate) const REGION_LATITUDE: Key<f64> = Key::new("region.latitude");
 pub(crate) const REGION_LONGITUDE: Key<f64> = Key::new("region.longitude");
 pub(crate) const REGION_NAME: Key<String> = Key::new("region.name");
 pub(crate) const STUN_LISTEN: Key<SocketAddr> = Key::new("stun.listen");
+/// The whole section.
+pub(crate) const TLS_ACME: Key<()> = Key::new("tls.acme");
 pub(crate) const TLS_ACME_CACHE_DIR: Key<PathBuf> = Key::new("tls.acme.cache_dir");
 pub(crate) const TLS_ACME_CHALLENGE: Key<String> = Key::new("tls.acme.challenge");
 pub(crate) const TLS_ACME_CONTACT: Key<String> = Key::new("tls.acme.contact");
@@ -78,6 +81,7 @@ pub(crate) const fn advertised(address: IpAddr) -> Key<String> {
 }
 
 /// A key whose value is a `T`.
+#[derive(Clone, Copy)]
 pub(crate) struct Key<T> {
     /// With its sections, as `--set` takes it.
     pub(crate) name: &'static str,

@@ -1,9 +1,10 @@
 //! A node that runs as a child of this process, and logs to its terminal.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::Context;
+use causeway_secret_file::input;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -13,6 +14,7 @@ use super::process::Identity;
 use super::programs::causewayd;
 use crate::base::files::FileLock;
 use crate::base::text;
+use crate::publish::headscale::local::is_same_file;
 
 pub(crate) struct Foreground {
     config: PathBuf,
@@ -24,6 +26,14 @@ struct Started {
     process: Identity,
     /// The node exits when the lock is released, so also if this process is killed.
     _leash: (FileLock, TempDir),
+}
+
+/// The process `pid`, if another command runs it in the foreground with `config`.
+pub(crate) fn find(pid: u32, config: &Path) -> Option<Identity> {
+    let process = Identity::of(pid).ok()?;
+    let line = input::read_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let arguments: Vec<&str> = line.split('\0').collect();
+    matches!(arguments[..], [_, "--config", file, "--leash", ..] if is_same_file(Path::new(file), config)).then_some(process)
 }
 
 impl Foreground {

@@ -19,6 +19,15 @@ const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 
+pub(super) async fn check_resolves(host: &str) -> Result<(), Failure> {
+    if tokio::net::lookup_host((host, 0)).await.is_err() {
+        return Err(Failure::Usage(format!(
+            "{host} has no address: create its DNS record first, or give the server's IP address"
+        )));
+    }
+    Ok(())
+}
+
 /// Adds those addresses of the host name in `config` that pass `leads_here`, unless the operator has decided otherwise.
 pub(super) async fn publish(
     config: &mut Config,

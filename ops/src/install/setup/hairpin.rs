@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::options::{Certificate, Options, PublicPorts};
+use super::options::{ANY, PublicPorts};
 use crate::install::config::{Config, key};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,14 +19,14 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 type Nonce = [u8; 16];
 
 /// The node must not be running. False behind a NAT without hairpinning.
-pub(super) async fn leads_here(address: IpAddr, node: &Options, config: &Config) -> bool {
+pub(super) async fn leads_here(address: IpAddr, is_proxied: bool, config: &Config) -> bool {
     let ports = PublicPorts::of(config);
     let arrival = async {
-        if node.certificate == Certificate::Proxy {
+        if is_proxied {
             // The proxy has the DERP port. A CDN in front of it does not forward STUN.
-            send_udp((address, ports.stun).into(), config.get(key::STUN_LISTEN)?).await.ok()
+            send_udp((address, ports.stun).into(), config.get(key::STUN_LISTEN).unwrap_or((ANY, ports.stun).into())).await.ok()
         } else {
-            send_tcp((address, ports.derp).into(), config.get(key::DERP_LISTEN)?).await.ok()
+            send_tcp((address, ports.derp).into(), config.get(key::DERP_LISTEN).unwrap_or((ANY, ports.derp).into())).await.ok()
         }
     };
     matches!(timeout(TIMEOUT, arrival).await, Ok(Some(())))

@@ -60,15 +60,14 @@ impl Request {
         config.set(key::NAME, name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-"))));
         config.explain(key::STANDALONE, true, "forms the fleet; others can join it");
         config.set_region(&regions::region(region_id::choose(self.node.region_id)?, &code));
+        self.node.name_region(&mut config);
         set_host(&mut config, host);
         require_policy(&mut config, true);
         apply_overrides(&mut config, set)?;
-        if config.get(key::ADVERTISE_IPV4).is_none() && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
-            return Err(Failure::Usage(format!(
-                "{host} has no address: create its DNS record first, or give the server's IP address"
-            )));
+        if config.get(key::ADVERTISE_IPV4).is_none() {
+            addresses::check_resolves(host).await?;
         }
-        let leads_here = async |address, config: &Config| hairpin::leads_here(address, &self.node, config).await;
+        let leads_here = async |address, config: &Config| hairpin::leads_here(address, self.node.is_proxied(), config).await;
         addresses::publish(&mut config, &self.node, leads_here).await?;
         Ok(config)
     }
@@ -120,7 +119,7 @@ impl Admission {
         failure
     }
 
-    fn policy(&self) -> Result<Document, Failure> {
+    pub(super) fn policy(&self) -> Result<Document, Failure> {
         let mut policy = Config::default();
         match self {
             Self::Everybody => policy.set(key::ADMISSION_SOURCES, []),
@@ -152,7 +151,7 @@ fn tailscale_variable(name: &str) -> Result<String, Failure> {
     }
 }
 
-fn verify_url(typed: &str, allows_http: bool) -> Result<Url, Failure> {
+pub(super) fn verify_url(typed: &str, allows_http: bool) -> Result<Url, Failure> {
     let usage = |problem: &str| Failure::Usage(format!("--headscale: {problem}"));
     let typed = if typed.contains("://") { typed.to_owned() } else { format!("https://{typed}") };
     let url = Url::parse(&typed).ok().filter(|url| matches!(url.scheme(), "http" | "https"));

@@ -17,13 +17,14 @@ use crate::base::{quote, text};
 use crate::client::api::Operator;
 use crate::client::connection::DEFAULT_SOCKET;
 use crate::install::config::{Config, key};
-use crate::install::host::foreground::Foreground;
-use crate::install::host::service::Service;
+use crate::install::host::foreground::{self, Foreground};
+use crate::install::host::service::{Service, succeed};
 use crate::install::host::{self, Host, Runner, StartError, eviction};
 use crate::install::paths::{CONFIG, DATA, PROGRAM};
 use crate::install::plan::Plan;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Starts the line that records which command wrote a configuration.
 const ORIGIN: &str = "# Written by: ";
 
@@ -67,8 +68,8 @@ impl Installation {
         self.host.socket = config.get(key::OPERATOR_SOCKET).unwrap_or_else(|| self.data_dir.join("operator.sock"));
     }
 
-    const fn has_systemd(&self) -> bool {
-        matches!(self.host.runner, Runner::System(_))
+    pub(super) const fn has_systemd(&self) -> bool {
+        matches!(self.host.runner, Runner::System(Service::Systemd))
     }
 
     /// The command that wrote the existing configuration.
@@ -79,6 +80,11 @@ impl Installation {
     /// Whether the node has left its fleet or was evicted, so that it does not start.
     pub(crate) fn has_left(&self) -> bool {
         eviction::is_recorded(&self.data_dir)
+    }
+
+    /// Whether `init` or `join` has installed a node that is still in its fleet.
+    pub(crate) fn is_changeable(&self) -> bool {
+        self.origin().is_some() && !self.has_left()
     }
 
     /// The files of the mesh key and of the next one.
@@ -158,6 +164,35 @@ impl Installation {
         self.connect(started).await
     }
 
+    /// Prepares for [`Self::restart`]. A node in the foreground of another `init` or `join` is stopped, which ends that command.
+    pub(super) async fn take_over(&mut self) -> anyhow::Result<()> {
+        let Some(mut operator) = self.host.operator().await else { return Ok(()) };
+        if self.host.runs().await {
+            return Ok(());
+        }
+        if self.file == Path::new(CONFIG) && Service::Supervisor.runs().await {
+            self.host.runner = Runner::System(Service::Supervisor);
+            return Ok(());
+        }
+        let pid = operator.node_status().await.map_err(Failure::from)?.pid;
+        drop(operator);
+        let node = foreground::find(pid, &self.file);
+        let node =
+            node.context("the node must restart, but something else has started it: stop it, and run the command again")?;
+        note("the node moves to this command from the one that has started it");
+        node.stop(STOP_TIMEOUT).await.map(drop)
+    }
+
+    /// Restarts the node without a drain, and waits until it serves.
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+        if self.has_systemd() {
+            // Otherwise its limit on quick starts could block the return to a working configuration.
+            drop(succeed("systemctl", &["reset-failed", "causeway"]).await);
+        }
+        let started = self.host.restart(START_TIMEOUT).await;
+        self.connect(started).await.map(drop)
+    }
+
     async fn connect(&self, started: Result<(), StartError>) -> anyhow::Result<Operator> {
         let cause = match started {
             Ok(()) => return Ok(host::connect(&self.host.socket).await?),
@@ -203,6 +238,12 @@ impl Installation {
             result => result.map(Some),
         }
     }
+}
+
+/// The text of an installed configuration, with another command as its origin.
+pub(super) fn with_origin(config: &Config, origin: &str) -> String {
+    let replace = |line: &str| if line.starts_with(ORIGIN) { format!("{ORIGIN}{origin}\n") } else { line.to_owned() };
+    config.to_string().split_inclusive('\n').map(replace).collect()
 }
 
 fn read_config(file: &Path) -> anyhow::Result<Option<Config>> {

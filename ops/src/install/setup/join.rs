@@ -120,6 +120,14 @@ impl<'a> Candidate<'a> {
             }
             None => config.set_region(&regions::region(place.region_id, &place.region_code)),
         }
+        self.request.node.name_region(&mut config);
+        if let Some(region) = &offer.region
+            && config.get(key::REGION_NAME).unwrap_or_default() != region.name
+        {
+            return Err(Failure::Usage(
+                "--region-name: the region has another name already: omit it, and rename the region later".to_owned(),
+            ));
+        }
         config.explain(key::DISCOVERY_STATIC, offer.seeds.clone(), "needed only until it has joined");
         require_policy(&mut config, offer.has_policy);
         installation.render(config, &self.request.node.set, &format!("{ORIGIN}{}", offer.fleet_id))
@@ -194,7 +202,7 @@ fn check_region_id(wanted: Option<u64>, offer: &Offer) -> Result<(), Failure> {
 
 /// The fleet sees this machine from outside its NAT, but may lack an address family.
 async fn leads_here(request: &Request, wanted: &Use, address: IpAddr, config: &Config) -> bool {
-    if !is_private(address) && hairpin::leads_here(address, &request.node, config).await {
+    if !is_private(address) && hairpin::leads_here(address, request.node.is_proxied(), config).await {
         return true;
     }
     // An earlier attempt may have reserved the node's name for its host name.

@@ -20,9 +20,10 @@ const MESH_PORT: u16 = 7443;
 const PLAIN_PORT: u16 = 3340;
 /// Headscale and Prometheus have the node's default, 9090, and may be installed later.
 const METRICS_PORT: u16 = 19090;
-const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+pub(super) const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
+#[derive(Clone)]
 pub(crate) struct Options {
     /// What clients dial. Empty: the address that the fleet sees.
     pub(crate) host: String,
@@ -30,6 +31,7 @@ pub(crate) struct Options {
     pub(crate) has_dynamic_dns: bool,
     pub(crate) port: Option<u16>,
     pub(crate) region: Option<String>,
+    pub(crate) region_name: Option<String>,
     pub(crate) region_id: Option<u64>,
     pub(crate) name: Option<String>,
     pub(crate) certificate: Certificate,
@@ -39,10 +41,12 @@ pub(crate) struct Options {
     pub(crate) is_confirmed: bool,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Certificate {
     /// From Let's Encrypt if possible, otherwise self-signed.
     Automatic,
+    /// From Let's Encrypt.
+    Acme,
     SelfSigned,
     Files {
         cert_file: PathBuf,
@@ -55,6 +59,16 @@ pub(crate) enum Certificate {
 impl Options {
     pub(super) fn region_code(&self) -> Option<String> {
         self.region.clone().or_else(|| regions::guess(&self.host))
+    }
+
+    pub(super) fn name_region(&self, config: &mut Config) {
+        if let Some(name) = &self.region_name {
+            config.set(key::REGION_NAME, name);
+        }
+    }
+
+    pub(super) fn is_proxied(&self) -> bool {
+        self.certificate == Certificate::Proxy
     }
 
     /// A new configuration with the listeners and the certificate.
@@ -90,13 +104,7 @@ impl Options {
 
     fn claim_derp_port(&self, ports: &mut Ports) -> Result<u16, Failure> {
         if let Some(port) = self.port {
-            if ports.is_reserved(Tcp, port) {
-                note(&format!("warning: Headscale is configured to use port {port} too, and only one program can have it"));
-            }
-            if !ports.insist(Tcp, port) {
-                return Err(Failure::Usage(format!("--port {port} is taken, or needs root")));
-            }
-            return Ok(port);
+            return claim_port(ports, port);
         }
         if ports.claim(Tcp, DERP_PORT_DEFAULT) {
             return Ok(DERP_PORT_DEFAULT);
@@ -106,7 +114,7 @@ impl Options {
         Ok(port)
     }
 
-    fn listen_behind_proxy(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
+    pub(super) fn listen_behind_proxy(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
         if self.host.is_empty() {
             return Err(Failure::Usage("--proxy needs the HOST that its certificate is for".to_owned()));
         }
@@ -117,7 +125,7 @@ impl Options {
         Ok(())
     }
 
-    fn choose_certificate(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
+    pub(super) fn choose_certificate(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
         let is_name = !self.host.is_empty() && self.host.parse::<IpAddr>().is_err();
         match &self.certificate {
             Certificate::Files { cert_file, key_file } => {
@@ -128,14 +136,9 @@ impl Options {
                 config.set_certificate(cert_file, key_file);
             }
             Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
-            Certificate::Automatic if is_name && PublicPorts::of(config).derp == DERP_PORT_DEFAULT => {
-                config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
-            }
-            Certificate::Automatic if is_name && ports.claim(Tcp, 80) => {
-                note("Let's Encrypt validates on port 80, also for renewals: open 80/tcp in any firewall");
-                config.set(key::DERP_PLAIN_HTTP_LISTEN, (ANY, 80));
-                config.explain(key::TLS_ACME_CHALLENGE, "http-01", "Let's Encrypt validates on port 80");
-            }
+            Certificate::Automatic | Certificate::Acme if is_name && use_acme(config, ports) => {}
+            Certificate::Acme if is_name => return Err(no_acme_port()),
+            Certificate::Acme => return Err(Failure::Usage("--acme needs a DNS name as HOST".to_owned())),
             Certificate::Automatic | Certificate::SelfSigned => {
                 if is_name && self.certificate == Certificate::Automatic {
                     note("Let's Encrypt needs port 80 or 443, so the certificate is self-signed; to share port 443, use --proxy");
@@ -145,6 +148,38 @@ impl Options {
         }
         Ok(())
     }
+}
+
+/// Claims the port that the operator has chosen.
+pub(super) fn claim_port(ports: &mut Ports, port: u16) -> Result<u16, Failure> {
+    if ports.is_reserved(Tcp, port) {
+        note(&format!("warning: Headscale is configured to use port {port} too, and only one program can have it"));
+    }
+    if !ports.insist(Tcp, port) {
+        return Err(Failure::Usage(format!("--port {port} is taken, or needs root")));
+    }
+    Ok(port)
+}
+
+/// Chooses a challenge, or returns false if no port is available for one.
+pub(super) fn use_acme(config: &mut Config, ports: &mut Ports) -> bool {
+    if PublicPorts::of(config).derp == DERP_PORT_DEFAULT {
+        config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
+        return true;
+    }
+    let has_port_80 = ports.claim(Tcp, 80);
+    if has_port_80 {
+        note("Let's Encrypt validates on port 80, also for renewals: open 80/tcp in any firewall");
+        config.set(key::DERP_PLAIN_HTTP_LISTEN, (ANY, 80));
+        config.explain(key::TLS_ACME_CHALLENGE, "http-01", "Let's Encrypt validates on port 80");
+    }
+    has_port_80
+}
+
+pub(super) fn no_acme_port() -> Failure {
+    Failure::Usage(
+        "Let's Encrypt needs --port 443 or a free port 80: otherwise use --self-signed, --cert-file or --proxy".to_owned(),
+    )
 }
 
 pub(super) fn set_host(config: &mut Config, host: &str) {

@@ -2,9 +2,11 @@
 //!
 //! No search comes near the stock TCP ports of Headscale (8080, 9090, 50443) or of Prometheus and its exporters (9090 to 9999).
 
-use std::io;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use causeway_proto::headscale;
@@ -23,6 +25,8 @@ pub(super) enum Transport {
 pub(super) struct Ports {
     /// Headscale's, whether or not it runs, and those that are claimed already.
     reserved: Vec<(Transport, u16)>,
+    /// TCP ports that the installed node holds until its restart.
+    released: Vec<u16>,
 }
 
 impl Ports {
@@ -31,7 +35,11 @@ impl Ports {
         let headscale = headscale::CONFIG_FILES.into_iter().find_map(read).unwrap_or_default();
         let tcp = headscale.tcp.iter().map(|address| (Transport::Tcp, address.port()));
         let udp = headscale.udp.iter().map(|address| (Transport::Udp, address.port()));
-        Self { reserved: tcp.chain(udp).collect() }
+        Self { reserved: tcp.chain(udp).collect(), released: Vec::new() }
+    }
+
+    pub(super) fn released(self, released: Vec<u16>) -> Self {
+        Self { released, ..self }
     }
 
     pub(super) fn is_reserved(&self, transport: Transport, port: u16) -> bool {
@@ -45,6 +53,9 @@ impl Ports {
             Transport::Udp => UdpSocket::bind((address, port)).map(drop),
         };
         self.reserved.push((transport, port));
+        if transport == Transport::Tcp && self.released.contains(&port) {
+            return true;
+        }
         // The machine may lack IPv6.
         bind(Ipv4Addr::UNSPECIFIED.into()).is_ok()
             && !bind(Ipv6Addr::UNSPECIFIED.into()).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
@@ -60,4 +71,23 @@ impl Ports {
         let last = first + PORTS_TRIED;
         (first..=last).find(|port| self.claim(transport, *port)).with_context(|| format!("ports {first} to {last} are all taken"))
     }
+}
+
+/// The TCP ports on which a process listens. Empty if this user may not inspect it.
+pub(super) fn listened_on_by(pid: u32) -> Vec<u16> {
+    const LISTENING: &str = "0A";
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let open: BTreeSet<PathBuf> = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok()).collect();
+    let mut ports = Vec::new();
+    for table in ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(File::open) {
+        for line in BufReader::new(table).lines().map_while(Result::ok) {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            if let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields[..]
+                && open.contains(Path::new(&format!("socket:[{inode}]")))
+            {
+                ports.extend(local.split_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok()));
+            }
+        }
+    }
+    ports
 }

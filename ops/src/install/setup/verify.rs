@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use causeway_client::probe::{self, Check};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
-use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, Verdict};
+use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +31,7 @@ pub(crate) struct Relay {
     host: String,
     port: u32,
     /// A probe has sent a packet through its published entry.
-    verified: bool,
+    pub(super) verified: bool,
 }
 
 impl fmt::Display for Relay {
@@ -101,6 +101,12 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
         .and_then(|map| DerpMap::from_json(map.get_ref().json.as_bytes()).ok());
     // Behind a load balancer, a node has no entry of its own.
     let entry = map.unwrap_or_default().regions.into_values().flat_map(|region| region.nodes).find(|node| node.name == own.name);
+    // After a change, the node's previous entry would pass too.
+    if let (Some(entry), Some(relay)) = (&entry, operator.node_status().await?.node.and_then(|node| node.relay))
+        && !is_entry_of(entry, &relay)
+    {
+        return Ok(Err("the fleet's map still has the node's previous entry".to_owned()));
+    }
     let mut is_behind_nat = false;
     if let Some(entry) = entry
         && let Some(check) = doctor.examine(&Target::Entry(entry.clone())).await.into_iter().find(Check::has_failed)
@@ -128,6 +134,14 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
         port: relay.derp_port,
         verified,
     }))
+}
+
+fn is_entry_of(entry: &Node, relay: &RelayEndpoint) -> bool {
+    entry.host_name == relay.host_name
+        && entry.ipv4 == relay.ipv4
+        && entry.ipv6 == relay.ipv6
+        && entry.cert_name == relay.cert_name
+        && u32::try_from(entry.derp_port) == Ok(relay.derp_port)
 }
 
 async fn is_this_machine(entry: &Node) -> bool {

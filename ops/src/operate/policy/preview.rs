@@ -32,7 +32,7 @@ pub(crate) struct Preview {
     opens: bool,
     /// New sources that do not work, and limits that are used up.
     pub(crate) faults: Vec<String>,
-    warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Preview {

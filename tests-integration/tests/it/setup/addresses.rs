@@ -10,7 +10,7 @@ use super::*;
 const OPTIONS: &str = "--self-signed --dir node --set prober.interval_seconds=1";
 
 /// Runs `test` with two servers, 10.90.1.2 and 10.90.2.2, and their resolver.
-fn with_dns(test: impl AsyncFnOnce(&[Shell; 2], &DnsServer) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
+pub(super) fn with_dns(test: impl AsyncFnOnce(&[Shell; 2], &DnsServer) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
     }
@@ -23,7 +23,7 @@ fn with_dns(test: impl AsyncFnOnce(&[Shell; 2], &DnsServer) -> anyhow::Result<()
     network.hub().run(async move || test(&servers, &DnsServer::start((netns::address(1), 53).into()).await?).await)
 }
 
-async fn point(dns: &DnsServer, name: &str, addresses: &str) {
+pub(super) async fn point(dns: &DnsServer, name: &str, addresses: &str) {
     let addresses: Vec<IpAddr> = addresses.split(' ').flat_map(str::parse).collect();
     dns.set_addresses(name, 1, &addresses).await;
 }

@@ -1,0 +1,84 @@
+//! Updates this machine's links after the fleet's address or Headscale's URL has changed.
+
+use std::path::Path;
+
+use anyhow::Context;
+use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
+use causeway_proto::tx3::Place;
+
+use super::files::{Dirs, Files};
+use super::publisher::Publisher;
+use super::units::Units;
+use crate::base::{quote, web};
+use crate::client::token::LINK_TOKEN_VARIABLE;
+use crate::install::host::service::succeed;
+
+pub(crate) struct LocalLinks {
+    dirs: Dirs,
+    /// As an option of `causeway link`. Empty for the system's links.
+    dir_option: String,
+}
+
+impl LocalLinks {
+    /// Those in `dir`, or else the system's.
+    pub(crate) fn new(dir: Option<&Path>) -> anyhow::Result<Self> {
+        Ok(Self { dirs: Dirs::new(dir)?, dir_option: dir.map(|dir| format!(" --dir {}", quote::path(dir))).unwrap_or_default() })
+    }
+
+    /// Puts `relays` into the token with this ID, and says so. `None` if no link here has that token.
+    pub(crate) async fn follow_fleet(&self, id: &str, relays: &[Place]) -> anyhow::Result<Option<String>> {
+        let Some((files, mut publisher, old)) = self.all().find(|(.., ticket)| token_id(&secret_hash(ticket.secret())) == id)
+        else {
+            return Ok(None);
+        };
+        let fleet = old.address().digest.context("the link's token names no fleet")?;
+        let ticket = Ticket::new(Kind::Link, *old.secret(), fleet, relays).context("the fleet has no DERP port")?;
+        publisher.set(LINK_TOKEN_VARIABLE, ticket.expose_text());
+        self.save(&files, &publisher, "the new address").await.map(Some)
+    }
+
+    /// Makes the fleet's links read the machines' names from Headscale's new URL, or says how. Both URLs end in `/verify`.
+    pub(crate) async fn follow_headscale(&self, fleet_id: &str, old: &str, new: &str) -> anyhow::Result<Vec<String>> {
+        let old = old.trim_end_matches("/verify");
+        let new = new.trim_end_matches("/verify");
+        // A link sends its API key to no other URL.
+        if web::secure_url(new).is_none() {
+            return Ok(Vec::new());
+        }
+        let links: Vec<_> = self.all().filter(|(.., ticket)| ticket.is_of_fleet(fleet_id)).collect();
+        if links.is_empty() {
+            let command = format!("causeway link --names {}", quote::shell(new));
+            return Ok(vec![format!("If a link reads the machines' names from the old URL, run `{command}` on its server.")]);
+        }
+        let mut done = Vec::new();
+        for (files, mut publisher, _) in links {
+            if publisher.names.as_ref().is_some_and(|url| web::secure_url(url.trim_end_matches('/')) == web::secure_url(old)) {
+                publisher.names = Some(new.to_owned());
+                done.push(self.save(&files, &publisher, "Headscale's new URL").await?);
+            }
+        }
+        Ok(done)
+    }
+
+    fn all(&self) -> impl Iterator<Item = (Files, Publisher, Ticket)> {
+        self.dirs.links().into_iter().filter_map(|files| {
+            let publisher = Publisher::read(&files);
+            let ticket = Ticket::parse(Kind::Link, publisher.get(LINK_TOKEN_VARIABLE)?).ok()?;
+            Some((files, publisher, ticket))
+        })
+    }
+
+    async fn save(&self, files: &Files, publisher: &Publisher, what: &str) -> anyhow::Result<String> {
+        publisher.write(&files.variables)?;
+        let done = format!("The link on this server now has {what}");
+        let units = if self.dir_option.is_empty() { Units::of(&files.network) } else { None };
+        let Some(units) = units else {
+            return Ok(format!("{done}: stop it, and start it again with `causeway link{}`.", self.dir_option));
+        };
+        if succeed("systemctl", &["is-active", "--quiet", &units.link]).await.is_err() {
+            return Ok(format!("{done}, but does not run: `systemctl start {}` starts it.", units.link));
+        }
+        succeed("systemctl", &["restart", &units.link]).await?;
+        Ok(format!("{done}."))
+    }
+}

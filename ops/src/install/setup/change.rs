@@ -1,0 +1,272 @@
+//! Changes the installed node when `init` or `join` is run with other arguments (`change-a-server.md`).
+//!
+//! The arguments are compared with the configuration and the policy, so a rerun completes an interrupted change. Undoing one never
+//! touches the data directory: a member must not forget its votes or its log.
+
+mod address;
+mod comments;
+mod listener;
+mod maintenance;
+mod next_steps;
+mod policy;
+mod reach;
+mod region;
+
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_rpc::wire::v1::NodeStatus;
+use serde::Serialize;
+use similar::TextDiff;
+use tokio_util::sync::CancellationToken;
+
+use self::policy::PolicyChange;
+use self::reach::Reach;
+use super::advice;
+use super::check::{apply_overrides, check};
+use super::init::Admission;
+use super::installation::{Installation, with_origin};
+use super::options::Options;
+use super::verify::{Relay, await_fleet, verify};
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::client::api::Operator;
+use crate::install::config::{Config, key};
+use crate::install::host;
+use crate::install::link::repair::LocalLinks;
+use crate::install::plan::{Plan, Writing};
+
+/// Another value would make it another node.
+const FIXED_KEYS: [&str; 6] = [
+    key::NAME.name,
+    key::REGION_ID.name,
+    key::STANDALONE.name,
+    key::DATA_DIR.name,
+    key::MESH_KEY_FILE.name,
+    key::OPERATOR_SOCKET.name,
+];
+
+pub(crate) struct Request<'a> {
+    pub(crate) node: &'a Options,
+    /// `None` leaves admission as it is.
+    pub(crate) admission: Option<&'a Admission>,
+    /// The previous command had the same `admission`, so a policy that differs is the operator's own edit.
+    pub(crate) repeats_admission: bool,
+    /// What the configuration records as its command afterwards.
+    pub(crate) origin: String,
+    pub(crate) links: LocalLinks,
+    pub(crate) wait: Duration,
+}
+
+pub(crate) struct Change<'a> {
+    request: &'a Request<'a>,
+    old: Config,
+    pub(crate) new: Config,
+    /// Of the configuration and the policy. Empty if nothing is known to change.
+    pub(crate) diff: String,
+    /// `None` if the node was down.
+    before: Option<NodeStatus>,
+    /// `None` until the node has a quorum.
+    policy: Option<PolicyChange>,
+    /// This machine reached itself at an old address.
+    was_reachable: bool,
+    /// Only a new address leads here, so the old configuration is of no use.
+    has_moved: bool,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Untouched,
+    Written,
+    Restarting,
+    Restarted,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Changed {
+    #[serde(flatten)]
+    pub(crate) relay: Relay,
+    diff: String,
+    pub(crate) next_steps: Vec<String>,
+}
+
+impl<'a> Change<'a> {
+    /// Runs every check that needs no restart, and changes nothing.
+    pub(crate) async fn plan(request: &'a Request<'a>, installation: &Installation) -> Result<Self, Failure> {
+        let old = installation.existing.clone().unwrap_or_default();
+        let mut operator = installation.host.operator().await;
+        let before = match &mut operator {
+            Some(operator) => Some(operator.node_status().await?),
+            None => None,
+        };
+        let reach = Reach::new(&old, before.as_ref());
+        let new = edit(request.node, installation, &old, &reach).await?;
+        let mut diff = String::new();
+        let mut was_reachable = false;
+        let mut has_moved = false;
+        if !new.has_same_values(&old) {
+            check(&new.to_string(), false)?;
+            listener::check_files(&old, &new, installation).await?;
+            was_reachable = reach.finds(&old).await;
+            let is_reachable = reach.finds(&new).await;
+            if was_reachable && !is_reachable && !address::is_vouched_for(request.node) {
+                return Err(address::unreachable(&new));
+            }
+            has_moved = is_reachable && !was_reachable;
+            let file = installation.file.display().to_string();
+            diff = TextDiff::from_lines(old.to_string(), new.to_string()).unified_diff().header(&file, &file).to_string();
+        }
+        let mut policy = None;
+        if let Some(operator) = &mut operator
+            && operator.cluster_status().await?.quorum
+        {
+            diff += &policy.insert(PolicyChange::plan(operator, request, &old, &new).await?).text;
+        } else if request.admission.is_some() && !request.repeats_admission {
+            diff += "The policy is compared with the arguments once the node runs and has a quorum.\n";
+        }
+        Ok(Self { request, old, new, diff, before, policy, was_reachable, has_moved, stage: Stage::Untouched })
+    }
+
+    /// Whether more than the region's display name changes in the configuration.
+    pub(crate) fn may_restart(&self) -> bool {
+        let mut renamed = self.old.clone();
+        renamed.copy_from(&self.new, key::REGION_NAME.name);
+        !renamed.has_same_values(&self.new)
+    }
+
+    /// Undoes the change unless the relay passes its checks.
+    pub(crate) async fn apply(mut self, installation: &mut Installation, stop: &CancellationToken) -> Result<Changed, Failure> {
+        let failure = match self.attempt(installation, stop).await {
+            Ok(relay) => {
+                write(installation, &with_origin(&self.new, &self.request.origin))?;
+                let next_steps = self.follow_up(installation).await;
+                return Ok(Changed { relay, diff: self.diff, next_steps });
+            }
+            Err(failure) => failure,
+        };
+        let may_have_ordered = self.stage == Stage::Restarted
+            && [key::ADVERTISE_HOST_NAME.name, key::TLS_ACME.name].iter().any(|name| !self.new.has_same_value(&self.old, name));
+        let retries = if may_have_ordered { advice::on_acme_retries(&installation.file) } else { String::new() };
+        let outcome = if self.has_moved && self.stage == Stage::Restarted && !stop.is_cancelled() {
+            "The new configuration stays, because the old address no longer leads here. Fix this, and run the command again with \
+             --yes."
+                .to_owned()
+        } else {
+            match self.undo(installation).await {
+                Ok(()) => "The configuration and the policy are as they were.".to_owned(),
+                Err(error) => format!("Undoing the change failed too: {error}"),
+            }
+        };
+        Err(Failure::Other { code: failure.code(), text: format!("{failure}\n{outcome}{retries}") })
+    }
+
+    /// Only waiting is interrupted, so that [`Self::undo`] knows what has been done.
+    async fn attempt(&mut self, installation: &mut Installation, stop: &CancellationToken) -> Result<Relay, Failure> {
+        if self.may_restart() {
+            unless_stopped(stop, self.await_turn(installation)).await?;
+        }
+        if let Some(policy) = &mut self.policy {
+            policy.apply(&mut installation.start().await?).await?;
+        }
+        write(installation, &self.new.to_string())?;
+        self.stage = Stage::Written;
+        let is_reloaded = host::reload(&installation.host.socket).await.is_ok_and(|outcome| outcome.problems.is_empty());
+        if !is_reloaded {
+            // The file may have an edit that the running node has not applied.
+            check(&self.new.to_string(), false)?;
+            unless_stopped(stop, self.await_turn(installation)).await?;
+            installation.take_over().await?;
+            self.stage = Stage::Restarting;
+            note(if self.before.is_some() { "restarting the node" } else { "starting the node" });
+            installation.restart().await?;
+            self.stage = Stage::Restarted;
+        }
+        let mut operator = installation.start().await?;
+        unless_stopped(stop, await_fleet(&mut operator, |_| true)).await?;
+        if self.policy.is_none() {
+            let policy = self.policy.insert(PolicyChange::plan(&mut operator, self.request, &self.old, &self.new).await?);
+            if !policy.text.is_empty() {
+                note(policy.text.trim_end());
+            }
+            policy.apply(&mut operator).await?;
+        }
+        unless_stopped(stop, self.verify(&mut operator)).await
+    }
+
+    async fn await_turn(&self, installation: &Installation) -> Result<(), Failure> {
+        match installation.host.operator().await {
+            // A node that clients cannot reach is out of service anyway.
+            Some(mut operator) if !self.has_moved => maintenance::await_turn(&mut operator, self.request.wait).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn verify(&self, operator: &mut Operator) -> Result<Relay, Failure> {
+        let relay = verify(operator, false, self.request.wait).await?;
+        if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
+            return Err(address::unreachable(&self.new));
+        }
+        Ok(relay)
+    }
+
+    async fn undo(&self, installation: &mut Installation) -> Result<(), Failure> {
+        // The policy comes last, because the new configuration may have cost the node its quorum.
+        let is_edited = self.stage != Stage::Untouched && !self.new.has_same_values(&self.old);
+        if is_edited {
+            write(installation, &self.old.to_string())?;
+            if self.before.is_none() {
+                installation.stop().await?;
+            } else if self.stage == Stage::Written {
+                host::reload(&installation.host.socket).await?;
+            } else {
+                note("restarting the node with its previous configuration");
+                installation.restart().await?;
+            }
+        }
+        if let Some(policy) = &self.policy {
+            policy.undo(installation).await?;
+        }
+        // Undoing the policy starts the node.
+        if is_edited && self.before.is_none() {
+            installation.stop().await?;
+        }
+        Ok(())
+    }
+}
+
+/// The configuration with the arguments applied. What they do not mention stays.
+async fn edit(node: &Options, installation: &Installation, old: &Config, reach: &Reach<'_>) -> Result<Config, Failure> {
+    let mut new = old.clone();
+    if let Some(name) = &node.name {
+        new.set(key::NAME, name);
+    }
+    region::edit(&mut new, node);
+    address::edit(&mut new, node, reach).await?;
+    listener::edit(&mut new, old, node, &installation.origin().unwrap_or_default(), reach.ports())?;
+    apply_overrides(&mut new, &node.set)?;
+    if let Some(fixed) = FIXED_KEYS.into_iter().find(|name| !new.has_same_value(old, name)) {
+        return Err(Failure::Usage(format!(
+            "`{fixed}` of an installed node cannot change: omit the option that sets it, or add a new node with `causeway join` and \
+             remove this one with `causeway node leave`"
+        )));
+    }
+    if new.has_same_values(old) {
+        return Ok(old.clone());
+    }
+    Ok(comments::keep(old, new))
+}
+
+/// Keeps the file's mode, and leaves it readable for the running node.
+fn write(installation: &Installation, text: &str) -> anyhow::Result<()> {
+    let file = &installation.file;
+    let mode = file.metadata().with_context(|| file.display().to_string())?.permissions().mode();
+    let mut plan = Plan::new(Writing::UpdateAsOwner);
+    plan.write(file, text, mode & 0o777);
+    plan.apply()
+}
+
+async fn unless_stopped<T>(stop: &CancellationToken, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    stop.run_until_cancelled(work).await.ok_or_else(|| anyhow!("interrupted"))?
+}

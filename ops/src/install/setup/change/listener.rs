@@ -1,0 +1,165 @@
+//! Changes the port that clients dial, and the source of the certificate.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use causeway_proto::derpmap::DERP_PORT_DEFAULT;
+use causeway_secret_file::input;
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
+use tokio::process::Command;
+
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::install::config::{Config, key};
+use crate::install::setup::installation::Installation;
+use crate::install::setup::options::{ANY, Certificate, Options, PublicPorts, claim_port, no_acme_port, use_acme};
+use crate::install::setup::ports::Ports;
+
+/// The unit hides these directories from the service.
+const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+pub(super) fn is_proxied(config: &Config) -> bool {
+    config.get(key::DERP_PLAIN_HTTP_LISTEN).is_some()
+        && config.contains(key::HTTP_TRUSTED_PROXIES.name)
+        && config.contains(key::ADVERTISE_DERP_PORT.name)
+}
+
+fn source(config: &Config) -> Certificate {
+    match (config.get(key::TLS_CERT_FILE), config.get(key::TLS_KEY_FILE)) {
+        _ if is_proxied(config) => Certificate::Proxy,
+        (Some(cert_file), Some(key_file)) => Certificate::Files { cert_file, key_file },
+        _ if config.contains(key::TLS_ACME.name) => Certificate::Acme,
+        _ => Certificate::SelfSigned,
+    }
+}
+
+fn has_name(config: &Config) -> bool {
+    config.get(key::ADVERTISE_HOST_NAME).is_some_and(|host| host.parse::<IpAddr>().is_err())
+}
+
+/// `config` has the new host name already. `origin` is the previous command.
+pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &str, mut ports: Ports) -> Result<(), Failure> {
+    let present = source(old);
+    let certificate = match &node.certificate {
+        Certificate::Automatic => default_source(config, old, origin),
+        Certificate::Files { cert_file, key_file } => Certificate::Files {
+            cert_file: std::path::absolute(cert_file).map_err(anyhow::Error::new)?,
+            key_file: std::path::absolute(key_file).map_err(anyhow::Error::new)?,
+        },
+        typed => typed.clone(),
+    };
+    let wanted = Options { host: config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(), certificate, ..node.clone() };
+    if wanted.certificate != present {
+        remove_source(config, &present);
+    }
+    let old_port = PublicPorts::of(old).derp;
+    let port = node.port.unwrap_or(old_port);
+    match (present == Certificate::Proxy, wanted.certificate == Certificate::Proxy) {
+        (false, true) => wanted.listen_behind_proxy(config, &mut ports)?,
+        (true, false) => config.set(key::DERP_LISTEN, (ANY, claim_port(&mut ports, port)?)),
+        _ if port == old_port => {}
+        // A proxy or a port mapping has the public port.
+        _ if old.get(key::ADVERTISE_DERP_PORT) == Some(old_port)
+            && old.get(key::DERP_LISTEN).is_none_or(|own| own.port() != old_port) =>
+        {
+            config.set(key::ADVERTISE_DERP_PORT, port);
+        }
+        _ => {
+            let address = config.get(key::DERP_LISTEN).map_or(ANY, |listen| listen.ip());
+            config.set(key::DERP_LISTEN, (address, claim_port(&mut ports, port)?));
+            config.remove(key::ADVERTISE_DERP_PORT);
+        }
+    }
+    if wanted.certificate != present {
+        return wanted.choose_certificate(config, &mut ports);
+    }
+    let loses_challenge = present == Certificate::Acme && !uses_port_80(old) && old_port == DERP_PORT_DEFAULT && port != old_port;
+    if loses_challenge && !use_acme(config, &mut ports) {
+        return Err(no_acme_port());
+    }
+    // A new name gets a new self-signed certificate, with another pin.
+    let is_tied_to_host =
+        present == Certificate::SelfSigned || old.get(key::ADVERTISE_CERT_NAME) == old.get(key::ADVERTISE_HOST_NAME);
+    if is_tied_to_host && !config.has_same_value(old, key::ADVERTISE_HOST_NAME.name) {
+        config.remove(key::ADVERTISE_CERT_NAME);
+    }
+    Ok(())
+}
+
+/// Without an option, the source changes only between an address and a name.
+fn default_source(config: &Config, old: &Config, origin: &str) -> Certificate {
+    let was_chosen = origin.split(' ').any(|word| word == "--self-signed");
+    match source(old) {
+        Certificate::SelfSigned if has_name(config) && !has_name(old) && !was_chosen => Certificate::Automatic,
+        Certificate::SelfSigned if has_name(config) => {
+            note("the certificate stays self-signed; --acme gets one from Let's Encrypt");
+            Certificate::SelfSigned
+        }
+        Certificate::Acme if !has_name(config) && has_name(old) => Certificate::SelfSigned,
+        present => present,
+    }
+}
+
+pub(super) fn uses_port_80(config: &Config) -> bool {
+    config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01")
+}
+
+fn remove_source(config: &mut Config, present: &Certificate) {
+    if *present == Certificate::Proxy {
+        config.remove(key::ADVERTISE_DERP_PORT);
+        config.remove(key::DERP_PLAIN_HTTP_LISTEN);
+        config.remove(key::DERP_PLAIN_HTTP_SERVES_DERP);
+        config.remove(key::HTTP_TRUSTED_PROXIES);
+    } else if uses_port_80(config) && config.get(key::ADVERTISE_CAN_PORT80) != Some(true) {
+        config.remove(key::DERP_PLAIN_HTTP_LISTEN);
+    }
+    config.remove(key::ADVERTISE_CERT_NAME);
+    config.remove(key::TLS_ACME);
+    config.remove(key::TLS_CERT_FILE);
+    config.remove(key::TLS_KEY_FILE);
+    config.remove(key::TLS_SELF_SIGNED);
+}
+
+/// Checks what `causewayd --check` does not: that the certificate is for the host, and that the service can read its files.
+pub(super) async fn check_files(old: &Config, new: &Config, installation: &Installation) -> Result<(), Failure> {
+    let Certificate::Files { cert_file, key_file } = source(new) else { return Ok(()) };
+    let are_new = source(old) != source(new);
+    let host = new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
+    let is_new_pair = are_new || !new.has_same_value(old, key::ADVERTISE_HOST_NAME.name);
+    if is_new_pair && new.get(key::ADVERTISE_CERT_NAME).is_none() && is_for_another_host(&cert_file, &host) {
+        return Err(Failure::Usage(format!(
+            "the certificate in {} is not for {host}: pass one that is with --cert-file and --key-file, or use --acme or --self-signed",
+            cert_file.display()
+        )));
+    }
+    if !are_new || !installation.has_systemd() {
+        return Ok(());
+    }
+    // The unit gives this directory to the service at each start.
+    let own_dir = installation.file.with_file_name("");
+    for file in [cert_file, key_file] {
+        let target = file.canonicalize().unwrap_or_else(|_| file.clone());
+        if !target.starts_with(&own_dir) && is_hidden_from_service(&target).await {
+            return Err(Failure::Usage(format!("the service cannot read {}: copy it to {}", file.display(), own_dir.display())));
+        }
+    }
+    Ok(())
+}
+
+fn is_for_another_host(cert_file: &Path, host: &str) -> bool {
+    let Ok(pem) = input::read_string(cert_file) else { return false };
+    let Ok(name) = ServerName::try_from(host) else { return false };
+    let mut chain = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    chain.all(|der| ParsedCertificate::try_from(&der).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_err()))
+}
+
+async fn is_hidden_from_service(file: &Path) -> bool {
+    if HIDDEN_DIRS.iter().any(|dir| file.starts_with(dir)) {
+        return true;
+    }
+    let test = Command::new("runuser").args(["-u", "causeway", "--", "test", "!", "-r"]).arg(file).output().await;
+    test.is_ok_and(|output| output.status.success())
+}

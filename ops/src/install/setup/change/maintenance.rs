@@ -1,0 +1,46 @@
+//! Keeps a restart out of other operators' maintenance.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_rpc::wire::v1::DrainStage;
+use tokio::time::{Instant, sleep};
+
+use crate::base::failure::Failure;
+use crate::base::output::{News, one_line};
+use crate::base::quote;
+use crate::client::api::Operator;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Long enough for the lease of a node that has just returned to end.
+const TURN_WAIT: Duration = Duration::from_secs(15);
+
+/// Waits until a restart disturbs nobody's maintenance.
+pub(super) async fn await_turn(operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
+    let deadline = Instant::now() + wait.min(TURN_WAIT);
+    let mut news = News::default();
+    while let Some((node, why)) = maintenance(operator).await? {
+        let obstacle = one_line(&format!("{node} is in maintenance ({why})"));
+        if Instant::now() >= deadline {
+            let node = quote::operand(&node);
+            return Err(anyhow!("{obstacle}: wait until that has ended, or end it with `causeway node undrain {node}`").into());
+        }
+        news.tell(format!("waiting: {obstacle}"));
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// The name of a node in maintenance, and the reason.
+async fn maintenance(operator: &mut Operator) -> Result<Option<(String, String)>, Failure> {
+    let own = operator.drain_status("").await?;
+    let fleet = operator.cluster_status().await?;
+    let (id, why) = match fleet.leases.iter().find(|lease| lease.node_id != own.node_id) {
+        // A restart would end this drain.
+        _ if own.stage() != DrainStage::Serving => (own.node_id, own.why),
+        Some(lease) => (lease.node_id, lease.why.clone()),
+        None => return Ok(None),
+    };
+    let mut nodes = fleet.nodes.into_iter().filter_map(|summary| summary.node);
+    Ok(nodes.find(|node| node.node_id == id).map(|node| (node.name, why)))
+}
