@@ -22,7 +22,7 @@ use tonic::Code;
 use super::checked::Objection;
 use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
-use crate::error::AdminError;
+use crate::error::{AdminError, Fatal};
 use crate::level::Feature;
 use crate::peers::ChannelUse;
 use crate::raft::NotDone;
@@ -71,12 +71,14 @@ fn means(change: Change) -> Means {
     }))
 }
 
-/// Whether the leader takes it, unsigned, of `from` only if that votes. What the fleet lacks may come from any node, and each may ask for its own lease.
+/// Whether the leader takes it, unsigned, of `from` only if that votes. What the fleet lacks may come from any node, and each may ask for its own lease
+/// or eviction.
 pub(super) fn is_for_voters(change: &Change, from: NodeId) -> bool {
     match change {
         Change::FirstSecret(_) => false,
         Change::Tokens(change) => !tokens::is_redemption(change),
         Change::Lease(lease) => lease.node_id != from.0,
+        Change::EvictNode(node) => *node != from.0,
         _ => true,
     }
 }
@@ -172,6 +174,11 @@ impl Fleet {
         if answer.is_err() && evicts == Some(leader) && self.learns_of_eviction(leader).await {
             return Ok(());
         }
+        // The leader may close the connections of an evicted node before it has answered.
+        let is_unanswered = answer.as_ref().is_err_and(|status| status.code() != Code::FailedPrecondition);
+        if is_unanswered && evicts == Some(self.own.id()) && self.learns_of_own_eviction().await {
+            return Ok(());
+        }
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
             // All that it refuses of these it refuses otherwise.
             Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
@@ -212,6 +219,12 @@ impl Fleet {
     async fn learns_of_eviction(&self, node: NodeId) -> bool {
         let mut state = self.consensus.machine().subscribe();
         let evicted = state.wait_for(|state| state.fleet.evicted.contains_key(&node));
+        tokio::time::timeout(PROPOSE_TIMEOUT, evicted).await.is_ok()
+    }
+
+    async fn learns_of_own_eviction(&self) -> bool {
+        let mut fatal = self.fatal.subscribe();
+        let evicted = fatal.wait_for(|reason| *reason == Some(Fatal::Evicted));
         tokio::time::timeout(PROPOSE_TIMEOUT, evicted).await.is_ok()
     }
 

@@ -1,5 +1,7 @@
 //! `causeway node drain`, `undrain` and `leave`.
 
+mod votes;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,8 +26,8 @@ use crate::client::api::{Operator, receive};
 use crate::client::connection::{DEFAULT_TIMEOUT, Settings, Target};
 use crate::client::names::{Names, node_id_text};
 
-/// The feature level from which any node forwards a signed change.
-const SIGNED_CHANGES_LEVEL: u32 = 6;
+/// A drain and a change of voters may each be followed by an election.
+const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
 /// With `1`, nobody needs to leave: the whole fleet goes.
 const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
@@ -243,39 +245,52 @@ async fn try_to_leave(
         wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
         return Ok(Left::Emptied);
     }
-    check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
-    // The eviction would be refused, but only after the drain has disconnected the clients.
-    if fleet.voters == [record.node_id] && names.0.len() <= 2 {
-        let remedy = match names.0.len() {
-            2 => "first move its vote with `causeway cluster voters OTHER-NODE`",
-            _ => "it is the last node, so stop its service instead",
-        };
-        return Err(anyhow::anyhow!(
-            "removing {}, the only voter, would leave the fleet without a quorum: {remedy}",
-            record.name
-        )
-        .into());
-    }
+    votes::check(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &record).await?;
     let mut started_drain = false;
     if summary.heard {
         let before = operator.drain_status(&node_id_text(record.node_id)).await?;
         started_drain = before.stage() == v1::DrainStage::Serving;
         // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
         let reason = if started_drain { reason } else { before.reason() };
+        let without_lease = how.without_lease || votes::may_skip_lease(&mut operator, &record).await?;
+        let how = DrainArgs { without_lease, ..how.clone() };
         let drained = drain_to_leave(&mut operator, &record, reason, &how, patience).await;
         *answered = Instant::now();
         drained?;
     }
     warn_unless_handed_over(&operator, &record).await;
-    let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: summary.heard, ..Default::default() };
-    let evicted = operator.evict_node(evict).await;
-    if started_drain && evicted.as_ref().is_err_and(|refused| refused.code() == tonic::Code::FailedPrecondition) {
+    let removed = remove(&mut operator, &record, summary.heard).await;
+    if started_drain && removed.is_err() {
         match operator.undrain(NodeId(record.node_id)).await {
             Ok(_) => note(&format!("{} stays in the fleet and accepts clients again", record.name)),
-            Err(error) => note(&format!("{} is still drained: {}", record.name, error.message())),
+            Err(error) => note(&format!("{} may still be drained: {}", record.name, error.message())),
         }
     }
-    Ok(evicted.map(|_| Left::Now)?)
+    removed.map(|()| Left::Now)
+}
+
+/// Votes move only now, so that a refused or undone drain leaves them as they were.
+async fn remove(operator: &mut Operator, record: &v1::NodeRecord, is_running: bool) -> Result<(), Failure> {
+    let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: is_running, ..Default::default() };
+    let deadline = Instant::now() + ELECTION_WAIT;
+    loop {
+        let attempt = async {
+            votes::hand_over(operator, record).await?;
+            // The connected node may learn of the new voters after the leader.
+            while is_needed(&operator.cluster_status().await?, record.node_id) && Instant::now() < deadline {
+                sleep(ASK_INTERVAL).await;
+            }
+            match operator.evict_node(evict.clone()).await {
+                // An attempt that timed out has taken effect.
+                Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
+                answer => answer.map(drop).map_err(Failure::from),
+            }
+        };
+        match attempt.await {
+            Err(Failure::Unreachable(_)) if is_running && Instant::now() < deadline => sleep(ASK_INTERVAL).await,
+            done => return done,
+        }
+    }
 }
 
 async fn drain_to_leave(
@@ -294,22 +309,6 @@ async fn drain_to_leave(
 /// Whether the fleet says that no node ever had this name or id. Older releases do not say.
 async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
     operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
-}
-
-/// Fails if the node `asked` would not forward an eviction.
-async fn check_may_evict(operator: &mut Operator, fleet: &v1::ClusterStatus, asked: u64, names: &Names) -> Result<(), Failure> {
-    if fleet.voters.contains(&asked) || (fleet.feature_level >= SIGNED_CHANGES_LEVEL && operator.signer(false).await?.is_some()) {
-        return Ok(());
-    }
-    let voters: Vec<String> = fleet.voters.iter().map(|voter| names.of(*voter)).collect();
-    let text = format!(
-        "nothing was changed: {} does not vote, so it cannot remove a node; run the command at {}, or pass --ends and then stop \
-         the leaving node",
-        names.of(asked),
-        voters.join(" or ")
-    );
-    // The exit code of the node's own refusal. As `Unreachable`, --unreachable would take the fleet for gone.
-    Err(Failure::Other { code: 4, text })
 }
 
 /// Returns when the node may end without taking the fleet's majority with it.

@@ -42,7 +42,7 @@ async fn wait_fenced(cluster: &Cluster) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_drain_or_leave_names_its_cause_and_changes_nothing() -> anyhow::Result<()> {
     let (cluster, leave) = (two_nodes().await?, ["node", "leave", "a-2"]);
-    failed(&cluster.causeway("a-2", &leave).await?, 4, &["nothing was changed", "run the command at a-1"])?;
+    failed(&cluster.causeway("a-2", &["node", "leave", "a-1"]).await?, 4, &["nothing was changed", "run the command at a-1"])?;
     ensure!(stage(&cluster, "a-2").await? == DrainStage::Serving);
     failed(&cluster.causeway("a-1", &["node", "leave", "a-22"]).await?, 3, &["a-22"])?;
 
@@ -55,8 +55,6 @@ async fn a_refused_drain_or_leave_names_its_cause_and_changes_nothing() -> anyho
     cluster.causeway_json("a-1", &["local", "init", "--state-dir", &state_dir, "--voters", "a-1"]).await?;
     ensure!(cluster.causeway_json("a-1", &["cluster", "status"]).await?["join_policy"] == "closed");
 
-    // The eviction of the only voter is refused before its drain.
-    failed(&cluster.causeway("a-1", &["node", "leave", "a-1"]).await?, 1, &["the only voter", "causeway cluster voters"])?;
     let client = TestClient::connect(&cluster, "a-1").await?;
 
     cluster.causeway_json("a-1", &["node", "drain", "a-2", "--why", "a new disk", "--wait", "60s"]).await?;
@@ -64,10 +62,16 @@ async fn a_refused_drain_or_leave_names_its_cause_and_changes_nothing() -> anyho
     failed(&second, 1, &["a-2 is already in maintenance (a new disk), started by ", "uid"])?;
     let no_capacity = cluster.causeway("a-1", &["node", "drain", "a-1"]).await?;
     failed(&no_capacity, 1, &["`a-2` is in maintenance (a new disk)"])?;
+    failed(&cluster.causeway("a-1", &["node", "leave", "a-1"]).await?, 1, &["`a-2` is in maintenance (a new disk)"])?;
+    ensure!(cluster.causeway_json("a-1", &["cluster", "status"]).await?["voters"] == serde_json::json!(["a-1"]));
     drop(client);
 
     ensure!(cluster.causeway_json("a-1", &leave).await?["how"] == "now");
     ensure!(cluster.causeway_json("a-1", &leave).await?["how"] == "already");
+
+    // The eviction of the last node is refused before its drain.
+    failed(&cluster.causeway("a-1", &["node", "leave", "a-1"]).await?, 1, &["the only voter", "stop its service"])?;
+    ensure!(stage(&cluster, "a-1").await? == DrainStage::Serving);
     cluster.finish(&["a-1"], &Expected::default().line("evicted")).await
 }
 
