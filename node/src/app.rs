@@ -144,7 +144,10 @@ async fn live<H: Host>(
     let listeners = Listeners::bind(if may_have_policy { &closed } else { &config }, &source, mesh_port, host.derp_listener())?;
     let metrics_bound = listeners.bound.get(METRICS);
     let (reload, mut reloads) = ReloadHandle::new();
-    let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload).await?;
+    let for_backups = source.clone();
+    let read_config = Arc::new(move || for_backups.text());
+    let mut node =
+        Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload, read_config).await?;
     // Only now does this process own the data directory.
     if let Some(bound) = metrics_bound {
         metrics_address::remember(&config, bound);

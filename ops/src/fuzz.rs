@@ -8,11 +8,12 @@ use crate::base::{quote, text};
 use crate::cli::args;
 use crate::install::machine::spec::NodeWanted;
 use crate::install::{derper, guard, local};
-use crate::operate::policy;
+use crate::operate::{backup, policy};
 use crate::publish::{headscale, tailscale};
 
 pub const TARGETS: &[(&str, Target)] = &[
     ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
+    ("backup_file", |data| drop(backup::Backup::parse(&String::from_utf8_lossy(data)))),
     ("derper_command", |data| drop(derper::Flags::parse(&[String::from_utf8_lossy(data).into_owned()]))),
     ("headscale_config", |data| headscale_config(&String::from_utf8_lossy(data))),
     ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),

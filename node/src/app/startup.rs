@@ -36,7 +36,7 @@ use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
     BackupService, ConfigurationService, KeyFiles, ListDependents, MaintenanceService, NetworksService, OperatorParts,
-    OperatorService, ReloadHandle, TokenPort, TunnelsService, Tx3Service,
+    OperatorService, ReadConfig, ReloadHandle, TokenPort, TunnelsService, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::{Handover, Owner, Usage, Wire};
@@ -115,7 +115,7 @@ struct Core {
 
 impl Startup<'_> {
     /// Starts the node and serves `listeners`.
-    pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle) -> anyhow::Result<Node> {
+    pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle, read_config: ReadConfig) -> anyhow::Result<Node> {
         let core = self.core(&listeners.bound).await?;
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
         let links = Links::start(&self.config.node.data_dir, &core.control, Arc::clone(&core.policy.admission), &context);
@@ -141,7 +141,12 @@ impl Startup<'_> {
         let reload = reload.under(core.policy.subscribe());
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let key_files = Arc::new(self.key_files());
-        let backup = BackupService { files: Arc::clone(&key_files), others: OtherNodes::new(&core.control) };
+        let backup = BackupService {
+            read_config,
+            mesh_keys: core.control.mesh_keys.clone(),
+            files: Arc::clone(&key_files),
+            others: OtherNodes::new(&core.control),
+        };
         context.handles.register(backup.clone());
         let routes = mesh_routes(&core, &operator_parts, monitor, backup).add_service(links.server());
         let drain = operator_parts.drain.clone();

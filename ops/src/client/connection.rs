@@ -39,7 +39,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the answer to that ping may take.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
-const SERVER_NAME: &str = "node.causeway.internal";
+pub(crate) const SERVER_NAME: &str = "node.causeway.internal";
 
 /// Options that every command accepts. A flag overrides the environment, which overrides the configuration file.
 #[derive(Debug, Clone, Default, Args)]

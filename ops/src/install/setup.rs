@@ -13,5 +13,6 @@ mod ports;
 pub(crate) mod proxy;
 mod region_id;
 mod regions;
+pub(crate) mod restore;
 mod snapshot;
 mod verify;

@@ -1,6 +1,10 @@
 //! `causeway cluster backup` and `restore`: a fleet's settings in a file, with its secrets sealed.
 
+mod keys;
+mod passphrase;
 mod sealed;
+#[cfg(target_os = "linux")]
+pub(crate) mod unsealed;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -10,9 +14,10 @@ use causeway_proto::time::unix_us;
 use causeway_rpc::wire::v1;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
+use keys::Keys;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use sealed::{Outcome, Restorer, Sealed};
+use sealed::{Export, Outcome, Restorer, Sealed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -28,13 +33,16 @@ use crate::operate::members::is_closed;
 use crate::publish::settings::MapSettings;
 pub(crate) use sealed::Selection;
 
-/// Of the file. One without sealed items has version 1, so that older releases read it.
-const VERSION: u32 = 2;
+/// Of the file. Without the mesh key it has version 2, and without sealed items 1, so that older releases read it.
+const VERSION: u32 = 3;
+/// Comments, which older releases ignore. A file with the first but not the last is truncated.
+const FIRST_LINE: &str = "# Start of the backup.";
+const LAST_LINE: &str = "# End of the backup.";
 /// Below this feature level, a fleet can be rolled back to a release that reads only version 1.
 const SEALED_LEVEL: u32 = 7;
 const SEALED_ITEMS: &str = "the policy, link tokens, invitations, relay keys and self-signed certificates";
 const NEVER_INCLUDED: &str =
-    "the mesh key, the operator CA's key, the nodes' configuration files, CA-issued certificates, usage and events";
+    "the operator CA's key, the files that a configuration names, CA-issued certificates, usage and events";
 /// How long a backup waits for the node to catch up with the leader.
 const CONFIRM_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,11 +52,11 @@ const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so 
 /// The file, TOML.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Backup {
+pub(crate) struct Backup {
     version: u32,
     /// Of the fleet that it is from.
     #[serde(default)]
-    fleet_id: String,
+    pub(crate) fleet_id: String,
     join: JoinPolicy,
     /// Certificate, PEM; left out: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -59,10 +67,75 @@ struct Backup {
     /// What the backup should have had, and lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
+    /// Encrypted with a passphrase.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mesh_keys: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sealed: Vec<Sealed>,
     /// Required and last, so that a file which is cut off before it is refused.
     derp_map: MapSettings,
+}
+
+impl Backup {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        if text.trim().is_empty() {
+            return Err("is empty: expected a file from `causeway cluster backup`".to_owned());
+        }
+        if text.starts_with(FIRST_LINE) && !text.contains(LAST_LINE) {
+            return Err(format!("is truncated: it should end with [derp_map] and the line `{LAST_LINE}`; use another copy"));
+        }
+        let backup: Self = text::parse_toml(text)?;
+        if !(1..=VERSION).contains(&backup.version) {
+            return Err(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version));
+        }
+        Ok(backup)
+    }
+
+    /// DER, or empty.
+    fn operator_ca(&self) -> Result<Vec<u8>, String> {
+        match self.operator_ca.as_str() {
+            "" => Ok(Vec::new()),
+            pem => Ok(CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| format!("operator_ca: {error}"))?.to_vec()),
+        }
+    }
+
+    /// The given key, or else those in the backup `file`, if any.
+    fn keys(&self, file: &Path, given: &KeyArgs) -> Result<Keys, Failure> {
+        if let Some(key_file) = &given.mesh_key_file {
+            return Keys::from_file(key_file);
+        }
+        let Some(encrypted) = &self.mesh_keys else { return Ok(Keys::default()) };
+        let keys = Keys::decrypt(encrypted, passphrase::read(given.passphrase_file.as_deref())?);
+        keys.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
+    }
+}
+
+/// The flags of `cluster backup`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Contents {
+    /// Leave out everything that is sealed. Every release can restore such a backup, without the mesh key.
+    #[arg(long)]
+    settings_only: bool,
+    /// Include the mesh key under a passphrase, so that `causeway init --restore` needs no other file.
+    #[arg(long, conflicts_with = "settings_only")]
+    with_key: bool,
+    /// Read the passphrase from the first line of this file [default: ask twice].
+    #[arg(long, value_name = "FILE", requires = "with_key")]
+    passphrase_file: Option<PathBuf>,
+    /// Take the mesh key from this file; needed with --endpoint, and with a node before 0.4.0.
+    #[arg(long, value_name = "FILE", requires = "with_key")]
+    mesh_key_file: Option<PathBuf>,
+}
+
+/// Where a restore gets the key of a backup.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeyArgs {
+    /// The key that sealed the backup: the mesh key of that time, or a standalone node's standalone.key.
+    #[arg(long, value_name = "FILE")]
+    mesh_key_file: Option<PathBuf>,
+    /// Use the key in a backup from --with-key, whose passphrase is the first line of this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "mesh_key_file")]
+    passphrase_file: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
@@ -71,6 +144,7 @@ struct Saved<'a> {
     /// A quorum confirmed that the settings are current.
     confirmed: bool,
     left_out: &'a [String],
+    with_key: bool,
 }
 
 #[derive(Serialize)]
@@ -82,7 +156,10 @@ struct Restored {
     outcome: Outcome,
 }
 
-pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let Contents { settings_only, with_key, .. } = *contents;
+    let given_key = contents.mesh_key_file.as_deref().map(Keys::from_file).transpose()?;
+    let passphrase = if with_key { Some(passphrase::choose(contents.passphrase_file.as_deref())?) } else { None };
     let mut operator = settings.open().await?;
     let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
     let status = operator.cluster_status().await?;
@@ -91,20 +168,36 @@ pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, 
     }
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
-    let earlier = earlier_items(file, &status.fleet_id)?;
-    let (sealed, left_out) = if settings_only {
-        (Vec::new(), Vec::new())
+    let earlier = earlier_backup(file, &status.fleet_id)?;
+    let Export { mut sealed, left_out, keys, key_file } = if settings_only {
+        Export::default()
     } else {
-        sealed::export(&settings.open_for_replication().await?, earlier.as_deref().unwrap_or_default()).await?
+        let earlier_items = earlier.as_ref().map_or(&[][..], |earlier| &earlier.sealed);
+        sealed::export(&settings.open_for_replication().await?, earlier_items, with_key && given_key.is_none()).await?
     };
-    let is_too_new = !sealed.is_empty() && status.feature_level < SEALED_LEVEL;
+    let may_roll_back = status.feature_level < SEALED_LEVEL;
+    if may_roll_back && !with_key && sealed.iter().all(Sealed::is_setup) {
+        sealed.clear();
+    }
+    let mesh_keys = match passphrase {
+        Some(passphrase) => Some(checked_keys(given_key.or(keys), &sealed)?.encrypt(passphrase)?),
+        None => None,
+    };
+    let version = match (with_key, sealed.is_empty()) {
+        (true, _) => VERSION,
+        (false, false) => 2,
+        (false, true) => 1,
+    };
+    let is_too_new = version > 1 && may_roll_back;
     match earlier {
-        Some(items) if items.is_empty() && is_too_new => copy_aside(file, "was a backup that earlier releases can restore")?,
-        Some(items) if !items.is_empty() && settings_only => copy_aside(file, "had sealed items")?,
+        Some(old) if old.mesh_keys.is_some() && !with_key => copy_aside(file, "had the mesh key")?,
+        Some(old) if old.version == 1 && is_too_new => copy_aside(file, "was a backup that earlier releases can restore")?,
+        Some(old) if !old.sealed.is_empty() && settings_only => copy_aside(file, "had sealed items")?,
         _ => {}
     }
     let backup = Backup {
-        version: if sealed.is_empty() { 1 } else { VERSION },
+        version,
+        mesh_keys,
         left_out: if sealed.is_empty() { Vec::new() } else { left_out.clone() },
         sealed,
         fleet_id: status.fleet_id,
@@ -117,9 +210,13 @@ pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, 
     let now = timestamp(unix_us(SystemTime::now()));
     let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
     let header = format!(
-        "# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."
+        "# Written by `causeway cluster backup` at {now} UTC, for `causeway init --restore` or `cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."
     );
-    write_atomically(file, &format!("{header}\n{warning}{text}"), 0o644)?;
+    write_atomically(
+        file,
+        &format!("{FIRST_LINE}\n{header}\n{warning}{text}{LAST_LINE}\n"),
+        if with_key { 0o600 } else { 0o644 },
+    )?;
     if !confirmed {
         note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
     }
@@ -133,18 +230,40 @@ pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, 
         note(&format!("not included, because of --settings-only: {SEALED_ITEMS}"));
     }
     left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
+    if !with_key && !backup.sealed.is_empty() {
+        let key = if key_file.is_empty() { "the mesh key (usually /etc/causeway/mesh.key)" } else { &key_file };
+        note(&format!("restoring a lost server also needs {key}: keep a copy elsewhere, or take the backup with --with-key"));
+    }
     note(&format!("not included: {NEVER_INCLUDED}"));
-    Ok(output.one(&Saved { file, confirmed, left_out: &left_out }, || format!("{}\n", file.display()))?)
+    Ok(output.one(&Saved { file, confirmed, left_out: &left_out, with_key }, || format!("{}\n", file.display()))?)
 }
 
-/// The sealed items in `file`, if it is a backup of this fleet. Any other content is first copied aside: a scheduled backup of a
+/// Fails unless a restore could unseal the backup with `keys`.
+fn checked_keys(keys: Option<Keys>, sealed: &[Sealed]) -> anyhow::Result<Keys> {
+    let keys = keys.context("--with-key: this node runs a release before 0.4.0; upgrade it, or add --mesh-key-file")?;
+    let items = sealed::decode(sealed).map_err(anyhow::Error::msg)?;
+    let unreadable: Vec<_> = items.iter().filter(|item| keys.unseal(item).is_none()).collect();
+    for item in &unreadable {
+        anyhow::ensure!(
+            !item.node.is_empty() && unreadable.len() < items.len(),
+            "no backup was written, because the fleet seals with another key: check --mesh-key-file, or finish the key rotation"
+        );
+        note(&format!(
+            "warning: the {} of node `{}` is sealed with an earlier mesh key, which is not included",
+            item.kind, item.node
+        ));
+    }
+    Ok(keys)
+}
+
+/// The backup of this fleet in `file`, if any. Any other content is first copied aside: a scheduled backup of a
 /// rebuilt fleet must not destroy the one that it is to be restored from.
-fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Option<Vec<Sealed>>> {
+fn earlier_backup(file: &Path, fleet_id: &str) -> anyhow::Result<Option<Backup>> {
     if !replaceable(file)?.metadata().is_ok_and(|metadata| metadata.len() > 0) {
         return Ok(None);
     }
     if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
-        return Ok(Some(earlier.sealed));
+        return Ok(Some(earlier));
     }
     copy_aside(file, "was not a backup of this fleet")?;
     Ok(None)
@@ -187,18 +306,11 @@ async fn catch_up(operator: &mut Operator) -> bool {
     false
 }
 
-fn read(file: &Path) -> Result<Backup, Failure> {
+pub(crate) fn read(file: &Path) -> Result<Backup, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let text = text::read_at_most(file, text::WITH_POLICY_LEN_MAX)
         .map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
-    if text.trim().is_empty() {
-        return Err(wrong("is empty: expected a file from `causeway cluster backup`".to_owned()));
-    }
-    let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
-    if !(1..=VERSION).contains(&backup.version) {
-        return Err(wrong(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version)));
-    }
-    Ok(backup)
+    Backup::parse(&text).map_err(wrong)
 }
 
 pub(crate) async fn restore(
@@ -210,11 +322,11 @@ pub(crate) async fn restore(
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let backup = read(file)?;
     let sealed = if selection.settings_only { &[][..] } else { &backup.sealed };
-    let restorer = Restorer::new(sealed, &selection).map_err(wrong)?;
-    let ca = match backup.operator_ca.as_str() {
-        "" => Vec::new(),
-        pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
-    };
+    // The fleet usually has the key, so this asks for no passphrase.
+    let is_key_given = selection.key.mesh_key_file.is_some() || selection.key.passphrase_file.is_some();
+    let keys = if is_key_given { backup.keys(file, &selection.key)? } else { Keys::default() };
+    let restorer = Restorer::new(sealed, &keys, &selection).map_err(wrong)?;
+    let ca = backup.operator_ca().map_err(wrong)?;
     let mut operator = settings.open().await?;
     let fleet = operator.cluster_status().await?;
     let is_whole = selection.node.is_none();
@@ -236,7 +348,7 @@ pub(crate) async fn restore(
             quote::path(file)
         ));
     }
-    if backup.sealed.is_empty() {
+    if backup.sealed.iter().all(Sealed::is_setup) {
         note("the backup has no policy, invitations, relay key or certificates");
     } else if selection.settings_only {
         note(&format!("not restored, because of --settings-only: {SEALED_ITEMS}"));
@@ -297,4 +409,18 @@ async fn restore_settings(
     }
     applied?;
     Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WHOLE: &str = include_str!("../../fuzz/corpus/backup_file/with-key");
+
+    proptest::proptest! {
+        #[test]
+        fn a_backup_that_is_cut_anywhere_is_refused(len in 0..WHOLE.trim_end().len()) {
+            assert!(Backup::parse(WHOLE).is_ok() && Backup::parse(&WHOLE[..len]).is_err());
+        }
+    }
 }

@@ -17,6 +17,10 @@ pub const EMBEDDED: &str = "fleet:";
 pub const POLICY_ITEM: &str = "policy";
 pub const TUNNELS_ITEM: &str = "tunnels";
 pub const LINKS_ITEM: &str = "link tokens";
+/// Two kinds that belong to a node.
+pub const CERTIFICATE_ITEM: &str = "certificate";
+pub const SETUP_ITEM: &str = "setup";
+pub const SETUP_VERSION: u32 = 1;
 
 /// Checks the size of a policy with its files.
 ///

@@ -26,7 +26,8 @@ const INPUTS: [&str; 4] = ["bad-huge", "bad-device", "bad-fifo", "bad-directory"
 const PREPARE: &str = "umask 077; truncate -s 8G bad-huge; mknod bad-device c 1 5; mkfifo bad-fifo; mkdir bad-directory
     causeway mesh-key new mesh.key; causeway operator-ca new --dir .; causeway operator-ca issue user --role operator --dir .
     echo '[admission]' >policy.toml; causeway tunnel enable; causeway tunnel invite user | causeway login
-    causeway cluster backup backup.toml; causeway derpmap -o json >map.json; printf %064d 1 >nonce
+    causeway cluster backup backup.toml --with-key --passphrase-file mesh.key
+    causeway derpmap -o json >map.json; printf %064d 1 >nonce
     causeway token join | grep -o 'cwj1:[^ ]*' >token";
 
 const CONFINE: &str = "mount --bind . . && cd \"$PWD\" && mount -o remount,bind,ro / && mount -t tmpfs none /run && ip link set lo up \
@@ -56,8 +57,13 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("causeway --cert", "--endpoint 127.0.0.1:1 --key user-key.pem --ca operator-ca.pem status"),
     ("causeway --key", "--endpoint 127.0.0.1:1 --cert user.pem --ca operator-ca.pem status"),
     ("causeway --ca", "--endpoint 127.0.0.1:1 --cert user.pem --key user-key.pem status"),
-    ("init --cert-file", "--open --key-file user-key.pem --dir node --dry-run"),
-    ("init --key-file", "--open --cert-file user.pem --dir node --dry-run"),
+    ("init --cert-file", "127.0.0.1 --open --key-file user-key.pem --dir node --dry-run"),
+    ("init --key-file", "127.0.0.1 --open --cert-file user.pem --dir node --dry-run"),
+    ("init --restore", "--dir node --dry-run"),
+    ("init --mesh-key-file", "--restore backup.toml --dir node --dry-run"),
+    ("init --passphrase-file", "--restore backup.toml --dir node --dry-run"),
+    ("backup --mesh-key-file", "--with-key"),
+    ("backup --passphrase-file", "--with-key"),
     ("join --cert-file", "--region a --key-file user-key.pem --dir node --dry-run"),
     ("join --key-file", "--region a --cert-file user.pem --dir node --dry-run"),
     ("causeway upgrade FILE", "--ssh 127.0.0.1"),

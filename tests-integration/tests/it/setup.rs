@@ -8,7 +8,9 @@ mod link_reports;
 mod managed;
 mod moved;
 mod neighbours;
+mod purge;
 mod recipes;
+mod restore;
 mod ssh;
 mod stored;
 

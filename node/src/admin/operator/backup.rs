@@ -4,12 +4,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use causeway_control::on_disk;
+use causeway_control::{MeshKeys, on_disk};
 use causeway_proto::id::NodeId;
-use causeway_rpc::policy::{MESSAGE_LEN_MAX, POLICY_ITEM};
+use causeway_rpc::policy::{CERTIFICATE_ITEM, MESSAGE_LEN_MAX, POLICY_ITEM, SETUP_ITEM, SETUP_VERSION};
 use causeway_rpc::wire::backup::backup_client::BackupClient;
 use causeway_rpc::wire::backup::backup_server::{Backup, BackupServer};
-use causeway_rpc::wire::backup::{ExportRequest, Exported, Restoration, RestoreRequest, Restored};
+use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration, RestoreRequest, Restored, Setup};
 use causeway_rpc::wire::policy::{Content, Missing};
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
@@ -19,12 +19,11 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::policy::sort_out;
+use super::server::Caller;
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, OtherNodes};
 use crate::admin::policy::Enforcer;
 use crate::server::certificates::self_signed;
-
-const CERTIFICATE: &str = "certificate";
 
 /// The keys that a node generates itself, and that its clients pin.
 #[derive(Debug)]
@@ -42,7 +41,8 @@ pub(crate) struct KeyFiles {
 impl KeyFiles {
     fn by_kind(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
         let certificate = self.certificate.as_ref().map(|(file, _)| file);
-        let all = [(CERTIFICATE, certificate), ("relay key", Some(&self.relay_key)), ("server key", self.server_key.as_ref())];
+        let all =
+            [(CERTIFICATE_ITEM, certificate), ("relay key", Some(&self.relay_key)), ("server key", self.server_key.as_ref())];
         all.into_iter().filter_map(|(kind, file)| Some((kind, file?)))
     }
 
@@ -50,7 +50,7 @@ impl KeyFiles {
     fn replace(&self, kind: &str, value: &[u8]) -> Result<bool, String> {
         // A node that now gets its certificate elsewhere has no use for the old one.
         let Some((_, file)) = self.by_kind().find(|(known, _)| *known == kind) else { return Ok(false) };
-        if let (CERTIFICATE, Some((_, names))) = (kind, &self.certificate) {
+        if let (CERTIFICATE_ITEM, Some((_, names))) = (kind, &self.certificate) {
             self_signed::check_names(value, names)?;
         }
         let write = |file: &PathBuf, bytes: &[u8]| {
@@ -65,8 +65,13 @@ impl KeyFiles {
     }
 }
 
+/// Reads the node's configuration. Blocks.
+pub(crate) type ReadConfig = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
 #[derive(Clone)]
 pub(crate) struct BackupService {
+    pub(crate) read_config: ReadConfig,
+    pub(crate) mesh_keys: MeshKeys,
     pub(crate) files: Arc<KeyFiles>,
     pub(crate) others: OtherNodes,
 }
@@ -74,12 +79,15 @@ pub(crate) struct BackupService {
 impl BackupService {
     /// On the mesh port, it answers for this node only.
     pub(crate) fn server(self, parts: Arc<OperatorParts>, is_mesh: bool) -> BackupServer<Serving> {
-        BackupServer::new(Serving { files: self.files, others: self.others, parts, is_mesh })
+        let Self { read_config, mesh_keys, files, others } = self;
+        BackupServer::new(Serving { read_config, mesh_keys, files, others, parts, is_mesh })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
     }
 }
 
 pub(crate) struct Serving {
+    read_config: ReadConfig,
+    mesh_keys: MeshKeys,
     files: Arc<KeyFiles>,
     others: OtherNodes,
     parts: Arc<OperatorParts>,
@@ -87,7 +95,7 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    fn export_files(&self) -> Exported {
+    fn export_files(&self, with_setup: bool) -> Exported {
         let mut exported = Exported::default();
         for (kind, file) in self.files.by_kind() {
             match on_disk(|| input::read(file, input::SMALL)).map(Zeroizing::new) {
@@ -98,7 +106,34 @@ impl Serving {
                 }
             }
         }
+        if with_setup {
+            exported.items.push(self.export_setup());
+        }
         exported
+    }
+
+    fn export_setup(&self) -> Item {
+        let nodes = self.others.all();
+        let members = nodes.iter().filter(|node| node.id() == nodes.own() || node.admitted && !self.is_mesh);
+        let setup = Setup {
+            version: SETUP_VERSION,
+            config: on_disk(&*self.read_config).unwrap_or_default(),
+            members: members.map(|node| node.record.clone()).collect(),
+        };
+        self.parts.admin.seal_item(SETUP_ITEM, &setup.encode_to_vec())
+    }
+
+    /// Only root and the node's user can open the socket, and both can read the key files.
+    fn export_keys(&self, caller: &Caller) -> Result<Vec<String>, Status> {
+        let keys = if caller.local {
+            let (key, next) = self.mesh_keys.given();
+            Ok(std::iter::once(key).chain(next).map(|key| key.expose_hex()).collect())
+        } else {
+            Err(Status::failed_precondition(
+                "the operator port never reveals the mesh key: take the backup on the server or with --ssh, or add --mesh-key-file",
+            ))
+        };
+        audit::record(caller, "export_mesh_key", "for a backup", keys)
     }
 
     fn unseal(&self, restoration: &Restoration) -> Result<Vec<Zeroizing<Vec<u8>>>, Status> {
@@ -169,14 +204,19 @@ impl Serving {
 
 impl Backup for Serving {
     async fn export(&self, request: Request<ExportRequest>) -> Result<Response<Exported>, Status> {
+        let ExportRequest { with_setups, with_keys } = *request.get_ref();
         if self.is_mesh {
-            return self.others.member_behind(&request).map(|_| Response::new(self.export_files()));
+            return self.others.member_behind(&request).map(|_| Response::new(self.export_files(with_setups)));
         }
-        let ask = |_, channel| async move { BackupClient::new(channel).export(ExportRequest {}).await };
+        let mesh_keys = if with_keys { self.export_keys(&Caller::of(&request))? } else { Vec::new() };
+        let ask =
+            |_, channel| async move { BackupClient::new(channel).export(ExportRequest { with_setups, with_keys: false }).await };
         let (answered, missing) = sort_out(self.others.ask_members(BULK, ask).await);
         let key_file = self.files.standalone_key.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
-        let mut all = Exported { items: Vec::new(), missing, key_file };
-        for part in [self.parts.admin.export(), self.export_files()].into_iter().chain(answered.into_iter().map(|(_, part)| part))
+        let mut all = Exported { items: Vec::new(), missing, key_file, mesh_keys };
+        for part in [self.parts.admin.export(), self.export_files(with_setups)]
+            .into_iter()
+            .chain(answered.into_iter().map(|(_, part)| part))
         {
             all.items.extend(part.items);
             all.missing.extend(part.missing);

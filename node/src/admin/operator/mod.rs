@@ -49,7 +49,7 @@ use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::handles::ProtocolHandles;
 
-pub(crate) use backup::{BackupService, KeyFiles};
+pub(crate) use backup::{BackupService, KeyFiles, ReadConfig};
 pub(crate) use drain::{CLIENTS_CHECKED, ListDependents};
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;

@@ -25,6 +25,13 @@ impl Source {
         written.into_iter().filter(|(_, section)| section.get("listen").is_some()).map(|(name, _)| name).collect()
     }
 
+    /// The file as it is now, if it parses. Overrides are merged into it, which drops its comments.
+    pub(in crate::app) fn text(&self) -> Option<String> {
+        let text = config::read(&self.path).ok()?;
+        let (table, _) = config::parse_with_table::<FileConfig>(&self.path, &text, &self.sets).ok()?;
+        Some(if self.sets.is_empty() { text } else { table.to_string() })
+    }
+
     /// Reads everything again. Returns what is to be taken up, with the fields that changed; from then on it is in force.
     ///
     /// # Errors

@@ -19,7 +19,10 @@ causeway init relay.example.com --headscale https://hs.example.com
 causeway init 203.0.113.7 --region fra --tailscale
 
 # Later, move the installed node to another name
-causeway init derp.example.com --headscale https://hs.example.com --yes"
+causeway init derp.example.com --headscale https://hs.example.com --yes
+
+# Rebuild a lost server
+causeway init --restore fleet.backup"
         }
         "join" => {
             r"
@@ -49,7 +52,7 @@ causeway cluster access --join closed
 # Trust a new operator CA as well as the current one
 causeway cluster access --operator-ca new/operator-ca.pem --keep-operator-ca"
         }
-        "cluster backup" => "causeway cluster backup fleet-settings.toml",
+        "cluster backup" => "causeway cluster backup fleet-settings.toml --with-key",
         "cluster restore" => "causeway cluster restore fleet-settings.toml",
         "cluster status" => {
             r"

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::base::values::{ClientArg, any_number, number, parse_wait_healthy};
 use crate::observe::presence::Space;
 use crate::operate::access::JoinPolicy;
-use crate::operate::backup::Selection;
+use crate::operate::backup::{Contents, Selection};
 use crate::operate::leave::DrainArgs;
 use crate::publish::sync::SyncArgs;
 
@@ -69,14 +69,13 @@ pub(crate) enum ClusterCommand {
     },
     /// Save the fleet's settings to a file.
     ///
-    /// The file contains the DERP map settings, the join policy and the operator CA. The policy, invitations, relay keys and
-    /// self-signed certificates are in it too, sealed with the mesh key.
+    /// The file contains the DERP map settings, the join policy and the operator CA. The policy, invitations, relay keys,
+    /// self-signed certificates and the nodes' configuration are in it too, sealed with the mesh key.
     Backup {
         /// File to write; replaced if it exists.
         file: PathBuf,
-        /// Leave out everything that is sealed. Every release can restore such a backup, without the mesh key.
-        #[arg(long)]
-        settings_only: bool,
+        #[command(flatten)]
+        contents: Contents,
     },
     /// Restore the fleet's settings from a backup.
     ///

@@ -9,6 +9,7 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::base::values::{number, parse_duration, parse_set};
+use crate::operate::backup::KeyArgs;
 use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 
 /// Start a relay on this server, as a fleet of one.
@@ -24,10 +25,11 @@ use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 /// A DNS name gets a certificate from Let's Encrypt, whose terms you thereby accept. An address gets a self-signed one.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("admission"))]
+#[command(group = ArgGroup::new("backup").args(["mesh_key_file", "passphrase_file"]).requires("restore"))]
 pub(crate) struct InitArgs {
-    /// The DNS name or IP address at which clients reach this server.
-    #[arg(value_parser = parse_host)]
-    pub(crate) host: String,
+    /// The DNS name or IP address at which clients reach this server [default with --restore: the backup's].
+    #[arg(value_parser = parse_host, required_unless_present = "restore")]
+    host: Option<String>,
     /// Admit the clients of the Headscale server at this URL.
     #[arg(long, value_name = "URL", group = "admission")]
     pub(crate) headscale: Option<String>,
@@ -43,6 +45,25 @@ pub(crate) struct InitArgs {
     pub(crate) allow_http: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    /// Rebuild a lost server from this file of `causeway cluster backup`, when no node of its fleet is left.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) restore: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+    /// The node to restore, if the backup has several.
+    #[arg(long = "node", value_name = "NAME", requires = "restore")]
+    pub(crate) restored_node: Option<String>,
+    /// Restore although a node of the backup's fleet seems to run.
+    #[arg(long, requires = "restore")]
+    pub(crate) force: bool,
+}
+
+#[cfg(target_os = "linux")]
+impl InitArgs {
+    /// Empty only with --restore.
+    pub(crate) fn host(&self) -> &str {
+        self.host.as_deref().unwrap_or_default()
+    }
 }
 
 /// Add this server to a fleet.

@@ -247,7 +247,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                 format!("joining is {}{ca}{changes}", access.join_policy)
             })?)
         }
-        ClusterCommand::Backup { file, settings_only } => backup::save(&file, settings_only, settings, output).await,
+        ClusterCommand::Backup { file, contents } => backup::save(&file, &contents, settings, output).await,
         ClusterCommand::Restore { file, selection } => backup::restore(&file, selection, settings, output).await,
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {

@@ -16,12 +16,8 @@ use crate::install::setup::options::PublicPorts;
 use crate::operate::tokens::{self, JOIN_USES};
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    let admission = match args.headscale.clone() {
-        Some(url) => Admission::Headscale { url, allows_http: args.allow_http },
-        None if args.open => Admission::Everybody,
-        None => Admission::Tailscale,
-    };
-    let request = Request { node: options(&args.host, &args.node), admission, wait: args.node.wait };
+    let admission = admission(args);
+    let request = Request { node: options(args.host(), &args.node), admission, wait: args.node.wait };
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let origin = origin(args);
     let stop = interrupted()?;
@@ -67,7 +63,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
     } else {
         let config = request.configure().await?;
         let text = installation.render(config.clone(), &args.node.set, &origin)?;
-        print_proxy_block(args.node.proxy, &args.host, &config);
+        print_proxy_block(args.node.proxy, args.host(), &config);
         if args.node.dry_run {
             return print_dry_run(&text, output);
         }
@@ -79,7 +75,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
 
 /// The options that decide the result. A rerun is recognised by this text, also across releases, so no part is normalised.
 fn origin(args: &InitArgs) -> String {
-    let mut line = format!("causeway init {}", args.host);
+    let mut line = format!("causeway init {}", args.host());
     if let Some(url) = &args.headscale {
         // The query may be a secret.
         let public = url.split('?').next().unwrap_or_default().trim_end_matches('/');
@@ -139,11 +135,10 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
     let manage =
         if args.tailscale { "" } else { "\nWith --manage, it also configures and restarts Headscale, which failover needs.\n" };
     let admits = if args.open { "It admits everybody." } else { "It refuses strangers." };
-    let acme = if config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01") { "80/tcp, " } else { "" };
-    let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
+    let firewall = firewall(config);
     format!(
         "{relay}
-{admits} In any firewall, open {acme}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.
+{admits} {firewall}
 
 Next, publish it from {place}:
 
@@ -153,4 +148,18 @@ To add a region, run this on another server (valid for an hour and {JOIN_USES} u
 
     causeway join {join} --region CODE"
     )
+}
+
+pub(super) fn admission(args: &InitArgs) -> Admission {
+    match args.headscale.clone() {
+        Some(url) => Admission::Headscale { url, allows_http: args.allow_http },
+        None if args.open => Admission::Everybody,
+        None => Admission::Tailscale,
+    }
+}
+
+pub(super) fn firewall(config: &Config) -> String {
+    let acme = if config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01") { "80/tcp, " } else { "" };
+    let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
+    format!("In any firewall, open {acme}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.")
 }

@@ -33,6 +33,8 @@ pub(crate) mod raft;
 mod refusals;
 mod registered;
 mod rejoin;
+#[cfg(target_os = "linux")]
+mod restore;
 pub(crate) mod routing;
 #[cfg(target_os = "linux")]
 mod setup;
@@ -79,7 +81,10 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
 async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
         #[cfg(target_os = "linux")]
-        Command::Init(args) => init::run(&args, output).await,
+        Command::Init(args) => match &args.restore {
+            Some(file) => Box::pin(restore::run(file, &args, &settings, output)).await,
+            None => init::run(&args, output).await,
+        },
         #[cfg(target_os = "linux")]
         Command::Join(args) => join::run(&args, output).await,
         #[cfg(target_os = "linux")]

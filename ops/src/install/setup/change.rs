@@ -5,11 +5,11 @@
 
 mod address;
 mod comments;
-mod listener;
+pub(super) mod listener;
 mod maintenance;
 mod next_steps;
-mod policy;
-mod reach;
+pub(super) mod policy;
+pub(super) mod reach;
 mod region;
 
 use std::os::unix::fs::PermissionsExt;
@@ -236,22 +236,28 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The configuration with the arguments applied. What they do not mention stays.
+/// As [`with_arguments`], for the installed node.
 async fn edit(node: &Options, installation: &Installation, old: &Config, reach: &Reach<'_>) -> Result<Config, Failure> {
-    let mut new = old.clone();
-    if let Some(name) = &node.name {
-        new.set(key::NAME, name);
-    }
-    region::edit(&mut new, node);
-    address::edit(&mut new, node, reach).await?;
-    listener::edit(&mut new, old, node, &installation.origin().unwrap_or_default(), reach.ports())?;
-    apply_overrides(&mut new, &node.set)?;
+    let new = with_arguments(old, node, &installation.origin().unwrap_or_default(), reach).await?;
     if let Some(fixed) = FIXED_KEYS.into_iter().find(|name| !new.has_same_value(old, name)) {
         return Err(Failure::Usage(format!(
             "`{fixed}` of an installed node cannot change: omit the option that sets it, or add a new node with `causeway join` and \
              remove this one with `causeway node leave`"
         )));
     }
+    Ok(new)
+}
+
+/// The configuration with the arguments applied. What they do not mention stays. `origin` is the previous command.
+pub(super) async fn with_arguments(old: &Config, node: &Options, origin: &str, reach: &Reach<'_>) -> Result<Config, Failure> {
+    let mut new = old.clone();
+    if let Some(name) = &node.name {
+        new.set(key::NAME, name);
+    }
+    region::edit(&mut new, node);
+    address::edit(&mut new, node, reach).await?;
+    listener::edit(&mut new, old, node, origin, reach.ports())?;
+    apply_overrides(&mut new, &node.set)?;
     if new.has_same_values(old) {
         return Ok(old.clone());
     }

@@ -33,7 +33,7 @@ pub(super) async fn leads_here(address: IpAddr, is_proxied: bool, config: &Confi
 }
 
 /// Like the node, a wildcard listener falls back to IPv4.
-fn bind_addresses(listen: SocketAddr) -> Vec<SocketAddr> {
+pub(super) fn bind_addresses(listen: SocketAddr) -> Vec<SocketAddr> {
     if listen.ip().is_unspecified() { vec![listen, (Ipv4Addr::UNSPECIFIED, listen.port()).into()] } else { vec![listen] }
 }
 

@@ -54,10 +54,10 @@ impl Request {
     /// Checks the request, and returns the node's configuration.
     pub(crate) async fn configure(&self) -> Result<Config, Failure> {
         self.admission.policy()?;
-        let Options { host, name, set, .. } = &self.node;
+        let Options { host, set, .. } = &self.node;
         let code = self.node.region_code().unwrap_or_else(|| "home".to_owned());
         let mut config = self.node.new_config()?;
-        config.set(key::NAME, name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-"))));
+        config.set(key::NAME, self.node.first_name(&code));
         config.explain(key::STANDALONE, true, "forms the fleet; others can join it");
         config.set_region(&regions::region(region_id::choose(self.node.region_id)?, &code));
         self.node.name_region(&mut config);

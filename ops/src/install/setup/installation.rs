@@ -34,6 +34,8 @@ pub(crate) struct Installation {
     /// The configuration that was there before.
     pub(crate) existing: Option<Config>,
     pub(super) host: Host,
+    /// The mesh key file is already that of the node to install.
+    pub(super) has_own_key: bool,
     /// Keeps out a second command.
     lock: Option<File>,
 }
@@ -56,7 +58,7 @@ impl Installation {
         let existing = read_config(&file).with_context(|| file.display().to_string())?;
         let runner =
             if has_systemd { Runner::System(Service::Systemd) } else { Runner::Foreground(Foreground::new(file.clone())) };
-        let mut this = Self { file, data_dir, existing, host: Host { runner, socket: PathBuf::new() }, lock };
+        let mut this = Self { file, data_dir, existing, host: Host { runner, socket: PathBuf::new() }, has_own_key: false, lock };
         this.locate(&this.existing.clone().unwrap_or_default());
         Ok(this)
     }
@@ -99,8 +101,9 @@ impl Installation {
         config.set_absolute(key::MESH_KEY_FILE, &key_file);
         apply_overrides(&mut config, fields)?;
         self.locate(&config);
+        let other_key = (!self.has_own_key).then_some(key_file);
         let remains =
-            [key_file, self.data_dir.join("identity")].into_iter().find(|path| self.existing.is_none() && path.exists());
+            other_key.into_iter().chain([self.data_dir.join("identity")]).find(|path| self.existing.is_none() && path.exists());
         if let Some(path) = remains {
             return Err(anyhow!(
                 "{} belongs to an earlier node: restore {}, or {}",

@@ -71,6 +71,11 @@ impl Options {
         self.certificate == Certificate::Proxy
     }
 
+    /// The name of a fleet's first node, in the region `code`.
+    pub(super) fn first_name(&self, code: &str) -> String {
+        self.name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-")))
+    }
+
     /// A new configuration with the listeners and the certificate.
     pub(super) fn new_config(&self) -> Result<Config, Failure> {
         let mut config = Config::default();

@@ -11,7 +11,7 @@ use crate::install::link::files::MAP_DIR;
 use crate::publish::headscale::local;
 
 /// 900 is the usual ID of a hand-written region, and Headscale's embedded relay has 999.
-const IDS: Range<u64> = 901..999;
+pub(super) const IDS: Range<u64> = 901..999;
 
 /// Returns `wanted`, or else the first ID that the other maps of a Headscale on this machine do not use.
 pub(super) fn choose(wanted: Option<u64>) -> Result<u64, Failure> {

@@ -1,24 +1,23 @@
 //! The sealed part of a backup: the policy, the tunnel settings with the relay key, and the key files of each node.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_proto::text::with_causes;
-use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM};
+use causeway_proto::key::MeshKey;
+use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, SETUP_ITEM};
 use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration};
 use causeway_rpc::wire::policy::Missing;
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::POLL_INTERVAL;
+use super::keys::Keys;
+use super::{KeyArgs, POLL_INTERVAL};
 use crate::base::failure::Failure;
-use crate::base::output::note;
+use crate::base::output::{note, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
-use crate::operate::mesh_key;
 
 /// For a node to restart with its restored keys.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,21 +33,43 @@ pub(super) struct Sealed {
     data: String,
 }
 
-/// Returns the items, and what they lack. A node that does not answer keeps its items of the `earlier` backup.
-pub(super) async fn export(operator: &Operator, earlier: &[Sealed]) -> Result<(Vec<Sealed>, Vec<String>), Failure> {
-    let Exported { items, missing, key_file } = match operator.backup_client()?.export(ExportRequest {}).await {
+impl Sealed {
+    /// Only `init --restore` reads such an item.
+    pub(super) fn is_setup(&self) -> bool {
+        self.kind == SETUP_ITEM
+    }
+}
+
+pub(super) fn decode(sealed: &[Sealed]) -> Result<Vec<Item>, String> {
+    let decode = |Sealed { kind, node, data }: &Sealed| match BASE64.decode(data.as_bytes()) {
+        Ok(sealed) => Ok(Item { kind: kind.clone(), node: node.clone(), sealed: sealed.into() }),
+        Err(error) => Err(format!("the sealed {} is damaged: {error}", one_line(kind))),
+    };
+    sealed.iter().map(decode).collect()
+}
+
+#[derive(Default)]
+pub(super) struct Export {
+    pub(super) sealed: Vec<Sealed>,
+    /// What the items lack.
+    pub(super) left_out: Vec<String>,
+    /// If they were asked for, and the node's release reveals them.
+    pub(super) keys: Option<Keys>,
+    /// What seals the items on a node without a mesh key; otherwise empty.
+    pub(super) key_file: String,
+}
+
+/// A node that does not answer keeps its items of the `earlier` backup.
+pub(super) async fn export(operator: &Operator, earlier: &[Sealed], with_keys: bool) -> Result<Export, Failure> {
+    let request = ExportRequest { with_setups: true, with_keys };
+    let Exported { items, missing, key_file, mesh_keys } = match operator.backup_client()?.export(request).await {
         // On the operator port, an older release denies the methods that it does not know.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            return Ok((
-                Vec::new(),
-                vec!["invitations, relay keys and certificates: this node runs an older release".to_owned()],
-            ));
+            let left_out = vec!["invitations, relay keys and certificates: this node runs an older release".to_owned()];
+            return Ok(Export { left_out, ..Export::default() });
         }
         answer => answer?.into_inner(),
     };
-    if !items.is_empty() && !key_file.is_empty() {
-        note(&format!("this node has no mesh key: keep a copy of its file {key_file}, which unseals the backup"));
-    }
     let mut sealed: Vec<_> =
         items.into_iter().map(|Item { kind, node, sealed }| Sealed { kind, node, data: BASE64.encode(&sealed) }).collect();
     let mut left_out = Vec::new();
@@ -60,7 +81,7 @@ pub(super) async fn export(operator: &Operator, earlier: &[Sealed]) -> Result<(V
         left_out.push(if kept.is_empty() { what } else { format!("{what} (the file keeps its earlier copy)") });
         sealed.extend(kept);
     }
-    Ok((sealed, left_out))
+    Ok(Export { sealed, left_out, keys: Keys::from_hex(mesh_keys.iter().map(String::as_str)), key_file })
 }
 
 /// The flags of `cluster restore`.
@@ -69,14 +90,13 @@ pub(crate) struct Selection {
     /// Restore only the keys of this node.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
-    /// The key that sealed the backup, if the fleet has another: a former mesh key, or a standalone node's standalone.key.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) mesh_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
     /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
     #[arg(long, conflicts_with = "node")]
     pub(crate) overwrite: bool,
     /// Restore only the DERP map settings, the join and signing policies and the operator CA, which need no mesh key.
-    #[arg(long, conflicts_with_all = ["node", "mesh_key_file", "overwrite"])]
+    #[arg(long, conflicts_with_all = ["node", "mesh_key_file", "passphrase_file", "overwrite"])]
     pub(crate) settings_only: bool,
 }
 
@@ -90,36 +110,33 @@ pub(super) struct Outcome {
 }
 
 /// The items to restore.
-pub(super) struct Restorer {
+pub(super) struct Restorer<'a> {
     of_fleet: Vec<Item>,
     of_nodes: BTreeMap<String, Vec<Item>>,
-    mesh_key: String,
+    keys: &'a Keys,
     is_one_node: bool,
     overwrite: bool,
 }
 
-impl Restorer {
-    pub(super) fn new(sealed: &[Sealed], selection: &Selection) -> Result<Self, String> {
+impl<'a> Restorer<'a> {
+    pub(super) fn new(sealed: &[Sealed], keys: &'a Keys, selection: &Selection) -> Result<Self, String> {
+        let mut sealed = sealed.to_vec();
+        if let Some(node) = &selection.node {
+            sealed.retain(|item| item.node == *node && !item.is_setup());
+            if sealed.is_empty() {
+                return Err(format!("--node: the backup has no keys of node `{node}`"));
+            }
+        }
+        let all = Self::overwriting(decode(&sealed)?, keys);
+        Ok(Self { is_one_node: selection.node.is_some(), overwrite: selection.overwrite, ..all })
+    }
+
+    pub(super) fn overwriting(items: Vec<Item>, keys: &'a Keys) -> Self {
         let mut of_nodes: BTreeMap<String, Vec<Item>> = BTreeMap::new();
-        for Sealed { kind, node, data } in
-            sealed.iter().filter(|item| selection.node.as_ref().is_none_or(|node| *node == item.node))
-        {
-            let sealed = BASE64.decode(data.as_bytes()).map_err(|error| format!("the sealed {kind} is damaged: {error}"))?.into();
-            of_nodes.entry(node.clone()).or_default().push(Item { kind: kind.clone(), node: node.clone(), sealed });
+        for item in items.into_iter().filter(|item| item.kind != SETUP_ITEM) {
+            of_nodes.entry(item.node.clone()).or_default().push(item);
         }
-        if let Some(node) = selection.node.as_ref().filter(|_| of_nodes.is_empty()) {
-            return Err(format!("--node: the backup has no keys of node `{node}`"));
-        }
-        let key = selection.mesh_key_file.as_deref().map(mesh_key::read).transpose();
-        let key = key.map_err(|error| format!("--mesh-key-file: {}", with_causes(error.as_ref())))?;
-        let mesh_key = key.map(|key| HEXLOWER.encode(key.expose_bytes())).unwrap_or_default();
-        Ok(Self {
-            of_fleet: of_nodes.remove("").unwrap_or_default(),
-            of_nodes,
-            mesh_key,
-            is_one_node: selection.node.is_some(),
-            overwrite: selection.overwrite,
-        })
+        Self { of_fleet: of_nodes.remove("").unwrap_or_default(), of_nodes, keys, is_one_node: true, overwrite: true }
     }
 
     /// Restores as much as it can. `is_same_fleet`: the backup is of this fleet, whose state is therefore newer.
@@ -132,7 +149,10 @@ impl Restorer {
     ) -> Result<(), Failure> {
         let open =
             async || settings.open_for_replication().await.map(|operator| if may_sign { operator } else { operator.unsigned() });
-        let restoration = |items: &[Item]| Restoration { items: items.to_vec(), mesh_key: self.mesh_key.clone() };
+        let restoration = |items: &[Item]| Restoration {
+            items: items.to_vec(),
+            mesh_key: self.keys.sealer_of(items).map(MeshKey::expose_hex).unwrap_or_default(),
+        };
         for item in self.of_fleet.chunks(1) {
             let mut operator = open().await?;
             let (what, has_own) = if item[0].kind == POLICY_ITEM {
@@ -193,7 +213,7 @@ impl Restorer {
 
 fn explain(status: &Status) -> String {
     let remedy = if status.code() == Code::DataLoss {
-        "; pass the key of that time with --mesh-key-file, or skip it with --settings-only"
+        "; pass the key of that time with --mesh-key-file (--passphrase-file if the backup includes it), or skip it with --settings-only"
     } else {
         ""
     };

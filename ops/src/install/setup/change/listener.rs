@@ -21,7 +21,7 @@ use crate::install::setup::ports::Ports;
 /// The unit hides these directories from the service.
 const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-pub(super) fn is_proxied(config: &Config) -> bool {
+pub(crate) fn is_proxied(config: &Config) -> bool {
     config.get(key::DERP_PLAIN_HTTP_LISTEN).is_some()
         && config.contains(key::HTTP_TRUSTED_PROXIES.name)
         && config.contains(key::ADVERTISE_DERP_PORT.name)

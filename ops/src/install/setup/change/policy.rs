@@ -138,6 +138,21 @@ impl PolicyChange {
     }
 }
 
+/// Gives a restored policy Headscale's present URL. Fails if it admits clients in another way.
+pub(crate) async fn update_admission(operator: &mut Operator, current: Revision, admission: &Admission) -> Result<(), Failure> {
+    let mut document = document_of(&current)?;
+    if PolicyChange::default().edit_admission(&mut document, admission, false).is_err() {
+        return Err(Failure::Usage(
+            "the backup's policy admits clients in another way: omit --headscale, --tailscale and --open".to_owned(),
+        ));
+    }
+    let (draft, preview) = plan(operator, current, Some(document)).await?;
+    if preview.changed {
+        operator.apply_policy(draft).await?;
+    }
+    Ok(())
+}
+
 /// Removes the limits of a code that no node has any more, so that a later region does not inherit them.
 pub(super) async fn forget_region(operator: &mut Operator, code: &str) -> Result<(), Failure> {
     let current = operator.policy(false).await?;

@@ -18,13 +18,13 @@ use crate::observe::doctor;
 /// How many of a name's addresses are tried.
 const ADDRESSES_MAX: usize = 8;
 
-pub(super) struct Reach<'a> {
+pub(crate) struct Reach<'a> {
     installed: &'a Config,
     running: Option<&'a NodeStatus>,
 }
 
 impl<'a> Reach<'a> {
-    pub(super) const fn new(installed: &'a Config, running: Option<&'a NodeStatus>) -> Self {
+    pub(crate) const fn new(installed: &'a Config, running: Option<&'a NodeStatus>) -> Self {
         Self { installed, running }
     }
 
@@ -47,7 +47,7 @@ impl<'a> Reach<'a> {
     }
 
     /// Whether an address that clients dial with `config` leads here.
-    pub(super) async fn finds(&self, config: &Config) -> bool {
+    pub(crate) async fn finds(&self, config: &Config) -> bool {
         let tests = dialled(config).await.into_iter().map(|address| self.leads_here(address));
         join_all(tests).await.contains(&true)
     }

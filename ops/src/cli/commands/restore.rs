@@ -1,0 +1,91 @@
+//! `causeway init --restore`.
+
+use std::path::Path;
+
+use super::init::{admission, firewall};
+use super::setup::{options, print_dry_run, print_proxy_block};
+use crate::base::failure::Failure;
+use crate::base::output::{Output, note};
+use crate::base::signals::interrupted;
+use crate::cli::args::InitArgs;
+use crate::client::connection::Settings;
+use crate::install::config::{Config, key};
+use crate::install::setup::installation::Installation;
+use crate::install::setup::restore::{Entry, NewLink, Rebuild, Request, Restored};
+use crate::operate::{backup, tokens};
+
+pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let request = Request {
+        file,
+        key: &args.key,
+        name: args.restored_node.as_deref(),
+        node: options(args.host(), &args.node),
+        admission: (args.headscale.is_some() || args.tailscale || args.open).then(|| admission(args)),
+        ignores_survivors: args.force,
+        wait: args.node.wait,
+        settings,
+    };
+    let backup = backup::read(file)?;
+    let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
+    if request.is_done(&backup, &installation)? {
+        note("this server is restored already, and keeps its current settings");
+        if args.node.dry_run {
+            return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output);
+        }
+        let stop = interrupted()?;
+        let verified = stop.run_until_cancelled(request.verify(&mut installation)).await;
+        if let Some(relay) = installation.tolerate(verified)? {
+            output.event(&relay, || relay.to_string())?;
+        }
+        return installation.finish(&stop).await;
+    }
+    let rebuild = Rebuild::new(&request, backup)?;
+    let (config, text) = rebuild.configure(&mut installation).await?;
+    print_proxy_block(args.node.proxy, &config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(), &config);
+    if args.node.dry_run {
+        return print_dry_run(&text, output);
+    }
+    let stop = interrupted()?;
+    let restored = rebuild.install(&text, &mut installation, &stop).await?;
+    output.event(&restored, || next_steps(&restored, &config))?;
+    installation.finish(&stop).await
+}
+
+fn next_steps(restored: &Restored, config: &Config) -> String {
+    let mut parts = vec![format!("{}\n{}", restored.relay, firewall(config))];
+    let relink = "create a token with `causeway token link`, and run `causeway link TOKEN --replace` with your earlier options";
+    parts.push(match restored.entry {
+        Entry::Same => format!(
+            "Its address and certificate name are as before, so clients and links return by themselves.\nIf a link was on the lost \
+             server, or is newer than the backup, {relink}."
+        ),
+        Entry::Unknown => format!(
+            "The backup does not record the region ID and the ports. If they are as before, clients and links return by \
+             themselves.\nOtherwise {relink}."
+        ),
+        Entry::Changed => "Its entry in the DERP map has changed, so clients need a new map.".to_owned(),
+    });
+    for NewLink { network, token, replaces } in &restored.link_tokens {
+        let revocations: String = replaces.iter().map(|id| format!("\n    causeway token revoke {id}    # here")).collect();
+        parts.push(format!(
+            "    causeway link {} --replace    # where network {network} is linked; for Tailscale, add --tailscale{revocations}",
+            tokens::quote(token)
+        ));
+    }
+    if restored.entry == Entry::Changed {
+        parts.push(
+            "Then restart Headscale, unless the link manages it. Without a link, publish `causeway derpmap` again. Invitations \
+             name the old address, so renew them with `causeway tunnel invite`."
+                .to_owned(),
+        );
+    }
+    if !restored.other_nodes.is_empty() {
+        parts.push(format!(
+            "The backup's other nodes are not in this fleet, and leave the map. To bring them back, run `causeway token join` here. \
+             On a server that still has its old node, first stop that, and move /etc/causeway and /var/lib/causeway \
+             elsewhere. Then:\n\n{}",
+            restored.other_nodes.join("\n")
+        ));
+    }
+    parts.join("\n\n")
+}

@@ -1,0 +1,68 @@
+//! Reads a backup's passphrase from a file or from the terminal.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use age::secrecy::{ExposeSecret, SecretString};
+use anyhow::{Context, bail};
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
+use zeroize::Zeroizing;
+
+use crate::base::failure::Failure;
+use crate::base::{prompt, text};
+
+/// The first line of `file`, or else what the operator types.
+pub(super) fn read(file: Option<&Path>) -> Result<SecretString, Failure> {
+    let Some(file) = file else { return ask("Passphrase of the backup: ") };
+    let wrong = |why: &str| Failure::Usage(format!("--passphrase-file {}: {why}", file.display()));
+    let text = Zeroizing::new(text::read(file).map_err(|error| wrong(&error.to_string()))?);
+    match text.lines().next() {
+        None | Some("") => Err(wrong("expected the passphrase on the first line")),
+        Some(line) => Ok(line.into()),
+    }
+}
+
+/// As [`read`], but asks twice.
+pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
+    let passphrase = read(file)?;
+    if file.is_none() && ask("Repeat it: ")?.expose_secret() != passphrase.expose_secret() {
+        return Err(Failure::Usage("the passphrases differ, so no backup was written".to_owned()));
+    }
+    Ok(passphrase)
+}
+
+fn ask(question: &str) -> Result<SecretString, Failure> {
+    if !prompt::is_interactive() {
+        return Err(Failure::Usage("there is no terminal to ask for the passphrase: pass --passphrase-file".to_owned()));
+    }
+    // In raw mode Ctrl-C is a key, so it cannot leave the terminal without echo.
+    enable_raw_mode().context("failed to turn off the terminal's echo: pass --passphrase-file")?;
+    let typed = read_line(question);
+    disable_raw_mode().context("failed to restore the terminal")?;
+    writeln!(io::stderr())?;
+    match typed?.as_str() {
+        "" => Err(Failure::Usage("the passphrase must not be empty".to_owned())),
+        line => Ok(line.into()),
+    }
+}
+
+fn read_line(question: &str) -> anyhow::Result<Zeroizing<String>> {
+    write!(io::stderr(), "{question}")?;
+    let mut line = Zeroizing::new(String::new());
+    loop {
+        let Event::Key(key) = event::read().context("failed to read the passphrase")? else { continue };
+        if key.kind == KeyEventKind::Release {
+            continue;
+        }
+        match (key.code, key.modifiers == KeyModifiers::CONTROL) {
+            (KeyCode::Enter, _) | (KeyCode::Char('j'), true) => return Ok(line),
+            (KeyCode::Char('c' | 'd'), true) => bail!("interrupted"),
+            (KeyCode::Char('u'), true) => line.clear(),
+            (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => drop(line.pop()),
+            (KeyCode::Tab, _) => line.push('\t'),
+            (KeyCode::Char(typed), false) => line.push(typed),
+            _ => {}
+        }
+    }
+}
