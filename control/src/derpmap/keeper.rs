@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::{NodeId, RegionId};
+use causeway_rpc::relays::pins_conflict;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
@@ -56,10 +57,11 @@ impl MapKeeper {
         let listed: BTreeSet<NodeId> = map.listed(nodes).iter().map(|record| NodeId(record.node_id)).collect();
         // A map of nodes that are all away is still better than none.
         if listed.iter().any(|node| !away.contains(node)) {
-            let gone = self
-                .away_since
-                .iter()
-                .filter(|(node, since)| !map.unlisted.contains(node) && (over(since) || self.quarantine.holds(**node)));
+            // A client that meets the wrong certificate does not try the next entry.
+            let is_superseded = |node: &NodeId| listed.difference(away).any(|other| pins_conflict(&nodes[node], &nodes[other]));
+            let gone = self.away_since.iter().filter(|(node, since)| {
+                !map.unlisted.contains(node) && (over(since) || self.quarantine.holds(**node) || is_superseded(node))
+            });
             due.extend(gone.map(|(node, _)| list(*node, false)));
         }
         let ended = self.retired_since.iter().filter(|(_, since)| over(since));
@@ -198,6 +200,15 @@ mod tests {
         assert_eq!(away(&fleet, &none, &none), none);
         apply(&mut fleet, &[Kind::ListNode(v1::ListNode { node_id: id("a2").0, listed: false })]);
         assert_eq!(away(&fleet, &set(&["a2"]), &set(&["a1"])), set(&["a2"]), "its region would have no node");
+    }
+
+    #[test]
+    fn a_dead_node_gets_no_grace_if_its_listener_has_another_pin_now() {
+        let mut fleet = fleet(&[("a1", 1), ("a2", 1)]);
+        let relay = fleet.nodes.get_mut(&id("a2")).and_then(|record| record.relay.as_mut()).expect("a relay");
+        relay.cert_name = "sha256-raw:00".to_owned();
+        let due = MapKeeper::default().due(&fleet, &BTreeSet::from([id("a1")]), Instant::now());
+        assert_eq!(due, [Kind::ListNode(v1::ListNode { node_id: id("a1").0, listed: false })]);
     }
 
     #[test]

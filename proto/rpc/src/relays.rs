@@ -1,4 +1,4 @@
-//! Chooses the DERP ports that invitations and tokens name, and that tunnels learn.
+//! The nodes' DERP ports: which ones invitations, tokens and tunnels name, and which ones conflict.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,6 +34,17 @@ fn name_and_address(relay: &v1::RelayEndpoint) -> Vec<Place> {
     let is_local = address.is_some_and(|address| address.is_loopback());
     let hosts = [(!is_local).then(|| relay.host_name.clone()), address.map(|address| address.to_string())];
     hosts.iter().flatten().filter_map(|host| Place::new(Stack::Relay, host, port).ok()).collect()
+}
+
+/// Whether clients reach one listener by the entries of both nodes, but expect different certificates there.
+#[must_use]
+pub fn pins_conflict(one: &v1::NodeRecord, other: &v1::NodeRecord) -> bool {
+    let (Some(one), Some(other)) = (&one.relay, &other.relay) else { return false };
+    let hosts = [&other.host_name, &other.ipv4, &other.ipv6];
+    let is_shared = |host: &String| !matches!(host.as_str(), "" | "none") && hosts.contains(&host);
+    one.derp_port == other.derp_port
+        && one.cert_name != other.cert_name
+        && [&one.host_name, &one.ipv4, &one.ipv6].into_iter().any(is_shared)
 }
 
 #[cfg(test)]
