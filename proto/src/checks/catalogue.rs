@@ -42,7 +42,7 @@ catalogue! {
         "run the command that the finding names, usually `causeway node rejoin` on each node of one side";
     MeshKeyWrong, "mesh_key_wrong", Failure,
         "the node has another mesh key than the fleet, and refuses clients",
-        "put the fleet's key into `mesh_key_file`, and reload";
+        "after a missed rotation, keep a copy of its key, put the fleet's key into `mesh_key_file`, and reload; if the other servers were reinstalled, stop their nodes instead";
     NodeUnreachable, "node_unreachable", Failure,
         "a node is down or cannot be dialled; its vote moves and it leaves the DERP map",
         "start it, or check its firewall and `advertise.mesh`; evict it if it is gone permanently";
@@ -247,4 +247,7 @@ catalogue! {
     AddressOutdated, "address_outdated", Warning,
         "a node's name resolves to another address than the one that clients dial",
         "correct `[advertise]` or the DNS record; if they differ on purpose, set `prober.check_addresses = false`";
+    PolicyUnmatched, "policy_unmatched", Warning,
+        "a `[nodes]` or `[regions]` section of the policy matches no node, so its limits do not apply",
+        "rename or remove it with `causeway policy get` and `causeway policy apply`, unless that node is about to join";
 }

@@ -127,7 +127,7 @@ impl Policy for PolicyService {
         }
         let (nodes, current) = (others.all(), current.unwrap_or_default());
         let document = Document::parse(&content).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let mut warnings = document.unused_overrides(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
+        let mut warnings = document.sections().unused(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
         warnings.extend(
             nodes
                 .others()

@@ -7,9 +7,9 @@ use causeway_proto::key_list::{self, Purpose};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::units::Unit;
 use causeway_rpc::wire::policy::Content;
-use causeway_rpc::wire::v1::NodeRecord;
 use serde::Deserialize;
 
+use super::sections::Sections;
 use crate::base::config::{Check, ConfigError, Declared, Files, Problem, parse};
 use crate::dataplane::limits::config::{Limits, check_bit_rate};
 use crate::server::admission::config::{Admission, AdmissionSection};
@@ -75,13 +75,8 @@ impl Document {
         overrides.flat_map(|over| over.limits.keys()).chain(self.limits.keys()).cloned().collect()
     }
 
-    /// A warning for each override that applies to none of these nodes.
-    pub(crate) fn unused_overrides(&self, nodes: &[&NodeRecord]) -> Vec<String> {
-        let regions =
-            self.regions.keys().filter(|code| !nodes.iter().flat_map(|node| &node.region).any(|region| region.code == **code));
-        let names = self.nodes.keys().filter(|name| nodes.iter().all(|node| node.name != **name));
-        let regions = regions.map(|code| format!("regions.{code}: the fleet has no region with this code"));
-        regions.chain(names.map(|name| format!("nodes.{name}: the fleet has no node of this name"))).collect()
+    pub(crate) fn sections(&self) -> Sections {
+        Sections { regions: self.regions.keys().cloned().collect(), nodes: self.nodes.keys().cloned().collect() }
     }
 
     /// The rules for one node. The overrides for other nodes are checked too. Blocks.

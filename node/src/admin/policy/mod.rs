@@ -6,6 +6,7 @@
 mod approval_file;
 pub(crate) mod document;
 mod peers;
+mod sections;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use causeway_control::{Handles, PolicyStore, Status};
 use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::text::one_line;
 use causeway_rpc::wire::peer;
 use causeway_rpc::wire::policy::{Content, Effect, Revision};
 use parking_lot::Mutex;
@@ -32,6 +34,7 @@ use crate::server::admission::Policy;
 use document::Document;
 pub(crate) use document::{Local, Rules};
 pub(crate) use peers::{PolicySyncService, sync_client};
+use sections::Sections;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Every so many ticks, what has failed is tried again.
@@ -50,6 +53,7 @@ pub(crate) struct Enforced {
     sets_admission: bool,
     /// The keys of `[limits]` that follow the revision.
     set_limits: Vec<String>,
+    pub(crate) sections: Sections,
     /// Why the node has lost its policy. It then admits nobody, because its own rules may be open.
     lost: Option<String>,
     /// Of the node's own key lists, when the revision came into force.
@@ -65,15 +69,26 @@ impl Enforced {
         let document = Document::parse(&content).map_err(|error| error.to_string())?;
         let sets_admission = document.sets_admission();
         let set_limits = document.limits_set_for(&local);
+        let sections = document.sections();
         let rules = document.rules(&content, &local, Files::Here).map_err(|error| error.to_string())?;
         let list_stamps = local.section.overridable_lists().map(|list| FileStamp::of(Path::new(list))).collect();
-        Ok(Self { rules, revision, local, sets_admission, set_limits, lost: None, list_stamps, is_edited: false })
+        Ok(Self { rules, revision, local, sets_admission, set_limits, sections, lost: None, list_stamps, is_edited: false })
     }
 
     fn lost(why: String, local: Local) -> Self {
         let rules = Rules { admission: local.rules.admission.closed(), ..local.rules.clone() };
         let (revision, sets_admission, list_stamps, is_edited) = Default::default();
-        Self { rules, revision, local, sets_admission, set_limits: Vec::new(), lost: Some(why), list_stamps, is_edited }
+        Self {
+            rules,
+            revision,
+            local,
+            sets_admission,
+            set_limits: Vec::new(),
+            sections: Sections::default(),
+            lost: Some(why),
+            list_stamps,
+            is_edited,
+        }
     }
 
     /// Whether the policy takes the place of this field of the node's file, such as `limits.connections`.
@@ -356,6 +371,19 @@ impl Enforcer {
         if self.enforced().closed_because().is_some() { peer::Admission::Unverified } else { self.admission.state() }
     }
 
+    /// One finding for all sections of the policy that match no node.
+    fn unmatched_sections(&self) -> Option<Finding> {
+        let nodes = self.others.all();
+        // A node that is not admitted yet may not know all others.
+        if !nodes.get(nodes.own())?.admitted {
+            return None;
+        }
+        let unused = self.enforced().sections.unused(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
+        let (first, others) = unused.split_first()?;
+        let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+        Some(Code::PolicyUnmatched.of_fleet(format!("the policy has a section that matches nothing ({}){more}", one_line(first))))
+    }
+
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let enforced = self.enforced();
         let (number, is_edited) = (enforced.revision.number, enforced.has_ignored_edit());
@@ -386,6 +414,7 @@ impl Enforcer {
                 .map(|why| Finding { severity: Severity::Warning, ..Code::PolicyMissing.of_fleet(why) }),
         );
         findings.extend(differences.map(|why| Code::AdmissionDiffers.of_fleet(why)));
+        findings.extend(self.unmatched_sections());
         findings
     }
 }
