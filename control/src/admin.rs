@@ -4,6 +4,7 @@ mod backup;
 mod derp_map;
 pub(crate) mod policy;
 pub(crate) mod secrets;
+pub(crate) mod succession;
 mod tokens;
 mod tunnels;
 

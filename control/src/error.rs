@@ -78,7 +78,7 @@ pub enum Fatal {
     },
     /// The fleet has evicted this node.
     #[error(
-        "this node was evicted from the fleet: to return as a new node that keeps its certificate and usage records, create the empty file `identity/rejoin` in its data directory and start it"
+        "this node was evicted from the fleet: to return as a new node that keeps its certificate and usage records, run `causeway join` with a new token, or if it has seeds in `[discovery]`, create the empty file `identity/rejoin` in its data directory and start it"
     )]
     Evicted,
     /// The fleet uses what this release does not know.

@@ -68,6 +68,8 @@ use tonic::service::Routes;
 #[doc(hidden)]
 pub use admin::policy::{PolicyStore, policy_file};
 pub use admin::secrets::{Secret, Secrets};
+#[doc(hidden)]
+pub use admin::succession::MemberState;
 pub use admin::{Admin, CommittedClaim, EvictionCost};
 pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
 pub use derpmap::build::{balancer_entry, entry as derp_map_entry};

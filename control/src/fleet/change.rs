@@ -142,7 +142,9 @@ impl Fleet {
         };
         if !is_signed && is_for_voters(&change, self.own.id()) && !self.is_voter(self.own.id()) {
             let voters: Vec<String> = self.voters().into_iter().map(|voter| self.name_of(NodeId(voter))).collect();
-            let hint = if signed.is_some() && !self.may(Feature::SignedChanges) {
+            let hint = if self.is_majority_down() {
+                "; quorum is lost, so start the voters, or if they are gone permanently, run `causeway raft recover` here"
+            } else if signed.is_some() && !self.may(Feature::SignedChanges) {
                 "; to send signed changes through any node, run `causeway cluster raise-level` there"
             } else {
                 ""
@@ -324,7 +326,7 @@ impl Fleet {
         } else {
             format!(
                 "the fleet has no quorum and cannot be changed: {} of its {} voters are available, and {} are needed; start \
-                 these voters first: {}",
+                 these voters first: {}. If they are gone permanently, run `causeway raft recover`",
                 tally.able.len(),
                 tally.total(),
                 tally.needed(),

@@ -205,7 +205,11 @@ impl Fleet {
                 "it is running. Check time synchronisation (NTP) on both nodes".to_owned()
             }
             _ if matches!(failure, Some((DialError::MeshKey(_), _))) => {
-                "a node runs there. Put the fleet's key into `mesh_key_file` on the one that lacks it, and reload".to_owned()
+                format!(
+                    "a node runs there. If that server was reinstalled, change no key: stop its new node, and {}. After a missed key \
+                     rotation, put the fleet's key into `mesh_key_file` on the node that lacks it, keeping a copy of the old one, and reload",
+                    self.steps_to_replace(id)
+                )
             }
             _ if reach > Reach::Down && self.report_of(id).is_some_and(|known| !known.condition.clock_fault.is_empty()) => {
                 "it is running, and its clock may be the cause".to_owned()
@@ -225,8 +229,15 @@ impl Fleet {
                     "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
                 )
             }
-            None if group.voters.iter().eq([&id]) => "start it; as the only voter, it cannot be evicted".to_owned(),
-            None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
+            None if group.voters.iter().eq([&id]) => {
+                format!(
+                    "start it; as the only voter, it cannot be evicted. If its disk is lost, {}",
+                    self.steps_to_replace_voters()
+                )
+            }
+            None => format!(
+                "start it, replace it (`causeway join` on its reinstalled server), or if it is gone permanently, evict it (`causeway node evict {id}`)"
+            ),
         };
         let code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };
         (code, format!("{role}is unreachable at {address}{}: {remedy}", cause.unwrap_or_default()))

@@ -109,7 +109,7 @@ fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: 
     members.iter().filter(|old| !old.alive && !old.evicted).filter(has_left).map(|old| old.id).collect()
 }
 
-/// Ends the lease that this node reports once it is over. On the leader, also ends stored leases and evicts nodes that have left.
+/// Ends the lease that this node reports once it is over. On the leader, also ends stored leases and evicts nodes that have left or were replaced.
 pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let states = fleet.consensus.machine().subscribe();
     let (mut holders, mut own_holder) = (Holders::default(), Holders::default());
@@ -141,6 +141,7 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
                 tracing::debug!(%error, "failed to commit the end of a lease; retrying");
             }
         }
+        fleet.evict_replaced().await;
         if leases.values().any(|lease| lease.reason().is_permanent()) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {

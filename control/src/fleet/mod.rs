@@ -30,6 +30,7 @@ mod record_changes;
 mod recovery;
 pub(crate) mod rejoin;
 mod relay;
+mod replacement;
 mod service;
 mod splits;
 mod votes;
@@ -224,9 +225,17 @@ impl Fleet {
 
     pub(crate) fn introduction(&self) -> v1::Introduction {
         let introduction = self.own.introduction(&self.clock.0, self.fleet_id());
-        let (generation, members) =
-            (self.consensus.history().id().0, self.consensus.machine().read(|state| state.fleet.nodes.len() as u64));
-        v1::Introduction { record: Some(self.directory.own_record()), generation, members, ..introduction }
+        let state = self.records.state();
+        let has_settings = splits::has_settings(&state);
+        let members = state.nodes.len() + state.evicted.len();
+        v1::Introduction {
+            record: Some(self.directory.own_record()),
+            generation: self.consensus.history().id().0,
+            // Release 0.3.0 knows an empty fleet only by this number.
+            members: if has_settings || members > 1 { members as u64 } else { 0 },
+            has_settings: Some(has_settings),
+            ..introduction
+        }
     }
 
     pub(crate) fn now_us(&self) -> u64 {

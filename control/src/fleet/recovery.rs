@@ -66,6 +66,12 @@ impl Fleet {
         })
     }
 
+    /// Whether too many voters are down for an election.
+    pub(crate) fn is_majority_down(&self) -> bool {
+        let group = self.consensus.group();
+        !group.voters.is_empty() && !group.tally(|voter| self.reach(voter) > Reach::Down).is_majority()
+    }
+
     /// Whether the leader continues a log other than this node's. A recovery here chooses this node's.
     fn is_stranded(&self) -> bool {
         self.consensus.given_up_by().is_some() || self.consensus.leader_behind().is_some()
@@ -121,8 +127,11 @@ impl Fleet {
         }
         if let Some((node, error)) = self.members_with_other_key().into_iter().find(|(node, _)| group.voters.contains(node)) {
             return Some(format!(
-                "the voter {} is not lost ({error}): install the fleet's mesh key on this node",
-                self.name_of(node)
+                "the voter {} is not lost ({error}): if its server was reinstalled, this node may have the only copy of the fleet's \
+                 key. Stop the new node there (`systemctl stop causeway`), {}. If this node has missed a key rotation instead, keep \
+                 a copy of its key, put the fleet's key into `mesh_key_file`, and reload",
+                self.name_of(node),
+                self.steps_to_replace_voters()
             ));
         }
         if self.ticker.elapsed() < UPTIME_MIN {

@@ -32,7 +32,8 @@ impl Fleet {
         if !accepted {
             return Err(AdminError::Refused(format!(
                 "this node would discard its copy of the fleet's membership, settings and secrets, restart, and join the fleet at {}. \
-                 It keeps its certificate, usage records and other data, and its clients reconnect. To proceed, add --accept-loss",
+                 It keeps its certificate, usage records and other data, and its clients reconnect. `causeway cluster backup FILE` \
+                 saves what only this side has. To proceed, add --accept-loss",
                 request.through.join(", ")
             )));
         }
@@ -70,6 +71,11 @@ impl Fleet {
         if self.consensus.leader_behind().is_some() || self.is_fleet_replaced() || self.raft_fault(self.own.id()).is_some() {
             return plan(self.addresses_of(|known| known.condition.leads), true).ok_or(
                 "no other node leads the fleet, so this node may have the last copy of its state: restore quorum first (`causeway cluster status`)",
+            );
+        }
+        if sighted(|rift| rift == Rift::EmptyFleet).is_some() {
+            return Err(
+                "the other fleet is empty, so this side has the only copy of the policy and settings: run this command on the nodes of the other",
             );
         }
         sighted(|_| true).ok_or("there is nothing to rejoin from this node: if `causeway cluster status` reports a split, it names the node and the command")

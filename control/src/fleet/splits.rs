@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use super::encounter::{Action, Presented, Standing};
 use super::{Fleet, now};
 use crate::presence::OWNERS_MAX;
+use crate::raft::fleet_state::FleetState;
 use crate::raft::history::Branch;
+use crate::records::record::TX3;
 use crate::reports::DialError;
 use crate::verdict::Reach;
 
@@ -25,10 +27,12 @@ const RECOVER: &str = "`causeway raft recover --accept-loss`";
 /// How another node differs from this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rift {
-    /// It has another fleet ID. `prevails`: its fleet was recovered more often, or else is the larger.
+    /// It has another fleet ID. `prevails`: its fleet [`outranks`] this one.
     OtherFleet {
         prevails: bool,
     },
+    /// It has another fleet ID, and that fleet has nothing to keep, unlike this one.
+    EmptyFleet,
     /// It has evicted this node, without being a member here.
     EvictedThere {
         yields: bool,
@@ -71,11 +75,13 @@ impl Rival {
         let rejoin = |cause: &str, node: &str| {
             format!("{name} {cause}. To unite the sides, run {REJOIN} on {node}, and on any other node of its side")
         };
+        let two_fleets = |node: &str| {
+            let unite = rejoin("has the same mesh key, but another fleet ID", node);
+            format!("{unite}. If two fleets are intended, give each its own seeds, and rotate the mesh key of one")
+        };
         let description = match self.rift {
-            Rift::OtherFleet { prevails } => format!(
-                "{}. If two fleets are intended, give each its own mesh key and seeds",
-                rejoin("has the same mesh key, but another fleet ID", if prevails { own } else { name })
-            ),
+            Rift::OtherFleet { prevails: true } => two_fleets(own),
+            Rift::OtherFleet { prevails: false } | Rift::EmptyFleet => two_fleets(name),
             Rift::EvictedThere { .. } => rejoin("has evicted this node", own),
             Rift::EvictedHere => rejoin("is evicted, but still runs", name),
             Rift::EvictedMutually => {
@@ -88,6 +94,22 @@ impl Rival {
         };
         format!("the fleet has split in two: {description}")
     }
+}
+
+/// Whether an operator has stored anything in the fleet. A policy has a record too, and nodes create a tx3 certificate themselves.
+pub(super) fn has_settings(state: &FleetState) -> bool {
+    state.derp_map.settings.is_some() || state.secrets.iter().any(|record| record.kind != TX3)
+}
+
+/// Whether only the fleet of `other` has settings. Release 0.3.0 does not report that.
+fn lacks_settings(one: &v1::Introduction, other: &v1::Introduction) -> bool {
+    one.has_settings == Some(false) && other.has_settings == Some(true)
+}
+
+/// Whether the nodes of the `other` fleet should join that of `one`. Both sides come to the same answer.
+fn outranks(one: &v1::Introduction, other: &v1::Introduction) -> bool {
+    (lacks_settings(other, one), one.generation, one.members, &one.fleet_id)
+        > (lacks_settings(one, other), other.generation, other.members, &other.fleet_id)
 }
 
 /// The rivals that exchange no reports with this node, by mesh address.
@@ -126,8 +148,7 @@ impl Fleet {
     pub(super) fn sight(&self, theirs: &v1::Introduction) -> bool {
         let Some(record) = &theirs.record else { return self.is_of_ours(&theirs.fleet_id) };
         let node = NodeId(record.node_id);
-        let rank = |side: &v1::Introduction| (side.generation, side.members, side.fleet_id.clone());
-        let prevails = !self.is_of_ours(&theirs.fleet_id) && rank(theirs) > rank(&self.introduction());
+        let prevails = !self.is_of_ours(&theirs.fleet_id) && outranks(theirs, &self.introduction());
         let presented = if prevails { Presented::PrevailingFleet } else { Presented::Fleet };
         let action = self.encounter(node, presented(&theirs.fleet_id));
         if action == Action::None {
@@ -136,7 +157,11 @@ impl Fleet {
         }
         self.directory.forget(node);
         if !self.is_of_ours(&theirs.fleet_id) && crate::raft::fleet_state::check_record(record).is_ok() {
-            let rift = Rift::OtherFleet { prevails: action == Action::Yield };
+            let rift = if lacks_settings(theirs, &self.introduction()) {
+                Rift::EmptyFleet
+            } else {
+                Rift::OtherFleet { prevails: action == Action::Yield }
+            };
             self.sightings.record(&record.mesh_addr, Some(Rival { rift, name: format!("node `{}`", record.name) }), now());
         }
         false
@@ -191,7 +216,7 @@ impl Fleet {
         let freezes = |rival: &Rival| match rival.rift {
             Rift::Recovered | Rift::LeaderBehind | Rift::MemberAhead => true,
             Rift::OtherFleet { prevails: yields } | Rift::EvictedThere { yields } => yields,
-            Rift::EvictedHere | Rift::EvictedMutually | Rift::GivenUp => false,
+            Rift::EmptyFleet | Rift::EvictedHere | Rift::EvictedMutually | Rift::GivenUp => false,
         };
         self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
     }
@@ -209,6 +234,25 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_or_new_fleet_loses_whatever_its_id() {
+        let side = |fleet_id: &str, (has_settings, generation, members)| v1::Introduction {
+            fleet_id: fleet_id.to_owned(),
+            has_settings,
+            generation,
+            members,
+            ..Default::default()
+        };
+        for (winner, loser) in [
+            ((Some(true), 0, 1), (Some(false), 1, 3)),
+            ((Some(true), 0, 2), (Some(true), 0, 1)),
+            ((Some(true), 0, 2), (None, 0, 1)),
+            ((None, 0, 1), (Some(false), 0, 0)),
+        ] {
+            assert!(outranks(&side("a", winner), &side("z", loser)) && !outranks(&side("z", loser), &side("a", winner)));
+        }
+    }
 
     #[test]
     fn an_evicted_node_gets_time_to_exit_and_a_sighting_expires() {

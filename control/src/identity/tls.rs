@@ -61,7 +61,7 @@ impl std::fmt::Display for Alpn {
 pub enum MeshTlsError {
     /// The peer's certificate is from another mesh key, or it says ours is.
     #[error(
-        "wrong mesh key: the peer's key has fingerprint {theirs}, ours {ours}; give both nodes the same mesh key file",
+        "wrong mesh key: the peer's key has fingerprint {theirs}, ours {ours}; overwrite neither key before `causeway status` has shown which one the fleet needs",
         theirs = theirs.as_deref().unwrap_or("unknown (it refused our certificate)")
     )]
     WrongMeshKey {

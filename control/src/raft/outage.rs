@@ -3,8 +3,7 @@
 use std::fmt;
 
 /// The last resort, as a sentence about a node that has been named.
-pub(crate) const IF_NO_LOG_IS_LEFT: &str =
-    "If no node has a log left, create the empty file `identity/rejoin` in its data directory and restart it";
+pub(crate) const IF_NO_LOG_IS_LEFT: &str = "If no node has a log left, save its state (`causeway cluster backup FILE`), create the empty file `identity/rejoin` in its data directory, restart it, and restore that backup";
 
 /// What an operator has to do. None of these deletes a certificate or a usage record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

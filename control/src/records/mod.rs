@@ -4,7 +4,7 @@
 //! the commands that change it. Its callers authorise and commit those.
 
 mod backup;
-mod placement;
+pub(crate) mod placement;
 pub(crate) mod record;
 mod store;
 pub(crate) mod tokens;

@@ -12,7 +12,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command;
 use prost::Message;
 
-use super::placement::{assign, place_of};
+use super::placement::{Past, assign, place_of};
 use super::record::{self, Record, TOKEN, TOKENS_MAX};
 use super::store::RecordStore;
 use crate::error::AdminError;
@@ -60,7 +60,7 @@ impl RecordStore {
         self.open_token(record::find(&self.state(), TOKEN, id)?)
     }
 
-    fn token_uses(&self) -> impl Iterator<Item = Use> {
+    pub(crate) fn token_uses(&self) -> impl Iterator<Item = Use> {
         self.tokens().into_iter().flat_map(|token| token.uses)
     }
 
@@ -78,14 +78,22 @@ impl RecordStore {
             return Err(AdminError::Refused(CLOSED.to_owned()));
         }
         let wanted = Use { at_us: now_us, ..redemption.wanted.clone().unwrap_or_default() };
-        let mut taken: Vec<Use> = state.nodes.values().map(place_of).collect();
+        let mut taken = Vec::new();
+        for member in state.nodes.values() {
+            let mut place = place_of(member);
+            if wanted.replaces.contains(&member.node_id) {
+                place.node.clear();
+            }
+            taken.push(place);
+        }
         for other in self.token_uses() {
+            let has_joined = state.nodes.values().chain(state.evicted.values()).any(|record| record.name == other.node);
             // A machine that tries again gets the same place.
-            if other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
+            if !has_joined && other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
                 taken.push(other);
             }
         }
-        Ok((token, assign(wanted, &taken, &redemption.avoided_region_ids)?))
+        Ok((token, assign(wanted, &taken, &redemption.avoided_region_ids, &Past::of(&state))?))
     }
 
     fn usable_join_token(&self, redemption: &Redemption, now_us: u64) -> Result<Token, AdminError> {

@@ -49,7 +49,7 @@ impl Status {
         let [(_, error), _, ..] = &others[..] else { return None };
         nodes.others().all(|node| self.fleet.reach(node.id()) < Reach::Direct).then(|| {
             format!(
-                "this node is cut off from the fleet ({error}; ours is {}). If it missed a key rotation, put the fleet's key into `mesh_key_file` and reload",
+                "this node is cut off from the fleet ({error}; ours is {}). If it missed a key rotation, keep a copy of its key, put the fleet's key into `mesh_key_file` and reload. If the other servers were reinstalled, it has the only copy of the fleet's key: stop their new nodes, and run `causeway status` here again",
                 self.fleet.peers.fingerprint()
             )
         })

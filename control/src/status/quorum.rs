@@ -39,7 +39,7 @@ impl Status {
             }
             None => {
                 let remedy = if self.wrong_mesh_key().is_some() {
-                    "Fix the mesh key first"
+                    "Resolve the finding about the mesh key first"
                 } else if !awaited.is_empty() {
                     "Nodes that reach each other keep relaying. Start the voter that is in maintenance"
                 } else {

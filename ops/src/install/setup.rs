@@ -13,6 +13,7 @@ mod ports;
 pub(crate) mod proxy;
 mod region_id;
 mod regions;
+mod replace;
 pub(crate) mod restore;
 mod snapshot;
 mod verify;

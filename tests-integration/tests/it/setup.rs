@@ -10,6 +10,7 @@ mod moved;
 mod neighbours;
 mod purge;
 mod recipes;
+mod replaced;
 mod restore;
 mod ssh;
 mod stored;

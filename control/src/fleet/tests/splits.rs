@@ -231,3 +231,26 @@ async fn an_evicted_seed_that_refuses_a_member_neither_stops_nor_freezes_it() {
     assert_eq!(*nodes[0].handles.fatal.borrow(), None);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_lone_survivor_neither_yields_to_an_empty_fleet_nor_rejoins_it() {
+    let (mut fleet, mut nodes) = formed(&[("a1", 1), ("b1", 2)]).await;
+    set_derp_map(&nodes, settings(77)).await;
+    let evicted = nodes.pop().unwrap().kill();
+    nodes[0].handles.admin.evict("b1").await.unwrap();
+    let survivor = nodes.remove(0).kill();
+    fs::remove_dir_all(fleet.data_dir("b1")).unwrap();
+    fleet.seeds.clear();
+    let empty = fleet.restart(evicted).await;
+    empty.handles.admin.form_fleet(init(1)).await.unwrap();
+    fleet.seeds = vec![empty.addr.to_string()];
+    let survivor = fleet.restart(survivor).await;
+    for node in [&empty, &survivor] {
+        assert_advises(node, "node rejoin", "b1").await;
+    }
+    assert!(survivor.handles.admin.rejoin(true).unwrap_err().to_string().contains("the other fleet is empty"));
+    let nodes = [rejoin(&fleet, empty).await, survivor];
+    all_healthy(&nodes).await;
+    eventually("the survivor's settings", async || grace(&nodes[0]) == 77).await;
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}

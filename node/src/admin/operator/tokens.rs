@@ -1,6 +1,7 @@
 //! The `Tokens` service: creates, lists and revokes join and link tokens. [`port`] serves their holders.
 
 mod port;
+mod predecessor;
 
 use std::sync::Arc;
 

@@ -16,7 +16,8 @@ pub(crate) fn check_may_start(data_dir: &Path) -> anyhow::Result<()> {
     let rejoin = data_dir.join(REJOIN_FILE);
     ensure!(
         !is_recorded(data_dir) || rejoin.exists(),
-        "this node was evicted from the fleet, and stays stopped: to return as a new node, create the empty file {} and start it",
+        "this node was evicted from the fleet, and stays stopped: to return as a new node, run `causeway join` with a new token, or \
+         if it has seeds in `[discovery]`, create the empty file {} and start it",
         rejoin.display()
     );
     Ok(())

@@ -36,6 +36,8 @@ pub(crate) struct Installation {
     pub(super) host: Host,
     /// The mesh key file is already that of the node to install.
     pub(super) has_own_key: bool,
+    /// The fleet has evicted the node, which has not learned of that yet.
+    pub(super) is_evicted: bool,
     /// Keeps out a second command.
     lock: Option<File>,
 }
@@ -58,7 +60,15 @@ impl Installation {
         let existing = read_config(&file).with_context(|| file.display().to_string())?;
         let runner =
             if has_systemd { Runner::System(Service::Systemd) } else { Runner::Foreground(Foreground::new(file.clone())) };
-        let mut this = Self { file, data_dir, existing, host: Host { runner, socket: PathBuf::new() }, has_own_key: false, lock };
+        let mut this = Self {
+            file,
+            data_dir,
+            existing,
+            host: Host { runner, socket: PathBuf::new() },
+            has_own_key: false,
+            is_evicted: false,
+            lock,
+        };
         this.locate(&this.existing.clone().unwrap_or_default());
         Ok(this)
     }
@@ -81,7 +91,7 @@ impl Installation {
 
     /// Whether the node has left its fleet or was evicted, so that it does not start.
     pub(crate) fn has_left(&self) -> bool {
-        eviction::is_recorded(&self.data_dir)
+        self.is_evicted || eviction::is_recorded(&self.data_dir)
     }
 
     /// Whether `init` or `join` has installed a node that is still in its fleet.
@@ -129,7 +139,12 @@ impl Installation {
     pub(crate) fn removal(&self) -> String {
         let [key_file, _] = self.key_files();
         let stop = if self.has_systemd() { "run `systemctl stop causeway`" } else { "stop the node" };
-        format!("{stop} and delete {}, {} and {}", self.file.display(), key_file.display(), self.data_dir.display())
+        format!(
+            "{stop} and move {}, {} and {} to a safe place: they may be the only copy of a fleet's mesh key and state",
+            self.file.display(),
+            key_file.display(),
+            self.data_dir.display()
+        )
     }
 
     /// The files of a node that enters a fleet. `keys` are its mesh key and possibly the next one.

@@ -17,9 +17,9 @@ use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
 use super::snapshot::Snapshot;
 use super::verify::{self, Relay, await_fleet};
-use super::{addresses, hairpin, regions};
+use super::{addresses, hairpin, regions, replace};
 use crate::base::failure::Failure;
-use crate::base::output::note;
+use crate::base::output::{note, one_line};
 use crate::client::token::TokenClient;
 use crate::install::config::{Config, key};
 
@@ -61,8 +61,8 @@ impl<'a> Candidate<'a> {
         } else {
             wanted.node = node.name.clone().unwrap_or_default();
             wanted.host.clone_from(&node.host);
-            wanted.region_code =
-                node.region_code().ok_or_else(|| Failure::Usage("--region is missing: give a code such as nyc".to_owned()))?;
+            // The fleet knows the region of a server that it has had before.
+            wanted.region_code = node.region_code().unwrap_or_default();
             node.new_config()?
         };
         if let Some(id) = node.region_id {
@@ -74,11 +74,22 @@ impl<'a> Candidate<'a> {
 
     /// Runs every check, and returns the configuration that the node gets unless another machine takes its place first.
     pub(crate) async fn check(&mut self, installation: &mut Installation) -> Result<String, Failure> {
-        let is_proxied = self.request.node.certificate == Certificate::Proxy;
-        let offer = check_from_fleet(&self.request.fleet, &self.wanted, &self.config, is_proxied).await?;
+        let offer = replace::await_fence(|| check_from_fleet(self.request, &self.wanted, &self.config)).await?;
+        let place = offer.place.clone().unwrap_or_default();
+        if place.region_code.is_empty() {
+            return Err(Failure::Usage("--region is missing: give a code such as nyc".to_owned()));
+        }
         try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
+        if !place.replaces.is_empty() {
+            replace::confirm(self.request, installation, &place).await?;
+            self.wanted.clone_from(&place);
+        }
         check_region_id(self.request.node.region_id, &offer)?;
-        self.wanted.host = offer.place.clone().unwrap_or_default().host;
+        if !offer.inherited.is_empty() {
+            note(&one_line(&format!("as {}, this node gets {}", place.node, offer.inherited.join(", and "))));
+        }
+        self.wanted.host = place.host;
+        self.wanted.region_code = place.region_code;
         if installation.existing.is_none() {
             set_host(&mut self.config, &self.wanted.host);
             let leads_here = async |address, config: &Config| leads_here(self.request, &self.wanted, address, config).await;
@@ -96,7 +107,7 @@ impl<'a> Candidate<'a> {
     pub(crate) async fn join(self, installation: &mut Installation, stop: &CancellationToken) -> Result<(), Failure> {
         let snapshot = Snapshot::take(installation).await?;
         let join = async {
-            let redeem = ask(&self.request.fleet, Join { wanted: Some(self.wanted.clone()), redeem: true, ..Join::default() });
+            let redeem = ask(&self.request.fleet, Join { redeem: true, ..describe(self.request, &self.wanted, &self.config) });
             let offer = stop.run_until_cancelled(redeem).await.context("interrupted")??;
             check_region_id(self.request.node.region_id, &offer)?;
             let text = self.render(&offer, installation)?;
@@ -136,14 +147,21 @@ impl<'a> Candidate<'a> {
 
 /// Starts a member unless it runs, and waits until it works for clients.
 pub(crate) async fn verify(installation: &mut Installation, wait: Duration) -> Result<Relay, Failure> {
-    let verified = verify::verify(&mut installation.start().await?, false, wait).await;
+    let mut operator = installation.start().await?;
+    let verified = verify::verify(&mut operator, false, wait).await;
     let remedy = "The node has joined. Fix this, and run the command again to check it.";
-    Ok(verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?)
+    let relay = verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?;
+    replace::await_eviction(&mut operator).await?;
+    Ok(relay)
 }
 
 /// Whether the installed node is in the token's fleet. If it is not, fails unless it may leave its own.
 async fn is_member(request: &Request, installation: &mut Installation, config: &Config) -> Result<bool, Failure> {
     let Request { fleet, node, .. } = request;
+    if replace::is_evicted_unawares(fleet, installation).await {
+        note("the fleet has evicted this node, so it joins with a new identity");
+        installation.is_evicted = true;
+    }
     if installation.has_left() {
         return check_options(node, installation, config).map(|()| false);
     }
@@ -170,7 +188,8 @@ async fn is_member(request: &Request, installation: &mut Installation, config: &
     if !request.accepts_loss && !request.is_dry_run {
         return Err(anyhow!(
             "this standalone node would restart and take the fleet's policy. It keeps its name, certificate and usage records, and \
-             loses its own policy, tokens and invitations, and its region ID if that is taken. To proceed, add --accept-loss"
+             loses its own mesh key, policy, tokens and invitations, and its region ID if that is taken. If you may need them, run \
+             `causeway cluster backup FILE --with-key` first. To proceed, add --accept-loss"
         )
         .into());
     }
@@ -207,8 +226,7 @@ async fn leads_here(request: &Request, wanted: &Use, address: IpAddr, config: &C
     }
     // An earlier attempt may have reserved the node's name for its host name.
     let wanted = Use { host: address.to_string(), node: String::new(), ..wanted.clone() };
-    let is_proxied = request.node.certificate == Certificate::Proxy;
-    !unmapped_ports(config).is_empty() && check_from_fleet(&request.fleet, &wanted, config, is_proxied).await.is_ok()
+    !unmapped_ports(config).is_empty() && check_from_fleet(request, &wanted, config).await.is_ok()
 }
 
 /// The TCP ports that others dial as they are bound. A port mapping is checked once the node runs.
@@ -218,8 +236,22 @@ fn unmapped_ports(config: &Config) -> Vec<u16> {
     ports.into_iter().filter(|(port, mapping)| *port != 0 && !config.contains(mapping)).map(|(port, _)| port).collect()
 }
 
+/// What each request says about this server.
+fn describe(request: &Request, wanted: &Use, config: &Config) -> Join {
+    let PublicPorts { derp, mesh, .. } = PublicPorts::of(config);
+    let is_mesh_mapped = config.get(key::ADVERTISE_MESH).is_some_and(|address| address != format!("{}:{mesh}", wanted.host));
+    Join {
+        wanted: Some(wanted.clone()),
+        derp_port: derp.into(),
+        mesh_port: if is_mesh_mapped { 0 } else { mesh.into() },
+        region_id_is_hint: request.node.region_id.is_none(),
+        ..Join::default()
+    }
+}
+
 /// Has the fleet check the token and the clock, and dial this machine.
-async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is_proxied: bool) -> Result<Offer, Failure> {
+async fn check_from_fleet(request: &Request, wanted: &Use, config: &Config) -> Result<Offer, Failure> {
+    let is_proxied = request.node.certificate == Certificate::Proxy;
     let derp = PublicPorts::of(config).derp;
     let own = unmapped_ports(config);
     let mut listeners = Vec::new();
@@ -229,7 +261,7 @@ async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is
         listeners.extend(TcpListener::bind(&addresses[..]).await.map(|listener| (port, listener)));
     }
     let ports = own.iter().copied().chain(is_proxied.then_some(derp)).map(u32::from).collect();
-    let offer = ask(fleet, Join { wanted: Some(wanted.clone()), ports, ..Join::default() }).await?;
+    let offer = ask(&request.fleet, Join { ports, ..describe(request, wanted, config) }).await?;
     for (port, listener) in listeners {
         if timeout(DIAL_TIMEOUT, listener.accept()).await.is_err() {
             let host = offer.place.unwrap_or_default().host;
@@ -248,7 +280,14 @@ async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is
 }
 
 async fn ask(fleet: &TokenClient, join: Join) -> Result<Offer, Failure> {
-    let offer = fleet.call(|| request::Kind::Join(Join { clock_us: unix_us(SystemTime::now()), ..join.clone() })).await?.offer;
+    let offer = match fleet.call(|| request::Kind::Join(Join { clock_us: unix_us(SystemTime::now()), ..join.clone() })).await {
+        Err(Failure::Unreachable(why)) => {
+            return Err(Failure::Unreachable(format!(
+                "{why}. If the token's servers are lost, run `causeway token join` on one that remains"
+            )));
+        }
+        answer => answer?.offer,
+    };
     Ok(offer
         .filter(|offer| fleet.ticket.is_of_fleet(&offer.fleet_id))
         .context("the answer is from another fleet than the token")?)

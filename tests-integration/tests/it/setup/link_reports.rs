@@ -19,7 +19,7 @@ async fn get_map(link_token: &str, port: u16, report: Option<&MapReport>) -> any
     ask(&Ticket::parse(Kind::Link, link_token)?, port, request::Kind::GetMap(GetMap { report: report.cloned() })).await
 }
 
-async fn ask(ticket: &Ticket, port: u16, request: request::Kind) -> anyhow::Result<Answer> {
+pub(super) async fn ask(ticket: &Ticket, port: u16, request: request::Kind) -> anyhow::Result<Answer> {
     let endpoint = Endpoint::at((own_loopback(), port).into(), "relay.test");
     let mut session = token::connect(&endpoint, ticket.secret()).await?;
     session.send(&Request { kind: Some(request) }.encode_to_vec()).await?;

@@ -1,7 +1,7 @@
 //! Answers the holders of tokens, on the DERP port (`enrolment.md`).
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::predecessor::{Predecessors, inheritance};
 use crate::admin::links::Links;
 use crate::admin::monitor::MonitorService;
 use crate::admin::operator::server::{Caller, Role};
@@ -106,9 +107,19 @@ impl TokenPort {
         {
             self.parts.handle::<Links>()?.record_request(&token.id, address, get_map.report.as_ref());
         }
+        if let Some(Kind::IsEvicted(node)) = request.kind
+            && token.network.is_empty()
+        {
+            return Ok(Answer { is_evicted: self.parts.admin.is_evicted_by_name(NodeId(node)), ..Answer::default() });
+        }
         // Without a quorum, its map may be outdated, and the token revoked.
         if !self.parts.site.health.has_quorum() {
-            return Err(Status::unavailable("it has no quorum"));
+            return Err(Status::unavailable(match (&request.kind, self.parts.admin.steps_to_replace_voters()) {
+                (Some(Kind::Join(_)), Some(steps)) => {
+                    format!("it has no quorum. Start the voters, or if their disks are lost, {steps}")
+                }
+                _ => "it has no quorum".to_owned(),
+            }));
         }
         let caller = Caller { role: Role::Operator, local: false, who: format!("token {} from {address}", token.id).into() };
         match (request.kind, token.network.as_str()) {
@@ -117,9 +128,11 @@ impl TokenPort {
                 if wanted.host.is_empty() {
                     wanted.host = self.host_of(client)?;
                 }
-                Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller).await?), ..Answer::default() })
+                Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller, address).await?), ..Answer::default() })
             }
-            (_, "") | (Some(Kind::Join(_)) | None, _) => Err(Status::permission_denied("this token does not allow the request")),
+            (_, "") | (Some(Kind::Join(_) | Kind::IsEvicted(_)) | None, _) => {
+                Err(Status::permission_denied("this token does not allow the request"))
+            }
             (Some(Kind::GetMap(_)), network) => self.map_for(network),
             (Some(Kind::Names(list)), key) => {
                 let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
@@ -173,20 +186,32 @@ impl TokenPort {
     }
 
     /// Checks all that could stop the machine from joining, before a use is recorded.
-    async fn offer(&self, join: &Join, wanted: Use, secret: &[u8], caller: &Caller) -> Result<Offer, Status> {
+    async fn offer(&self, join: &Join, mut wanted: Use, secret: &[u8], caller: &Caller, sender: IpAddr) -> Result<Offer, Status> {
         if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
             return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));
         }
         let admin = &self.parts.admin;
         let links = self.parts.handle::<Links>()?;
-        let redemption =
-            Redemption { secret: secret.to_vec().into(), wanted: Some(wanted), avoided_region_ids: links.other_region_ids() };
+        if join.region_id_is_hint && admin.has_used_region_id(wanted.region_id) {
+            wanted.region_id = 0;
+        }
+        let predecessors = Predecessors::find(&self.parts, join, &wanted.host, sender).await;
+        let former_region = predecessors.pass_on_place(&mut wanted)?;
+        let avoided_region_ids = links.other_region_ids();
+        if join.region_id_is_hint && avoided_region_ids.contains(&wanted.region_id) {
+            wanted.region_id = 0;
+        }
+        let redemption = Redemption { secret: secret.to_vec().into(), wanted: Some(wanted), avoided_region_ids };
         let (mut place, mut mesh_keys) = (admin.plan_redemption(&redemption)?, Vec::new());
         let has_policy = self.parts.has_policy_for_new_nodes()?;
         check_clock(join.clock_us)?;
         try_join_all(join.ports.iter().take(PORTS_MAX).map(|port| dial_back(&place.host, *port))).await?;
+        predecessors.check(&self.parts, join).await?;
         if join.redeem {
-            let details = format!("region={:?} host={:?}", place.region_code, place.host);
+            let mut details = format!("region={:?} host={:?}", place.region_code, place.host);
+            if !place.replaces.is_empty() {
+                details += &format!(" replaces={:?}", place.node);
+            }
             place = audit::record(caller, "use_join_token", &details, admin.redeem(&redemption).await)?;
             let (key, next) = self.mesh_keys.given();
             mesh_keys.extend([Some(key), next].into_iter().flatten().map(|key| key.expose_hex()));
@@ -194,7 +219,12 @@ impl TokenPort {
         let (fleet, _) = self.parts.status.cluster_with_findings();
         let running = || fleet.nodes.iter().filter(|node| node.heard).filter_map(|node| node.node.as_ref());
         Ok(Offer {
-            region: running().filter_map(|node| node.region.clone()).find(|region| region.id == place.region_id),
+            region: running()
+                .filter_map(|node| node.region.clone())
+                .chain(former_region)
+                .find(|region| region.id == place.region_id),
+            not_fenced: predecessors.not_fenced().map(|refusal| refusal.message().to_owned()).unwrap_or_default(),
+            inherited: inheritance(&self.parts, &place)?,
             seeds: running().map(|node| node.mesh_addr.clone()).collect(),
             fleet_id: fleet.fleet_id.clone(),
             next_steps: links.next_steps(place.region_id),
