@@ -126,6 +126,12 @@ impl Admin {
         });
     }
 
+    /// Changes this node's entry in the DERP map.
+    #[doc(hidden)]
+    pub fn set_entry(&self, entry: &causeway_proto::derpmap::Node) {
+        self.fleet.directory.change_own_record(|record| crate::derpmap::build::set_entry(record, entry));
+    }
+
     /// Changes this node's `CertName` in the DERP map.
     #[doc(hidden)]
     pub fn set_cert_name(&self, cert_name: &str) {

@@ -72,6 +72,8 @@ pub use admin::secrets::{Secret, Secrets};
 pub use admin::succession::MemberState;
 pub use admin::{Admin, CommittedClaim, EvictionCost};
 pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
+#[doc(hidden)]
+pub use derpmap::build::set_entry as set_derp_map_entry;
 pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
 pub use discovery::{NodeEntry, NodeSet, Seeds};
 pub use error::{AdminError, Fatal, StartError};
@@ -92,6 +94,8 @@ pub use records::tunnels::{Invited, TunnelSettings, TunnelWatch};
 pub use start::{ControlPlane, check_data_dir, check_raft_files};
 pub use status::Status;
 pub use usability::{Published, Usability, UsabilityBoard};
+#[doc(hidden)]
+pub use verdict::readdress_step;
 
 use presence::{OwnerLog, PresenceView};
 

@@ -4,6 +4,7 @@
 //!
 //! [`judge`] is monotonic: a further fault never improves the verdict. `docs/operations/health.md` has the rules for operators.
 
+mod moved;
 mod probes;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1::{self, Proof};
 
+pub use moved::readdress_step;
 pub(crate) use probes::Observation;
 
 /// How this node's control messages get to another, the worst first.
@@ -156,7 +158,8 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
         Reach::Undialable => !probed.is_verified || evidence.link.as_ref().is_none_or(|link| link.shares_region),
         Reach::Indirect | Reach::Direct => false,
     };
-    let has_moved = evidence.link.as_ref().is_some_and(|link| link.has_other_address) && probed.service < Service::Usable;
+    let has_other_address = evidence.link.as_ref().is_some_and(|link| link.has_other_address);
+    let has_moved = has_other_address && probed.service < Service::Usable;
 
     let mut findings = connectivity(evidence, is_cut_off || has_moved, probed.is_pending && is_open);
     findings.extend(evidence.faults.iter().cloned());
@@ -164,8 +167,9 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
         findings.extend(self_reported(evidence));
         let explains_probes = (has_moved && !evidence.is_leased) || evidence.refusals.iter().any(is_failure);
         if !explains_probes {
-            findings.extend(probed.findings);
+            findings.extend_from_slice(&probed.findings);
         }
+        moved::explain(&mut findings, &probed, has_other_address && !evidence.is_leased);
     }
 
     let admission = admission(evidence);

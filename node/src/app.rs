@@ -9,6 +9,7 @@ mod doors;
 mod drain;
 mod dual_stack;
 mod enrol;
+mod entries;
 mod failback;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

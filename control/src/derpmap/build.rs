@@ -48,6 +48,28 @@ pub fn entry(record: &v1::NodeRecord) -> Option<Node> {
     record.relay.as_ref().map(|relay| new_node(record.name.clone(), region_id(record), relay))
 }
 
+/// The inverse of [`entry`]. The node's name, region and key stay.
+pub fn set_entry(record: &mut v1::NodeRecord, entry: &Node) {
+    if let Some(relay) = &mut record.relay {
+        *relay = v1::RelayEndpoint { derp_public_key: relay.derp_public_key.clone(), ..endpoint(entry) };
+    }
+}
+
+pub(crate) fn endpoint(entry: &Node) -> v1::RelayEndpoint {
+    v1::RelayEndpoint {
+        host_name: entry.host_name.clone(),
+        cert_name: entry.cert_name.clone(),
+        ipv4: entry.ipv4.clone(),
+        ipv6: entry.ipv6.clone(),
+        stun_port: entry.stun_port,
+        stun_only: entry.stun_only,
+        derp_port: entry.derp_port().unwrap_or_default().into(),
+        insecure_for_tests: entry.insecure_for_tests,
+        can_port80: entry.can_port80,
+        ..v1::RelayEndpoint::default()
+    }
+}
+
 /// The entry by which clients know all nodes of a region, if it has a balancer.
 #[must_use]
 pub fn balancer_entry(map: &DerpMap, region: RegionId) -> Option<&Node> {
@@ -133,7 +155,7 @@ fn new_region(id: RegionId, region: &v1::Region, state: &MapState) -> Region {
     }
 }
 
-fn new_node(name: String, region: RegionId, relay: &v1::RelayEndpoint) -> Node {
+pub(crate) fn new_node(name: String, region: RegionId, relay: &v1::RelayEndpoint) -> Node {
     Node {
         name,
         region_id: region,

@@ -1,6 +1,7 @@
 //! Collects what this node knows about each node, for the [verdict](crate::verdict).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity};
@@ -15,7 +16,7 @@ use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
 use crate::reports::{Contact, DialError};
-use crate::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge};
+use crate::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge, readdress_step};
 
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);
@@ -56,8 +57,12 @@ impl Fleet {
             let is_leased = leases.contains_key(&node) && !is_back;
             let Testimony { probes, link_failures } = testimonies.remove(&node).unwrap_or_default();
             let finding = |(code, fault): Fault| code.of_node(node, format!("node `{name}` {fault}"));
-            let other_address =
-                link_failures.iter().map(|(_, failure)| failure.connects_from.as_str()).find(|address| !address.is_empty());
+            // A machine with several addresses may connect from any of them.
+            let other_address = if self.report_of(node).is_some_and(|known| known.condition.has_mesh_address) {
+                None
+            } else {
+                link_failures.iter().map(|(_, failure)| failure.connects_from.as_str()).find(|address| !address.is_empty())
+            };
             let unreachable = match reach {
                 Reach::Direct => self.unreachable_from(entry, &link_failures, other_address),
                 _ => Some(self.unreachable(entry, reach, &group, is_leased, other_address)),
@@ -216,7 +221,7 @@ impl Fleet {
             }
             Some(transit) => format!("packets to it go through {}. Check the network between the two", self.name_of(*transit)),
             None if reach == Reach::Undialable => match other_address {
-                Some(source) => moved(address, source),
+                Some(source) => moved(node, source),
                 None => {
                     "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
                 }
@@ -252,7 +257,7 @@ impl Fleet {
         let ((_, DialFailure { error, .. }), address) = (failures.first()?, &node.record.mesh_addr);
         let peers = self.names_of(&failures.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
         let remedy = match other_address {
-            Some(source) => moved(address, source),
+            Some(source) => moved(node, source),
             None => "check firewalls, `advertise.mesh` and the path's MTU".to_owned(),
         };
         Some((Code::LinkDown, format!("is unreachable from {peers} at {address} ({error}): {remedy}")))
@@ -310,10 +315,17 @@ impl Fleet {
 }
 
 /// The remedy for a node that connects from another address than it advertises.
-fn moved(advertised: &str, source: &str) -> String {
+fn moved(node: &NodeEntry, source: &str) -> String {
+    let advertised = &node.record.mesh_addr;
+    let is_mesh_host = |host: &&String| advertised.parse().is_ok_and(|mesh: SocketAddr| host.parse() == Ok(mesh.ip()));
+    let step = match &node.record.relay {
+        Some(relay) if [&relay.host_name, &relay.ipv4, &relay.ipv6].iter().any(is_mesh_host) => {
+            readdress_step(&relay.host_name, source)
+        }
+        _ => "correct `advertise.mesh` in its configuration and restart it".to_owned(),
+    };
     format!(
-        "it advertises {advertised}, but connects from {source}. If its address has changed, correct `[advertise]` in its \
-         configuration and restart it; behind a NAT, forward that port"
+        "it advertises {advertised}, but connects from {source}. If its address has changed, {step}; behind a NAT, forward that port"
     )
 }
 

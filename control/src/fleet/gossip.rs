@@ -115,6 +115,8 @@ impl Fleet {
             contradicted_probers: self.update_failing_probers(),
             admission: admission.into(),
             admits: admits.into(),
+            previous_entries: self.reports.previous_entries.lock().clone(),
+            has_mesh_address: *self.reports.has_mesh_address.lock(),
             findings: Some(self.usability.of(self.own.id()).to_findings()),
         };
         let progress = peer::Progress { admission_sequence: *self.reports.admission_sequence.lock(), ..progress };

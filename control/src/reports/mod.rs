@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Report};
+use causeway_rpc::wire::v1::RelayEndpoint;
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;
@@ -103,6 +104,8 @@ pub(crate) struct Reports {
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) admission: Mutex<Admission>,
     pub(crate) admits: Mutex<Admits>,
+    pub(crate) previous_entries: Mutex<Vec<RelayEndpoint>>,
+    pub(crate) has_mesh_address: Mutex<bool>,
     pub(crate) admission_sequence: Mutex<u64>,
 }
 

@@ -9,7 +9,7 @@ use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::peer::{Admission, Admits, Probe};
 
 use super::Status;
-use crate::derpmap::build::published_entry;
+use crate::derpmap::build::{endpoint, new_node, published_entry};
 use crate::discovery::NodeEntry;
 use crate::fleet::now;
 use crate::raft::map_state::region_id;
@@ -25,6 +25,8 @@ pub struct ProbeTarget {
     pub region: RegionId,
     /// How clients reach it. It has an entry even while it is not listed, so that its repair is noticed.
     pub entry: Node,
+    /// Its earlier entries that still work.
+    pub previous_entries: Vec<Node>,
     /// This node is directly connected with it.
     pub is_connected: bool,
     /// Its health reports arrive, by any path.
@@ -49,11 +51,13 @@ impl Status {
             let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
             let reach = fleet.reach(node);
             let is_running = reach > Reach::Down;
+            let previous = fleet.report_of(node).map(|known| known.condition.previous_entries.clone()).unwrap_or_default();
             Some(ProbeTarget {
                 node,
                 epoch: fleet.epoch_of(node),
                 region: region_id(record),
                 entry: published_entry(&state.derp_map, record)?,
+                previous_entries: previous.iter().map(|relay| new_node(record.name.clone(), region_id(record), relay)).collect(),
                 is_connected: reach == Reach::Direct,
                 is_running,
                 is_linked: fleet.are_linked(self.own(), node),
@@ -72,6 +76,12 @@ impl Status {
     /// Replaces this node's probes in its health reports.
     pub fn set_probes(&self, probes: Vec<Probe>) {
         *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Reports this node's earlier entries that still work, and whether its machine has the address that other nodes dial.
+    pub fn set_addresses(&self, previous_entries: &[Node], has_mesh_address: bool) {
+        *self.fleet.reports.previous_entries.lock() = previous_entries.iter().map(endpoint).collect();
+        *self.fleet.reports.has_mesh_address.lock() = has_mesh_address;
     }
 
     /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.

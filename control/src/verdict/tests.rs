@@ -305,3 +305,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_lost_address_replaces_the_failed_probes_and_is_not_reported_while_they_pass() {
+    let moved = |probe| Evidence { degradations: vec![Code::AddressChanged.of_fleet(String::new())], ..probed([probe]) };
+    let unreachable = moved(fails(TARGET, Proof::Port, Passed::Here));
+    assert_eq!(outcome(&unreachable), (Failing, Service::Doubtful, 1));
+    assert_eq!(judge(&unreachable).findings[0].code, Code::AddressChanged);
+    assert_eq!(outcome(&moved(passes(TARGET))), (Verified, Service::Usable, 0));
+}

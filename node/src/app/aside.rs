@@ -106,7 +106,7 @@ pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertifica
         health.add(cause, move || {
             let why = certificate.not_ready_because(wall_clock());
             let is_cause = standing.borrow().must_step_aside() == cause.keeps_clients_out();
-            if is_cause { why } else { Vec::new() }
+            if is_cause && !certificate.is_change_postponed() { why } else { Vec::new() }
         });
     }
 }

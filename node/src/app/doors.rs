@@ -58,7 +58,7 @@ fn derp(config: &Config) -> DerpSettings {
     }
 }
 
-fn stun(config: &Config) -> Option<StunSettings> {
+pub(super) fn stun(config: &Config) -> Option<StunSettings> {
     let answers_per_second = config.limits.stun_answers_per_second;
     config.stun.map(|section| StunSettings { section, answers_per_second })
 }

@@ -17,7 +17,7 @@ use causeway_proto::network::NetworkId;
 use super::drain::time_to_move;
 use super::substitutes::Answer;
 use super::takeover::Takeover;
-use crate::admin::links::leads_to;
+use crate::admin::links::leads_to_node;
 use crate::base::lifecycle::clock::now;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -125,7 +125,7 @@ async fn networks_that_may_return(takeover: &Takeover, target: &ProbeTarget, fir
     if findings.iter().any(|finding| finding.node == Some(target.node) && finding.code == Code::EgressBudgetSpent) {
         return Vec::new();
     }
-    let is_unchanged = leads_to(first_entry, &target.entry);
+    let is_unchanged = leads_to_node(first_entry, target);
     let may_return = |answer: &Answer| answer.held.is_yes() || (is_unchanged && !answer.is_at_risk());
     takeover.substitutes(&[target.node]).await.into_iter().filter(may_return).map(|answer| answer.network.id).collect()
 }

@@ -10,6 +10,7 @@ use crate::server::{admission, http};
 pub const TARGETS: &[(&str, Target)] = &[
     ("burst_scan", forward::followers::fuzz::burst_scan),
     ("config", super::settings::fuzz::config),
+    ("entries_file", super::entries::file::fuzz),
     ("history_file", causeway_control::testing::fuzz_history_file),
     ("http_target", http::request::fuzz),
     ("key_list", admission::list::fuzz),

@@ -19,6 +19,7 @@ use tonic::service::Routes;
 use super::aside::{self, StepAside};
 use super::doors::OpenDoors;
 use super::drain::Drainer;
+use super::entries::Entries;
 use super::growth::ClosedMeshPort;
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
@@ -104,6 +105,7 @@ struct Identity {
 /// The parts that run before any listener is served.
 struct Core {
     identity: Identity,
+    entries: Option<Entries>,
     control: Handles,
     packets: PacketPath,
     policy: Arc<Enforcer>,
@@ -116,7 +118,7 @@ struct Core {
 impl Startup<'_> {
     /// Starts the node and serves `listeners`.
     pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle, read_config: ReadConfig) -> anyhow::Result<Node> {
-        let core = self.core(&listeners.bound).await?;
+        let mut core = self.core(&listeners.bound).await?;
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
         let links = Links::start(&self.config.node.data_dir, &core.control, Arc::clone(&core.policy.admission), &context);
         let step_aside =
@@ -154,6 +156,9 @@ impl Startup<'_> {
 
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         TokenPort::mount(operator_parts, core.control.mesh_keys.clone(), self.runtimes.control().clone())?;
+        if let Some(entries) = core.entries.take() {
+            entries.start(&core.control, links.clone(), &context);
+        }
         aside::add_rejections(&context, links.clone());
         let takeover = Takeover {
             admission: Arc::clone(&core.policy.admission),
@@ -220,15 +225,21 @@ impl Startup<'_> {
         restrict_files(&self.config.node.data_dir);
         let identity = self.identity(bound)?;
         let reach = Reach::new(self.config, bound);
-        let control = self.control_plane(bound, &reach, &identity).await?;
+        let pin = identity.pin.as_ref().and_then(MapPin::published);
+        let mut record = record::node_record(self.config, bound, &reach, &identity.server_key.public(), pin);
+        let entries = Entries::load(self.config, bound, &identity.certificate, &mut record, &self.tasks.cancel);
+        let control = self.control_plane(bound, record, &identity).await?;
         let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
         packets.dial_derpers(self.config, &identity.server_key, &control, self.tasks);
         let policy = self.policy(&control, &packets.registry);
         let health = health(&control, &identity.certificate, reach, &policy);
+        if let Some(entries) = &entries {
+            entries.report_to(&health);
+        }
         let config_metrics = ConfigMetrics::default();
         let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &policy.admission, &config_metrics));
         let networks = self.usage_and_names(bound, &control, &packets, &policy, &health, &exporter);
-        Ok(Core { identity, control, packets, policy, networks, health, exporter, config_metrics })
+        Ok(Core { identity, entries, control, packets, policy, networks, health, exporter, config_metrics })
     }
 
     /// Starts recording usage, loads the pushed machine names, and returns the service that reports both.
@@ -290,10 +301,8 @@ impl Startup<'_> {
     }
 
     /// Starts the control plane. From then on the certificate is checked against the DERP map.
-    async fn control_plane(&self, bound: &Bound, reach: &Reach, identity: &Identity) -> anyhow::Result<Handles> {
+    async fn control_plane(&self, bound: &Bound, record: v1::NodeRecord, identity: &Identity) -> anyhow::Result<Handles> {
         let config = self.config;
-        let pin = identity.pin.as_ref().and_then(MapPin::published);
-        let record = record::node_record(config, bound, reach, &identity.server_key.public(), pin);
         let mut settings = record::control_config(config, record);
         if let Some(file) = self.standalone_key_file() {
             match standalone_key(&config.node.data_dir) {

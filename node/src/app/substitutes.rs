@@ -13,7 +13,7 @@ use causeway_rpc::wire::v1::maintenance_options::Action;
 use futures::future::join_all;
 
 use super::takeover::Takeover;
-use crate::admin::links::{Link, leads_to};
+use crate::admin::links::{Link, leads_to_node};
 use crate::admin::operator::ask_other;
 use crate::dataplane::networks::Network;
 
@@ -207,7 +207,7 @@ fn held_by_logins(network: NetworkId, own: &ProbeTarget, working: &[&Candidate])
 fn held_in(map: &DerpMap, own: &ProbeTarget, working: &[&Candidate]) -> Held {
     let judge = |region: &Region| {
         let mut relays = region.nodes.iter().filter(|entry| !entry.stun_only);
-        if !relays.any(|entry| working.iter().any(|other| leads_to(entry, &other.target.entry))) {
+        if !relays.any(|entry| working.iter().any(|other| leads_to_node(entry, &other.target))) {
             Held::No
         } else if region.region_id == own.region || region.nodes.iter().any(|entry| entry.name == own.entry.name) {
             Held::InSameRegion

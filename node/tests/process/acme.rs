@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use causeway_client::Trust;
 use tokio::net::TcpStream;
 
-use crate::harness::{Home, Node, write_secret};
+use crate::harness::{Home, Node, until_served, write_secret};
 use crate::pebble::{BLOCKED_DOMAIN, BRIEF_LIFETIME_S, BRIEF_PROFILE, DOMAIN, KEY, KEY_ID, Pebble, chain};
 
 const RENEWALS: &str = "causeway_ingress_certificate_renewals_total";
@@ -239,4 +239,42 @@ async fn a_reload_retries_a_failed_order_without_waiting_for_the_backoff() {
     node.signal(rustix::process::Signal::HUP);
     node.until_sample(&renewals("failed", 2)).await;
     node.kill().await;
+}
+
+#[tokio::test]
+async fn a_pinned_entry_is_published_until_issuance_and_each_certificate_outlasts_its_entry() {
+    let Some(pebble) = Pebble::start(false).await else { return };
+    let home = home(&pebble, "challenge = 'tls-alpn-01'");
+    let with_acme = fs::read_to_string(&home.config).unwrap();
+    let mut self_signed: toml::Table = with_acme.parse().unwrap();
+    self_signed["tls"] = toml::Value::Table("self_signed = true".parse().unwrap());
+    fs::write(&home.config, self_signed.to_string()).unwrap();
+    let address = pebble.tls.addr().to_string();
+    let anybody = Trust::insecure_for_tests().unwrap();
+    let shown = async || chain(&address, &anybody).await.unwrap().remove(0);
+    let node = home.start(&[]).await;
+    let pinned = shown().await;
+    node.stop().await;
+
+    fs::write(&home.config, with_acme).unwrap();
+    let node = home.start(&["--set", &format!("advertise.host_name={BLOCKED_DOMAIN}")]).await;
+    node.until_sample(&renewals("failed", 1)).await;
+    node.until_log(&["entry_postponed"]).await;
+    until_served(&node.ready.listeners.plain_http, "/derpmap", |map| map.contains("sha256-raw:")).await;
+    assert_eq!(shown().await, pinned);
+    node.stop().await;
+
+    let node = home.start(&[]).await;
+    node.until_log(&["previous_entry_served"]).await;
+    until_served(&node.ready.listeners.plain_http, "/derpmap", |map| !map.contains("sha256-raw:")).await;
+    let issued = pebble.issued().await;
+    let first = served(&node, &issued, 1).await;
+    node.stop().await;
+
+    pebble.dns.set_addresses("other.test.", 0, &[std::net::Ipv4Addr::LOCALHOST.into()]).await;
+    for orders in [1, 0] {
+        let node = home.start(&["--set", "advertise.host_name=other.test"]).await;
+        assert_eq!(served(&node, &issued, orders).await[0], first[0]);
+        node.stop().await;
+    }
 }

@@ -54,6 +54,13 @@ impl TokenClient {
     /// IPv4 comes first, because a joining machine is published at the address from which it connects.
     fn relays(&self) -> Vec<Endpoint> {
         let mut relays = self.learned.borrow().clone();
+        // A relay that has moved is found by its name.
+        let has_address =
+            |relay: &&Endpoint| matches!(relay.ipv4, NodeAddress::Fixed(_)) || matches!(relay.ipv6, NodeAddress::Fixed(_));
+        let named = relays.iter().filter(has_address).filter(|relay| relay.host_name.parse::<IpAddr>().is_err());
+        let by_name: Vec<Endpoint> =
+            named.map(|relay| Endpoint { ipv4: NodeAddress::Dns, ipv6: NodeAddress::Dns, ..relay.clone() }).collect();
+        relays.extend(by_name);
         for relay in self.ticket.address().places().iter().filter_map(|place| Endpoint::new(&place.to_string()).ok()) {
             if relays.iter().all(|known| (&known.host_name, known.port) != (&relay.host_name, relay.port)) {
                 let is_name = relay.host_name.parse::<IpAddr>().is_err();

@@ -250,4 +250,16 @@ catalogue! {
     PolicyUnmatched, "policy_unmatched", Warning,
         "a `[nodes]` or `[regions]` section of the policy matches no node, so its limits do not apply",
         "rename or remove it with `causeway policy get` and `causeway policy apply`, unless that node is about to join";
+    AddressChanged, "address_changed", Warning,
+        "a node's machine no longer has the address that it advertises; a failure if probes fail",
+        "run `causeway init NEW_HOST --yes` on that server, or correct `[advertise]` and restart it";
+    PreviousEntryServed, "previous_entry_served", Warning,
+        "a node's name, address, port or pin has changed, and it also serves the previous one",
+        "let clients get the new map; to stop sooner, delete the file that `causeway status` names";
+    PreviousEntryLost, "previous_entry_lost", Warning,
+        "a node cannot serve its previous entry, which clients may still hold",
+        "let clients get the new map; a link that knows no other node needs a token from `causeway token link`";
+    EntryPostponed, "entry_postponed", Failure,
+        "a node's new entry has no ACME certificate yet, so the previous one stays in the map",
+        "if this lasts, check that the name resolves to the node and that the challenge's port is open, or revert the change";
 }

@@ -1,5 +1,6 @@
 //! Clients are sent away only if the map that they hold has another node, and return to their own afterwards.
 
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -233,4 +234,27 @@ async fn clients_return_to_their_own_node_once() -> anyhow::Result<()> {
     guest.ping().await?;
     resident.ping().await?;
     fleet.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_previous_entry_counts_as_a_substitute_while_it_is_served() -> anyhow::Result<()> {
+    let fleet = Fleet::start().await?;
+    let cluster = &fleet.cluster;
+    let restart_on_new_port = async || {
+        let listen = causeway_tests_integration::ports::spare(*cluster.node("a-2").listeners.derp.parse::<SocketAddrV4>()?.ip())?;
+        cluster.stop("a-2").await?;
+        cluster.reconfigure("a-2", &[&format!("derp.listen={listen}")])?;
+        cluster.start_node("a-2").await?;
+        cluster.wait_healthy("a-2", DEADLINE).await?;
+        anyhow::Ok(serde_json::from_value::<DerpMap>(cluster.causeway_json("a-2", &["derpmap"]).await?)?)
+    };
+    let until_status = async |part: &str| wait_for(part, DEADLINE, async || Ok(fleet.run("status", 0, part).await.ok())).await;
+    let previous = restart_on_new_port().await?;
+    let current = restart_on_new_port().await?;
+    fleet.report(ControlServer::Headscale, &current, Some(&current)).await?;
+    until_status("for up to 2 more minutes").await?;
+    fleet.report(ControlServer::Headscale, &current, Some(&previous)).await?;
+    until_status("until clients have the new one").await?;
+    let _client = fleet.client().await?;
+    fleet.run("node leave a-1", 0, "has left").await
 }

@@ -43,6 +43,7 @@ mod networks;
 mod operator;
 mod policy;
 mod presence;
+mod previous_entries;
 mod prober;
 mod prometheus;
 mod proxies;

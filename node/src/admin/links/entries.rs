@@ -1,5 +1,6 @@
 //! Compares the entries that clients hold with the fleet's.
 
+use causeway_control::status::ProbeTarget;
 use causeway_control::{balancer_entry, derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};
@@ -17,11 +18,16 @@ pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
         && is_absent_or_right(&held.ipv6(), &current.ipv6())
 }
 
+/// As [`leads_to`], but a previous entry counts too while the node serves it.
+pub(crate) fn leads_to_node(held: &Node, node: &ProbeTarget) -> bool {
+    leads_to(held, &node.entry) || node.previous_entries.iter().any(|previous| leads_to(held, previous))
+}
+
 fn is_absent_or_right<A: PartialEq>(held: &NodeAddress<A>, current: &NodeAddress<A>) -> bool {
     !matches!(held, NodeAddress::Fixed(_)) || held == current
 }
 
-pub(super) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
+pub(crate) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
     map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.stun_only)
 }
 

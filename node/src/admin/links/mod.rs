@@ -33,7 +33,7 @@ use crate::base::lifecycle::health::Health;
 use crate::dataplane::networks::Networks;
 use crate::server::admission::Policy;
 use crate::server::protocol::context::NodeContext;
-pub(crate) use entries::leads_to;
+pub(crate) use entries::{leads_to, leads_to_node, relays};
 pub(crate) use link::Link;
 use records::{Reception, Records};
 use report::Report;
@@ -49,6 +49,7 @@ pub(crate) struct Links {
     records: watch::Sender<Records>,
     replica: Arc<Replica>,
     admin: Admin,
+    status: Status,
     networks: Arc<Networks>,
     admission: Arc<Policy>,
     fleet_map: watch::Receiver<Option<Arc<DerpMap>>>,
@@ -69,11 +70,12 @@ impl Links {
             replica: Arc::new(Replica::new(records.clone(), OtherNodes::new(control))),
             records,
             admin: control.admin.clone(),
+            status: control.status.clone(),
             networks: Arc::clone(&node.networks),
             admission,
             fleet_map: control.derp_map.clone(),
         };
-        let work = join(Arc::clone(&links.replica).run(), links.clone().keep_time(control.status.clone(), node.health.clone()));
+        let work = join(Arc::clone(&links.replica).run(), links.clone().keep_time(node.health.clone()));
         let saving = file::keep_saved(path, links.records.subscribe(), node.tasks.cancel.clone());
         let both = join(node.tasks.cancel.clone().run_until_cancelled_owned(work), saving);
         node.tasks.spawn_on(&node.control, async move {
@@ -103,6 +105,13 @@ impl Links {
     pub(crate) fn all(&self) -> Vec<Link> {
         let admitting = self.admission.network_names();
         self.known().into_iter().filter(|link| admitting.contains(&link.network.name)).collect()
+    }
+
+    /// Whether there are links, and every network that admits clients has one.
+    pub(crate) fn cover_every_network(&self) -> bool {
+        let links = self.all();
+        let is_linked = |name: &String| links.iter().any(|link| link.network.name == *name);
+        !links.is_empty() && self.admission.network_names().iter().all(is_linked)
     }
 
     /// The running links of the default network, after named networks have replaced it.
@@ -147,17 +156,23 @@ impl Links {
 
     /// The entries by which clients can connect now.
     pub(crate) fn entries_in_service(&self, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Node> {
-        entries::in_service(cluster, findings, &self.fleet_map())
+        let mut entries = entries::in_service(cluster, findings, &self.fleet_map());
+        for node in self.status.probe_targets() {
+            if entries.contains(&node.entry) {
+                entries.extend(node.previous_entries);
+            }
+        }
+        entries
     }
 
     /// Whether there are links, and the map of each has the pin of this node's certificate or no entry for its port.
     pub(crate) fn all_serve_pin_of(&self, node: &str) -> bool {
         let fleet_map = self.fleet_map();
-        let Some(own) = entries::relays(&fleet_map).find(|entry| entry.name == node) else { return false };
+        let Some(own) = relays(&fleet_map).find(|entry| entry.name == node) else { return false };
         let is_wrong = |held: &Node| {
             held.host_name == own.host_name && held.derp_port() == own.derp_port() && held.cert_name != own.cert_name
         };
-        let is_right = |link: &Link| link.served.as_ref().is_some_and(|served| !entries::relays(served).any(is_wrong));
+        let is_right = |link: &Link| link.served.as_ref().is_some_and(|served| !relays(served).any(is_wrong));
         let links = self.all();
         own.cert_name.starts_with("sha256-raw:") && !links.is_empty() && links.iter().all(is_right)
     }
@@ -167,10 +182,10 @@ impl Links {
     }
 
     /// Ages the records, and drops those of revoked tokens.
-    async fn keep_time(self, status: Status, health: Health) {
+    async fn keep_time(self, health: Health) {
         loop {
             let before = Instant::now();
-            status.tick(TICK).await;
+            self.status.tick(TICK).await;
             let tokens: Vec<String> = self.records.borrow().by_token.keys().cloned().collect();
             if tokens.is_empty() {
                 continue;
@@ -184,7 +199,7 @@ impl Links {
                 Reception::Down
             };
             // A node that lags behind the log may not know a token yet.
-            let is_current = has_quorum && status.not_ready_because().is_empty();
+            let is_current = has_quorum && self.status.not_ready_because().is_empty();
             let revoked: Vec<String> = tokens.into_iter().filter(|id| is_current && self.admin.token(id).is_none()).collect();
             let fleet_map = self.fleet_map();
             self.records.send_modify(|records| {

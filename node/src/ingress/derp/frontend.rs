@@ -234,11 +234,14 @@ impl Frontend {
         let turns = self.handshakes.load_full();
         let turn = timeout(HANDSHAKE_WAIT_MAX, turns.acquire()).await.map_err(|_| RefusalReason::HandshakeQueue)?;
         let by = (Instant::now() + HANDSHAKE_DEADLINE).min(admitted.deadline());
+        let selector = self.parts.certificate.selector(&socket, remote.ip());
         let handshake = async {
             if plaintext::is_spoken(&socket).await? {
                 return Err(refuse_unencrypted(socket).await);
             }
-            TlsSocket::accept(Arc::clone(self.parts.tls.config()), socket).await
+            let shared = self.parts.tls.config();
+            let config = selector.as_ref().map_or_else(|| Arc::clone(shared), |selector| selector.config(shared));
+            TlsSocket::accept(config, socket).await
         };
         let handshake = timeout_at(by, handshake).await;
         drop(turn);
@@ -262,7 +265,10 @@ impl Frontend {
                 self.serve_http(Port::Derp, io, remote, admitted).await
             }
             Ok(Err(error)) => {
-                self.parts.certificate.note_failed(&error);
+                match selector {
+                    Some(selector) => selector.note_failed(&error),
+                    None => self.parts.certificate.note_failed(&error),
+                }
                 tracing::debug!(%remote, %error, "TLS handshake failed");
                 Err(RefusalReason::TlsFailed)
             }

@@ -102,17 +102,23 @@ impl Door for StunServer {
         vec![(NAME, self.local_addr)]
     }
 
-    fn open(mut self, node: &mut NodeContext) -> anyhow::Result<()> {
-        self.sent = Arc::clone(&node.networks.egress().datagrams);
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<()> {
+        node.handles.register(self.metrics.clone());
         node.exporter.add(|registry| self.metrics.register(registry));
         node.health.add_check(Code::StunAddressPrivate, self.sources.hidden_clients(&node.advertise));
-        let run = self.run(node.tasks.cancel.clone(), Arc::clone(&node.gate), Instant::now);
-        node.tasks.spawn_on(&node.control, run);
+        self.serve(node, node.tasks.cancel.clone());
         Ok(())
     }
 }
 
 impl StunServer {
+    /// Starts answering. All of a node's sockets share the metrics of the configured one.
+    pub(crate) fn serve(mut self, node: &NodeContext, cancel: CancellationToken) {
+        self.sent = Arc::clone(&node.networks.egress().datagrams);
+        self.metrics = node.handles.get().unwrap_or_default();
+        node.tasks.spawn_on(&node.control, self.run(cancel, Arc::clone(&node.gate), Instant::now));
+    }
+
     /// Answers until cancelled, while `gate` lets clients in: others would take a node for near that they cannot use.
     async fn run(mut self, cancel: CancellationToken, gate: Arc<Gate>, clock: fn() -> Instant) {
         let mut buffer = vec![0; READ_LEN_MAX];

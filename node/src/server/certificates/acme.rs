@@ -78,6 +78,10 @@ impl AcmeClient {
         })
     }
 
+    pub(super) fn certificate_file(&self) -> &std::path::Path {
+        &self.certificate.cert
+    }
+
     pub(super) fn directory(&self) -> &str {
         &self.settings.directory
     }

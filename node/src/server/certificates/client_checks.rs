@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use causeway_control::balancer_entry;
-use causeway_proto::derpmap::DerpMap;
+use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 use tokio::sync::watch;
 
@@ -108,6 +108,10 @@ impl Expected {
         let mut expected = Self { region, check: own.clone(), own, front, maps: Some(maps) };
         expected.follow_map();
         expected
+    }
+
+    pub(super) fn of_entry(entry: &Node) -> Self {
+        Self { check: Check::of(&entry.host_name, &entry.cert_name, entry.insecure_for_tests), ..Self::default() }
     }
 
     #[cfg(test)]

@@ -53,6 +53,11 @@ impl Files {
     }
 }
 
+/// The content of one of our own files.
+pub(super) fn parse_pair(pem: &[u8]) -> Option<Pair> {
+    Some(Pair { chain: parse_chain(pem).ok()?, key: parse_key(pem).ok()?.0 })
+}
+
 /// A private key, and the public one as certificates have it; else what would be right.
 fn parse_key(pem: &[u8]) -> Result<(PrivateKeyDer<'static>, Vec<u8>), &'static str> {
     let has = |label: &[u8]| pem.windows(label.len()).any(|part| part == label);

@@ -13,7 +13,9 @@ mod expiry;
 mod files;
 mod generate;
 mod leaf;
+pub(crate) mod previous;
 mod renewal;
+pub(crate) mod selection;
 pub(crate) mod self_signed;
 pub(crate) mod status;
 
@@ -47,6 +49,7 @@ use expiry::ExpiryAlarm;
 use files::Files;
 use leaf::{Issuer, Leaf};
 use renewal::Renewal;
+use selection::Selection;
 pub use status::{CertificateStatus, Fault};
 
 /// ALPN name of HTTP/2.
@@ -154,6 +157,7 @@ pub struct ServerCertificate {
     problem: Mutex<Option<String>>,
     expected: Mutex<Expected>,
     shown: Mutex<Shown>,
+    selection: Selection,
     standing: watch::Sender<CertificateStatus>,
 }
 
@@ -221,6 +225,7 @@ impl ServerCertificate {
             problem: Mutex::new(None),
             expected: Mutex::default(),
             shown: Mutex::new(Shown::new(now)),
+            selection: Selection::default(),
             standing: watch::Sender::default(),
         };
         certificate.look(now);
@@ -414,7 +419,7 @@ impl ServerCertificate {
             self.look(now);
             let fault = self.fault(&self.expected.lock(), now);
             let judged = fault.as_ref().map(|fault| (fault.reason(), *self.standing.borrow() == CertificateStatus::Usable));
-            if judged != told && settled {
+            if judged != told && settled && !self.is_change_postponed() {
                 told = judged;
                 self.tell(fault.as_ref());
             }
@@ -566,11 +571,15 @@ fn looks() -> Interval {
 
 impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_TLS)) {
+        if is_challenge(&hello) {
             return self.challenges.certificate(&hello.server_name()?.to_ascii_lowercase());
         }
         Some(self.current.load_full())
     }
+}
+
+fn is_challenge(hello: &ClientHello<'_>) -> bool {
+    hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_TLS))
 }
 
 fn with_meta_cert(mut pair: Pair, meta: &CertificateDer<'static>) -> Result<Arc<CertifiedKey>, CertificateError> {

@@ -33,6 +33,8 @@ impl Cause {
                     | Code::AdmissionUnavailable
                     | Code::AddressesMissing
                     | Code::AddressOutdated
+                    | Code::PreviousEntryServed
+                    | Code::PreviousEntryLost
                     | Code::MapBehind
                     | Code::MapLinkProblem
             )
@@ -94,8 +96,11 @@ pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
             None => groups.push(vec![finding]),
         }
     }
-    // A lost quorum follows from the other failures.
-    groups.sort_by_key(|group| (group[0].severity != Severity::Failure.name(), group[0].code == Code::NoQuorum.entry().name));
+    // A new address may explain the other failures, and a lost quorum follows from them.
+    groups.sort_by_key(|group| {
+        let code = Code::named(&group[0].code);
+        (group[0].severity != Severity::Failure.name(), code != Some(Code::AddressChanged), code == Some(Code::NoQuorum))
+    });
     groups.iter().map(|group| merge(group)).collect()
 }
 

@@ -99,3 +99,13 @@ fn an_installation_without_addresses_only_gets_a_warning() -> anyhow::Result<()>
         server.until("cmp before node/causewayd.toml; causeway status", 0, advice).await.map(drop)
     })
 }
+
+#[test]
+fn a_link_finds_the_only_server_by_its_name_after_the_published_address_is_gone() -> anyhow::Result<()> {
+    with_dns(async |[fra, hs], dns| {
+        point(dns, "fra.test.", "10.90.1.2").await;
+        let (_node, printed) = fra.start(&format!("beside causeway init fra.test --open {OPTIONS}"), "foreground").await?;
+        let sync = format!("CAUSEWAY_LINK_TOKEN={} beside causeway derpmap sync --headscale map.yaml", word(&printed, "cwl1:")?);
+        hs.run(&format!("{sync}; sed -i s/10.90.1.2/10.90.1.9/ map.yaml; {sync}; cat map.yaml"), 0, "10.90.1.2").await.map(drop)
+    })
+}

@@ -1,0 +1,234 @@
+//! Keeps serving the node's previous entries of the DERP map until clients hold the current one (`addresses.md`).
+
+mod expiry;
+pub(super) mod file;
+mod moved;
+mod ports;
+mod previous;
+mod served;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_client::probe::is_own_address;
+use causeway_control::{Admin, Handles, NodeSet, Status, derp_map_entry, set_derp_map_entry};
+use causeway_proto::checks::{Code, Finding};
+use causeway_proto::derpmap::Node;
+use causeway_rpc::wire::v1;
+use futures::FutureExt;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::host::DerpListener;
+use super::listeners::Bound;
+use super::settings::Config;
+use super::{doors, reach};
+use crate::admin::links::Links;
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::health::Health;
+use crate::ingress::stun;
+use crate::server::certificates::selection::Offer;
+use crate::server::certificates::{Fault, ServerCertificate};
+use crate::server::protocol::context::NodeContext;
+use expiry::{Demand, Expiry};
+use file::{File, PREVIOUS_MAX};
+use ports::Ports;
+use previous::Previous;
+use served::Served;
+
+const TICK: Duration = Duration::from_secs(1);
+
+pub(super) struct Entries {
+    file: File,
+    /// As configured.
+    current: Served,
+    /// The newest first.
+    previous: Vec<Previous>,
+    /// `current` has had no certificate since the start.
+    awaits_order: bool,
+    /// The previous entry that is published meanwhile.
+    interim: Option<Served>,
+    ports: Ports,
+    certificate: Arc<ServerCertificate>,
+    findings: watch::Sender<Vec<Finding>>,
+}
+
+impl Entries {
+    /// Binds the previous ports. If the entry in `record` has no certificate yet, puts a previous one there. Writes nothing.
+    ///
+    /// `None` if the node has no lasting entry of its own.
+    pub(super) fn load(
+        config: &Config,
+        bound: &Bound,
+        certificate: &Arc<ServerCertificate>,
+        record: &mut v1::NodeRecord,
+        cancel: &CancellationToken,
+    ) -> Option<Self> {
+        let has_random_port = config.derp.listen.port() == 0 && config.advertise.derp_port.is_none();
+        if has_random_port || bound.derp_listener != DerpListener::Node || config.advertise.stun_only {
+            return None;
+        }
+        let mut current = configured(config, bound, certificate, derp_map_entry(record)?);
+        let awaits_order = certificate.awaits_order(&current.entry.host_name, wall_clock());
+        let (file, stored) = File::open(&config.node.data_dir);
+        let mut previous: Vec<Served> = stored.current.into_iter().chain(stored.previous).collect();
+        for served in &mut previous {
+            served.certificate.preserve();
+            current.own_addresses.extend(&served.own_addresses & &current.addresses());
+        }
+        previous.retain(|served| awaits_order || !current.covers(&served.entry));
+        previous.truncate(PREVIOUS_MAX);
+        let ports = Ports::bind(&mut previous, &current, doors::stun(config), cancel);
+        let mut entries = Self {
+            file,
+            current,
+            previous: previous.into_iter().map(|served| Previous { served, expiry: Expiry::default(), obstacle: None }).collect(),
+            awaits_order,
+            interim: None,
+            ports,
+            certificate: Arc::clone(certificate),
+            findings: watch::Sender::default(),
+        };
+        entries.update_offers();
+        entries.findings.send_replace(Vec::from_iter(entries.postponement()));
+        if let Some(interim) = &entries.interim {
+            set_derp_map_entry(record, &interim.entry);
+        }
+        Some(entries)
+    }
+
+    pub(super) fn report_to(&self, health: &Health) {
+        let findings = self.findings.subscribe();
+        health.add_findings(move || findings.borrow().clone());
+    }
+
+    /// The DERP listener must be open, and no ACME order placed yet.
+    pub(super) fn start(mut self, control: &Handles, links: Links, node: &NodeContext) {
+        self.save();
+        self.ports.serve(node);
+        let run = self.run(control.admin.clone(), control.status.clone(), control.nodes.clone(), links);
+        node.tasks.spawn_on(&node.control, node.tasks.cancel.clone().run_until_cancelled_owned(run).map(drop));
+    }
+
+    async fn run(mut self, admin: Admin, status: Status, nodes: watch::Receiver<Arc<NodeSet>>, links: Links) {
+        loop {
+            let Some(record) = nodes.borrow().get(status.own()).map(|own| own.record.clone()) else { return };
+            if self.file.notice_deletion() {
+                self.previous.clear();
+                self.current.own_addresses.clear();
+            }
+            let was_postponed = self.interim.is_some();
+            if !was_postponed && let Some(relay) = &record.relay {
+                // The pin follows the certificate's file.
+                self.current.entry.cert_name.clone_from(&relay.cert_name);
+            }
+            self.awaits_order = self.awaits_order && self.certificate.awaits_order(&self.current.entry.host_name, wall_clock());
+            self.expire(&links);
+            self.update_offers();
+            if was_postponed || self.interim.is_some() {
+                admin.set_entry(&self.interim.as_ref().unwrap_or(&self.current).entry);
+            }
+            self.ports.retain(&self.previous.iter().map(|previous| &previous.served).collect::<Vec<_>>(), &self.current);
+            self.save();
+
+            let has_mesh_address = record.mesh_addr.parse().is_ok_and(|mesh: SocketAddr| is_own_address(mesh.ip()));
+            status.set_addresses(&self.working_entries(), has_mesh_address);
+            let moved = moved::finding(&self.current).await;
+            self.findings.send_replace(moved.into_iter().chain(self.entry_findings(&links)).collect());
+            status.tick(TICK).await;
+        }
+    }
+
+    fn expire(&mut self, links: &Links) {
+        if self.awaits_order {
+            return;
+        }
+        let current = &self.current;
+        self.previous.retain_mut(|Previous { served, expiry, .. }| {
+            if current.covers(&served.entry) {
+                return false;
+            }
+            let demand = Demand::of(served, current, &links.all(), links.cover_every_network());
+            let is_needed = expiry.advance(demand, TICK, &mut served.idle_hours);
+            if !is_needed {
+                tracing::info!(entry = %served, "retired a previous entry of the DERP map");
+            }
+            is_needed
+        });
+    }
+
+    /// Judges the previous entries, and passes their certificates to the listener.
+    fn update_offers(&mut self) {
+        let current = &mut self.current;
+        current.own_addresses.extend(current.addresses().into_iter().filter(|address| is_own_address(*address)));
+        let mut offers = Vec::new();
+        self.interim = None;
+        for previous in &mut self.previous {
+            previous.obstacle = None;
+            match previous.offer(current, &self.ports, &self.certificate) {
+                Ok(Some(offer)) => {
+                    if self.awaits_order && offers.is_empty() {
+                        self.interim = Some(previous.served.clone());
+                    }
+                    offers.push(offer);
+                }
+                Ok(None) => {}
+                Err(obstacle) => previous.obstacle = Some(obstacle),
+            }
+        }
+        if !offers.is_empty()
+            && !self.awaits_order
+            && let Some(listener) = current.derp
+        {
+            let host_name = current.entry.host_name.clone();
+            let addresses = Vec::from_iter(current.own_addresses.clone());
+            offers.insert(0, Offer { host_name, port: listener.port(), addresses, certificate: None });
+        }
+        self.certificate.set_offers(offers);
+    }
+
+    fn save(&mut self) {
+        let current = (!self.awaits_order).then(|| self.current.clone());
+        self.file.save(current, self.previous.iter().map(|previous| previous.served.clone()).collect());
+    }
+
+    /// The previous entries on which the map guard may rely.
+    fn working_entries(&self) -> Vec<Node> {
+        let works = |previous: &&Previous| previous.obstacle.is_none() && !previous.depends_on_forwarding(&self.current);
+        self.previous.iter().filter(works).map(|previous| previous.served.entry.clone()).collect()
+    }
+
+    fn entry_findings(&self, links: &Links) -> Vec<Finding> {
+        if self.awaits_order {
+            return Vec::from_iter(self.postponement());
+        }
+        let finding =
+            |previous: &Previous| previous.finding(&self.current, &self.ports, &self.file.path, !links.all().is_empty());
+        self.previous.iter().filter_map(finding).collect()
+    }
+
+    fn postponement(&self) -> Option<Finding> {
+        let interim = self.interim.as_ref()?;
+        let fault = Fault::Pending { problem: self.certificate.order_problem() };
+        Some(Code::EntryPostponed.of_fleet(format!(
+            "clients keep using its previous entry ({interim}) instead of the new one ({}), because {fault}",
+            self.current
+        )))
+    }
+}
+
+fn configured(config: &Config, bound: &Bound, certificate: &ServerCertificate, entry: Node) -> Served {
+    // A random port is not worth keeping.
+    let has_random_stun = config.stun.is_some_and(|stun| stun.listen.port() == 0);
+    Served {
+        derp: Some(bound.derp),
+        stun: if has_random_stun || entry.stun_port().is_none() { None } else { bound.get(stun::NAME) },
+        entry,
+        has_proxy: reach::ends_tls_elsewhere(config),
+        certificate: certificate.origin(),
+        own_addresses: BTreeSet::new(),
+        idle_hours: 0,
+    }
+}

@@ -1,0 +1,101 @@
+//! The file in which the node remembers its entries. A lost or damaged one stops nothing.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use causeway_control::on_disk;
+use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
+use serde::{Deserialize, Serialize};
+
+use super::served::Served;
+
+const NAME: &str = "entries.json";
+const VERSION: u32 = 1;
+/// Beyond this, the oldest entry is dropped.
+pub(super) const PREVIOUS_MAX: usize = 8;
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Content {
+    version: u32,
+    /// `None` while the configured entry waits for its certificate.
+    pub(super) current: Option<Served>,
+    /// The newest first.
+    pub(super) previous: Vec<Served>,
+}
+
+pub(super) struct File {
+    pub(super) path: PathBuf,
+    saved: Option<Content>,
+    is_failing: bool,
+}
+
+impl File {
+    pub(super) fn open(data_dir: &Path) -> (Self, Content) {
+        let path = data_dir.join(NAME);
+        let read = input::read(&path, input::SMALL).and_then(|bytes| parse(&bytes));
+        if let Err(error) = &read
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(file = %path.display(), %error, "failed to read the node's previous entries; serving only the current one");
+        }
+        let saved = read.ok();
+        (Self { path, saved: saved.clone(), is_failing: false }, saved.unwrap_or_default())
+    }
+
+    /// True once for each deletion.
+    pub(super) fn notice_deletion(&mut self) -> bool {
+        matches!(self.path.try_exists(), Ok(false)) && self.saved.take().is_some()
+    }
+
+    /// Writes the file if its content has changed.
+    pub(super) fn save(&mut self, current: Option<Served>, previous: Vec<Served>) {
+        let content = Content { version: VERSION, current, previous };
+        if self.saved.as_ref() == Some(&content) {
+            return;
+        }
+        let written = on_disk(|| atomic_file::replace(&self.path, &serde_json::to_vec(&content)?, Mode::Masked(0o600)));
+        match &written {
+            Ok(()) => self.saved = Some(content),
+            Err(_) if self.is_failing => {}
+            Err(error) => tracing::warn!(file = %self.path.display(), %error, "failed to save the node's entry; retrying"),
+        }
+        self.is_failing = written.is_err();
+    }
+}
+
+fn parse(bytes: &[u8]) -> io::Result<Content> {
+    let content: Content = serde_json::from_slice(bytes)?;
+    if content.version != VERSION {
+        return Err(io::Error::other(format!("unknown version {}", content.version)));
+    }
+    if !content.current.iter().chain(&content.previous).all(Served::is_valid) {
+        return Err(io::Error::other("an entry has an invalid name or port"));
+    }
+    Ok(content)
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub(in crate::app) fn fuzz(data: &[u8]) {
+    let Ok(content) = parse(data) else { return };
+    let written = serde_json::to_vec(&content).unwrap_or_default();
+    assert!(parse(&written).is_ok_and(|again| again == content));
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const FIRST_VERSION: &str = include_str!("../../../fuzz/corpus/entries_file/version-1");
+
+    proptest! {
+        #[test]
+        fn only_a_known_version_with_valid_ports_is_read(version in 0..3_u32, port in -9..99_999_i32) {
+            let text = FIRST_VERSION.replace("\"version\":1", &format!("\"version\":{version}")).replace("9443", &port.to_string());
+            prop_assert_eq!(parse(text.as_bytes()).is_ok(), version == VERSION && u16::try_from(port).is_ok());
+            fuzz(text.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! An entry of the DERP map, with what the node needs to serve it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use causeway_client::probe::is_own_address;
+use causeway_proto::derpmap::{Node, is_cert_name, is_host_name};
+use serde::{Deserialize, Serialize};
+
+use crate::admin::links::leads_to;
+use crate::server::certificates::previous::{Origin, is_pinned};
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Served {
+    pub(super) entry: Node,
+    /// The listeners. One that another program has taken is `None` from then on, so that a reboot does not take it back.
+    pub(super) derp: Option<SocketAddr>,
+    pub(super) stun: Option<SocketAddr>,
+    /// The configuration provides for a proxy that terminates TLS.
+    pub(super) has_proxy: bool,
+    pub(super) certificate: Origin,
+    /// Those of the entry's addresses that this machine has ever had. Behind a NAT there are none.
+    pub(super) own_addresses: BTreeSet<IpAddr>,
+    /// For how long it has been a previous entry that no link reports.
+    pub(super) idle_hours: u8,
+}
+
+impl Served {
+    pub(super) fn is_valid(&self) -> bool {
+        is_host_name(&self.entry.host_name) && is_cert_name(&self.entry.cert_name) && self.entry.derp_port().is_some()
+    }
+
+    /// Whether the holders of `held` need nothing else, except for a STUN listener that is off.
+    pub(super) fn covers(&self, held: &Node) -> bool {
+        let needs_stun = self.stun.is_some() && held.stun_port().is_some();
+        leads_to(held, &self.entry) && (!needs_stun || held.stun_port() == self.entry.stun_port())
+    }
+
+    pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
+        let Node { host_name, ipv4, ipv6, .. } = &self.entry;
+        [host_name, ipv4, ipv6].into_iter().filter_map(|text| text.parse().ok()).collect()
+    }
+
+    /// An address of the entry that this machine no longer has.
+    pub(super) fn lost_address(&self) -> Option<IpAddr> {
+        self.own_addresses.iter().copied().find(|address| !is_own_address(*address))
+    }
+
+    /// Whether clients dial another port than the listener's.
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.derp.is_some_and(|listener| Some(listener.port()) != self.entry.derp_port())
+    }
+
+    /// Whether clients see a proxy's certificate.
+    pub(super) fn is_proxied(&self) -> bool {
+        self.has_proxy && self.is_forwarded() && !is_pinned(&self.entry)
+    }
+
+    /// Where the DERP connections of this previous entry arrive now.
+    pub(super) fn derp_listener(&self, current: &Self) -> Option<SocketAddr> {
+        let has_same_front = self.entry.derp_port == current.entry.derp_port && (self.is_forwarded() || current.is_forwarded());
+        if has_same_front || self.is_proxied() {
+            current.derp
+        } else if current.is_forwarded() {
+            self.derp
+        } else {
+            Some(listener_beside(self.derp?, current.derp?))
+        }
+    }
+
+    /// The same for STUN. `None` if either entry has none.
+    pub(super) fn stun_listener(&self, current: &Self) -> Option<SocketAddr> {
+        Some(listener_beside(self.stun?, current.stun?))
+    }
+}
+
+/// A listener that the operator has narrowed to one address stays narrow.
+fn listener_beside(previous: SocketAddr, current: SocketAddr) -> SocketAddr {
+    let is_covered = previous.port() == current.port() && current.ip().is_unspecified();
+    if is_covered || previous.ip().is_unspecified() { SocketAddr::new(current.ip(), previous.port()) } else { previous }
+}
+
+impl fmt::Display for Served {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entry = &self.entry;
+        f.write_str(&entry.host_name)?;
+        if entry.host_name.parse::<IpAddr>().is_err()
+            && let Some(address) = self.addresses().first()
+        {
+            write!(f, " at {address}")?;
+        }
+        write!(f, ", port {}{}", entry.derp_port, if is_pinned(entry) { ", pinned" } else { "" })
+    }
+}

@@ -1,0 +1,177 @@
+//! Selects the certificate for a connection while the node serves several entries (`certificates.md`).
+//!
+//! A client reveals its entry only by the server name, the port and the address. Where those are the same, as between a pin and
+//! a CA, no certificate suits both. A client that rejects one is then shown the next when it reconnects.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use super::{ServerCertificate, is_challenge};
+use crate::base::lifecycle::clock::now;
+
+/// Tailscale's longest backoff is 7.5 s.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+/// Beyond this, the oldest rejection is forgotten.
+const RETRIES_MAX: usize = 1024;
+
+/// How the holders of one entry arrive, and what they accept.
+#[derive(Debug)]
+pub(crate) struct Offer {
+    pub(crate) host_name: String,
+    /// Of the listener.
+    pub(crate) port: u16,
+    /// Those of the entry's addresses that this machine has.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// `None` for the node's current certificate.
+    pub(crate) certificate: Option<Arc<CertifiedKey>>,
+}
+
+impl Offer {
+    /// The best match is the least.
+    fn mismatch(&self, server_name: Option<&str>, local: SocketAddr) -> [bool; 3] {
+        let has_name = match server_name {
+            Some(name) => name.trim_end_matches('.').eq_ignore_ascii_case(&self.host_name),
+            None => self.host_name.parse::<IpAddr>().is_ok(),
+        };
+        let dialled = local.ip().to_canonical();
+        let has_other_address = self.addresses.iter().any(|own| own.is_ipv4() == dialled.is_ipv4() && *own != dialled);
+        [!has_name, self.port != local.port(), has_other_address]
+    }
+}
+
+/// What one connection from `source` is to be shown.
+#[derive(Debug)]
+struct Retry {
+    source: IpAddr,
+    /// An index into its candidates.
+    attempt: usize,
+    until: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    offers: Mutex<Vec<Offer>>,
+    retries: Mutex<VecDeque<Retry>>,
+}
+
+impl Selection {
+    /// The distinct certificates that such a client may want, the most likely first.
+    fn candidates(&self, server_name: Option<&str>, local: SocketAddr, current: &Arc<CertifiedKey>) -> Vec<Arc<CertifiedKey>> {
+        let offers = self.offers.lock();
+        let mut ranked: Vec<_> = offers.iter().map(|offer| (offer.mismatch(server_name, local), offer)).collect();
+        ranked.retain(|([has_other_name, ..], offer)| !has_other_name || offer.certificate.is_none());
+        ranked.sort_by_key(|(mismatch, _)| *mismatch);
+        let mut candidates: Vec<Arc<CertifiedKey>> = Vec::new();
+        for (_, offer) in ranked {
+            let certificate = offer.certificate.as_ref().unwrap_or(current);
+            if candidates.iter().all(|known| known.cert != certificate.cert) {
+                candidates.push(Arc::clone(certificate));
+            }
+        }
+        candidates
+    }
+
+    /// Each rejection counts for one connection, because clients behind one NAT may hold different maps.
+    fn take_attempt(&self, source: IpAddr, now: Instant) -> usize {
+        let mut retries = self.retries.lock();
+        retries.retain(|retry| now < retry.until);
+        let found = retries.iter().position(|retry| retry.source == source);
+        found.and_then(|index| retries.remove(index)).map_or(0, |retry| retry.attempt)
+    }
+
+    fn add_retry(&self, source: IpAddr, attempt: usize, now: Instant) {
+        let mut retries = self.retries.lock();
+        if retries.len() == RETRIES_MAX {
+            retries.pop_front();
+        }
+        retries.push_back(Retry { source, attempt, until: now + RETRY_TIME });
+    }
+}
+
+impl ServerCertificate {
+    /// Among equal matches the first offer wins. Without offers, every client is shown the current certificate.
+    pub(crate) fn set_offers(&self, offers: Vec<Offer>) {
+        *self.selection.offers.lock() = offers;
+    }
+
+    /// Whether a previous entry is published because the configured one has no certificate yet.
+    pub(crate) fn is_change_postponed(&self) -> bool {
+        let offers = self.selection.offers.lock();
+        !offers.is_empty() && offers.iter().all(|offer| offer.certificate.is_some())
+    }
+
+    /// `None` if there is nothing to select from.
+    pub(crate) fn selector(self: &Arc<Self>, socket: &tokio::net::TcpStream, source: IpAddr) -> Option<Arc<Selector>> {
+        if self.selection.offers.lock().is_empty() {
+            return None;
+        }
+        let local = socket.local_addr().ok()?;
+        Some(Arc::new(Selector { certificate: Arc::clone(self), local, source, next_attempt: OnceLock::new() }))
+    }
+}
+
+/// Selects the certificate for one connection.
+#[derive(Debug)]
+pub(crate) struct Selector {
+    certificate: Arc<ServerCertificate>,
+    local: SocketAddr,
+    source: IpAddr,
+    next_attempt: OnceLock<usize>,
+}
+
+impl Selector {
+    pub(crate) fn config(self: &Arc<Self>, shared: &ServerConfig) -> Arc<ServerConfig> {
+        let mut config = shared.clone();
+        config.cert_resolver = Arc::<Self>::clone(self);
+        Arc::new(config)
+    }
+
+    /// Any failure counts, because a client that closes with unread data resets the connection, and its alert may be lost.
+    pub(crate) fn note_failed(&self, error: &std::io::Error) {
+        match self.next_attempt.get() {
+            Some(attempt) => self.certificate.selection.add_retry(self.source, *attempt, now()),
+            None => self.certificate.note_failed(error),
+        }
+    }
+}
+
+impl ResolvesServerCert for Selector {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let selection = &self.certificate.selection;
+        let candidates = selection.candidates(hello.server_name(), self.local, &self.certificate.current.load_full());
+        if candidates.is_empty() || is_challenge(&hello) {
+            return self.certificate.resolve(hello);
+        }
+        let attempt = selection.take_attempt(self.source, now()) % candidates.len();
+        if attempt + 1 < candidates.len() {
+            self.next_attempt.get_or_init(|| attempt + 1);
+        }
+        candidates.into_iter().nth(attempt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejection_counts_once_briefly_and_only_for_its_source() {
+        let selection = Selection::default();
+        let [one, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        let start = now();
+        selection.add_retry(one, 1, start);
+        assert_eq!([other, one, one].map(|source| selection.take_attempt(source, start)), [0, 1, 0]);
+        for _ in 0..=RETRIES_MAX {
+            selection.add_retry(one, 1, start);
+        }
+        assert_eq!(selection.retries.lock().len(), RETRIES_MAX);
+        assert_eq!(selection.take_attempt(one, start + RETRY_TIME), 0);
+    }
+}
