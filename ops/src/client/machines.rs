@@ -74,7 +74,7 @@ impl Unanswered {
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct LastSeen {
     node: String,
-    at_us: u64,
+    pub(crate) at_us: u64,
     reason: String,
 }
 
@@ -83,8 +83,8 @@ impl LastSeen {
         seen.map_or_else(|| "no node remembers a connection".to_owned(), Self::text)
     }
 
-    fn text(&self) -> String {
-        let why = match self.reason.as_str() {
+    pub(crate) fn why(&self) -> &'static str {
+        match self.reason.as_str() {
             "eof" | "eof_in_frame" => "the client closed the connection",
             "read_error" | "write_error" => "the connection broke",
             "write_stalled" | "control_lane" => "the client stopped reading",
@@ -94,7 +94,11 @@ impl LastSeen {
             "node_crashed" => "the node crashed within 30 s of that time",
             "closed" => "the node closed the connection",
             _ => "it violated the protocol",
-        };
+        }
+    }
+
+    fn text(&self) -> String {
+        let why = self.why();
         format!("last seen on {} at {} UTC: {why} ({})", clean_name(&self.node), timestamp(self.at_us), clean_name(&self.reason))
     }
 }
@@ -140,11 +144,32 @@ pub(crate) async fn connected(operator: &Operator, user: String, network: String
     Ok(identities(report.clients))
 }
 
-/// What the nodes remember of a client that is not connected.
+/// The state of a machine's login at its control server.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Login {
+    #[default]
+    Unknown,
+    Valid,
+    ExpiredIn(String),
+}
+
+impl Login {
+    /// Expired only if no node knows otherwise: one that was down may have missed the new login.
+    fn of(clients: &[Client]) -> Self {
+        match clients.iter().filter_map(|client| client.expired_in.as_deref()).min() {
+            None => Self::Unknown,
+            Some("") => Self::Valid,
+            Some(server) => Self::ExpiredIn(clean_name(server)),
+        }
+    }
+}
+
+/// What the nodes remember of a client.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) identity: Option<Identity>,
     pub(crate) last_seen: Option<LastSeen>,
+    pub(crate) login: Login,
     pub(crate) unanswered: Vec<Unanswered>,
 }
 
@@ -155,7 +180,12 @@ pub(crate) async fn history(operator: &Operator, key: Bytes) -> History {
     let last = clients.iter().filter(|client| client.last_seen_us > 0).max_by_key(|client| client.last_seen_us);
     let last_seen =
         last.map(|last| LastSeen { node: last.node.clone(), at_us: last.last_seen_us, reason: last.disconnect_reason.clone() });
-    History { identity: identities(clients).remove(&key), last_seen, unanswered: Unanswered::of(unanswered) }
+    History {
+        login: Login::of(&clients),
+        identity: identities(clients).remove(&key),
+        last_seen,
+        unanswered: Unanswered::of(unanswered),
+    }
 }
 
 /// The key of a client as typed.
@@ -226,8 +256,13 @@ mod tests {
     use super::*;
 
     fn client(network: &str, id: &str, key: u8, connected: bool) -> Client {
-        let machine =
-            networks::Machine { key: vec![key; 32].into(), id: id.to_owned(), name: "nas".to_owned(), user: "ann".to_owned() };
+        let machine = networks::Machine {
+            key: vec![key; 32].into(),
+            id: id.to_owned(),
+            name: "nas".to_owned(),
+            user: "ann".to_owned(),
+            expires_us: None,
+        };
         Client { machine: Some(machine), network: network.to_owned(), node: "a-1".to_owned(), connected, ..Client::default() }
     }
 

@@ -81,6 +81,15 @@ impl FleetClient {
         Ok(fleet)
     }
 
+    /// Of each call.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.0.timeout
+    }
+
+    pub(crate) async fn health(&self) -> Result<monitor::Health, Failure> {
+        self.call(|operator| async move { answer(operator.monitor()?.get_health(monitor::GetHealthRequest {}).await) }).await
+    }
+
     pub(crate) async fn clients(&self, request: monitor::ListClientsRequest) -> Result<monitor::ClientPage, Failure> {
         let request = &request;
         self.call(|operator| async move { answer(operator.monitor()?.list_clients(request.clone()).await) }).await

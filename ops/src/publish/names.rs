@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use causeway_proto::text::printable;
-use causeway_rpc::wire::networks::NameList;
+use causeway_rpc::wire::networks::{Machine, NameList};
 use causeway_rpc::wire::tokens::request::Kind;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::headscale::api::Api;
 use crate::base::failure::Failure;
@@ -15,6 +15,11 @@ use crate::client::api::explain;
 use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 use crate::client::token::TokenClient;
+
+/// How often Headscale is asked between two pushes, so that a new or expired login shows promptly.
+const POLL_PAUSE: Duration = Duration::from_secs(5);
+/// A long list is polled less often: the pause is at least this many times as long as Headscale took.
+const PAUSE_FACTOR: u32 = 50;
 
 pub(super) struct NamePusher<'a> {
     pub(super) headscale: Api,
@@ -27,7 +32,10 @@ pub(super) struct NamePusher<'a> {
 impl NamePusher<'_> {
     /// Returns what was done, once every node has the names.
     pub(super) async fn push(&self) -> Result<String, Failure> {
-        let machines = self.headscale.machines().await?;
+        self.send(self.headscale.machines().await?).await
+    }
+
+    async fn send(&self, machines: Vec<Machine>) -> Result<String, Failure> {
         let count = u32::try_from(machines.len()).unwrap_or(u32::MAX);
         let list = NameList { network: self.network.to_owned(), machines, count };
         let (network, unanswered) = if let Some(token) = self.token {
@@ -44,13 +52,32 @@ impl NamePusher<'_> {
         }
     }
 
-    /// Pushes the whole list each time, which also supplies new nodes. Never ends, because that would stop the map too.
+    /// Pushes the whole list when it changes, and after each `interval`, which supplies new nodes. Never ends, because that would
+    /// stop the map too.
     pub(super) async fn keep_pushing(&self, interval: Duration) -> Infallible {
         let mut news = News::default();
+        let retrying = |failure: Failure| format!("{}; retrying", printable(&failure.to_string()));
+        let mut pushed = Vec::new();
+        let mut due = Instant::now();
         loop {
-            let outcome = self.push().await;
-            news.tell(outcome.unwrap_or_else(|failure| format!("{}; retrying", printable(&failure.to_string()))));
-            sleep(interval).await;
+            let asked_at = Instant::now();
+            let listed = self.headscale.machines().await;
+            let pause = POLL_PAUSE.max(asked_at.elapsed() * PAUSE_FACTOR).min(interval);
+            match listed {
+                Ok(mut machines) => {
+                    machines.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+                    if machines != pushed || asked_at >= due {
+                        pushed.clone_from(&machines);
+                        due = asked_at + interval;
+                        news.tell(self.send(machines).await.unwrap_or_else(retrying));
+                    }
+                    sleep(pause).await;
+                }
+                Err(failure) => {
+                    news.tell(retrying(failure));
+                    sleep(interval).await;
+                }
+            }
         }
     }
 }

@@ -78,6 +78,10 @@ export interface Traffic {
 
 export type Unanswered = Record<"node" | "why", string>;
 
+export interface Diagnosis extends Record<"key" | "name" | "user" | "network", string> {
+  answers: Record<"cause" | "message" | "next_step", string>[];
+}
+
 export interface ClientPage {
   clients: Client[];
   total: number;

@@ -137,6 +137,7 @@ step("a client has its RTT, queue delay and drops, also after a reload", async (
   await page.reload();
   await see(page.locator("h1"), /laptop/);
   await see(tile("RTT"), /\d [mµ]s to b-1/);
+  await see(card("Diagnosis"), /It (is connected|has a connection)/);
   await see(tile("Queue delay"), /\d [mµ]s/);
   await see(row("Dropped packets", "unknown_dest"), /not connected.* – 1$/);
   await see(card("Traffic").locator("dd").last(), RATE);
@@ -166,6 +167,7 @@ step("a refused client is listed with its reason", async () => {
   await see(card("Refused logins").locator("tbody"), /listed The key .* deny_file c-1 1 .* ago$/);
   await card("Refused logins").getByRole("link").first().click();
   await see(page.locator("main"), /Refused logins .* deny_file .* nodekey:[0-9a-f]{64} Not connected/);
+  await see(card("Diagnosis"), /It was refused by c-1: .* remove it from deny_file/);
 });
 
 step("a single self-signed node shows its DERP map and that it is open, and no voters", async () => {

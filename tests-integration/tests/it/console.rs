@@ -38,7 +38,7 @@ async fn check_guards(url: &str) -> anyhow::Result<()> {
     ensure!(expect(address, "GET /api/fleet", &[host, bearer], 200).await?.contains(r#""view_of":"a-1""#));
     ensure!(!expect(address, "GET /", &[host], 200).await?.contains(token));
 
-    for endpoint in ["fleet", "clients", "refusals", "derpmap", "trace", "events", "usage", "budgets"] {
+    for endpoint in ["fleet", "clients", "refusals", "diagnosis", "derpmap", "trace", "events", "usage", "budgets"] {
         expect(address, &format!("GET /api/{endpoint}?token={token}"), &[host], 401).await?;
     }
     for wrong in ["", &token[1..], &format!("{token}0"), &"0".repeat(token.len())] {

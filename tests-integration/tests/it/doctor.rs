@@ -1,5 +1,6 @@
 //! `causeway doctor` against nodes, derpers and servers with faults.
 
+mod closed;
 mod faults;
 
 use std::path::Path;

@@ -15,6 +15,7 @@ mod derper_replaced;
 mod derpmap;
 mod derpmap_sync;
 mod dev;
+mod diagnosis;
 mod distance;
 mod dns;
 mod doctor;

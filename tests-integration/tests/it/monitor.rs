@@ -87,7 +87,10 @@ async fn a_slow_client_shows_its_queue_and_its_drops_at_any_node() -> anyhow::Re
 
     let mut monitor = monitor(&cluster, "a-1").await?;
     let mut list = async |search: String, offset, limit| {
-        monitor.list_clients(ListClientsRequest { search, offset, limit, exact: false }).await.map(tonic::Response::into_inner)
+        monitor
+            .list_clients(ListClientsRequest { search, offset, limit, ..Default::default() })
+            .await
+            .map(tonic::Response::into_inner)
     };
     let stalled: Client = wait_for("drops", DEADLINE, async || {
         for _ in 0..40 {

@@ -90,6 +90,7 @@ async fn refusals_are_shown_until_the_client_is_admitted(cluster: &Cluster, list
     }
     let shown = run(cluster, &["client", "get", &key[..16]], 3).await?;
     assert_contains(&shown, &[&key, "a-2 (network default)", "not in `allow_file`", "2 since", "a-2 refused it (not_listed)"]);
+    assert_contains(&shown, &["It was refused by a-2", "Add its key to `allow_file`"]);
     assert_contains(&run(cluster, &["client", "refusals", "--limit=1"], 0).await?, &[&key[..16], "showing 1 of 2"]);
 
     writeln!(File::options().append(true).open(list)?, "{key}")?;

@@ -13,7 +13,7 @@ use tokio::task::JoinError;
 use tokio::time::sleep_until;
 use tonic::Status;
 
-use super::{Monitor, micros};
+use super::{Monitor, measurement, micros};
 use crate::admin::fanout::LOOKUP;
 use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, Registry};
@@ -147,15 +147,24 @@ impl Monitor {
             Some(_) => Arc::new(Baseline::of(&search.find(&self.registry))),
             None => spawn_blocking(move || monitor.baselines.get(&monitor.registry)).await.map_err(failed)?,
         };
+        let measurement = match search.key.and_then(|key| self.registry.with_active(&key, Arc::clone)) {
+            Some(connection) if request.measure => measurement::measure(&self.registry, &connection).await,
+            _ => None,
+        };
         sleep_until((baseline.at + WINDOW_MIN).into()).await;
         let monitor = Arc::clone(self);
-        spawn_blocking(move || monitor.busiest(&baseline, &search, count)).await.map_err(failed)
+        let mut page = spawn_blocking(move || monitor.busiest(&baseline, &search, count)).await.map_err(failed)?;
+        if let Some(client) = page.clients.first_mut() {
+            client.measurement = measurement;
+        }
+        Ok(page)
     }
 
     pub(super) async fn fleet_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
         let end = page_end(request)? as usize;
         let ask = |_, channel| async move { Ok(MonitorClient::new(channel).list_clients(request.clone()).await?.into_inner()) };
-        let (own, others) = tokio::join!(self.own_clients(request), self.others.ask(LOOKUP, ask));
+        let pace = if request.measure { (LOOKUP.0, LOOKUP.1 + measurement::DURATION_MAX) } else { LOOKUP };
+        let (own, others) = tokio::join!(self.own_clients(request), self.others.ask(pace, ask));
         let mut page = own?;
         for (node, answer) in others {
             match answer {
@@ -230,6 +239,7 @@ impl Measured {
             queued_bytes: queue.bytes as u64,
             drops_to: connection.outbox().drops().by_label(),
             drops_from: connection.traffic().drops.by_label(),
+            measurement: None,
         }
     }
 }

@@ -4,6 +4,7 @@
 mod clients;
 mod events;
 mod health;
+mod measurement;
 mod metrics;
 mod nodes;
 mod refusals;

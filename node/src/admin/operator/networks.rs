@@ -9,11 +9,12 @@ use causeway_control::{PeerChannel, PeerIdentity};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::{KEY_LEN, NodePublic};
 use causeway_proto::network::DEFAULT_NETWORK;
+use causeway_rpc::convert;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::networks::networks_server::{self, NetworksServer};
 use causeway_rpc::wire::networks::{
-    FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, LedgerChunk, ListLedgersRequest, NameList,
-    NamesDigest, PutLedgerResponse, Report, Unanswered,
+    AdmitDoctorRequest, FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, LedgerChunk,
+    ListLedgersRequest, NameList, NamesDigest, PutLedgerResponse, Report, Unanswered,
 };
 use futures::future::join;
 use futures::stream::{self, BoxStream};
@@ -24,7 +25,7 @@ use super::audit;
 use super::server::{Caller, Role};
 use crate::admin::fanout::{BULK, LOOKUP, OtherNodes, Pace, answer_within};
 use crate::admin::usage::Usage;
-use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::clock::{now, wall_clock};
 use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::networks::Network;
@@ -64,6 +65,13 @@ fn report_of(node: &str, answer: Result<Report, String>) -> Report {
 
 async fn received(call: impl Future<Output = Result<Response<Streaming<Report>>, Status>>) -> Result<Report, Status> {
     Report::receive(call.await?.into_inner()).await
+}
+
+fn caller_of<T>(request: &Request<T>) -> Caller {
+    match request.extensions().get::<PeerIdentity>() {
+        Some(peer) => Caller { role: Role::Operator, local: false, who: format!("node {}", peer.node_id).into() },
+        None => Caller::of(request),
+    }
 }
 
 fn streamed(report: Report) -> Response<Reports> {
@@ -277,11 +285,27 @@ impl networks_server::Networks for NetworksService {
     }
 
     async fn set_names(&self, request: Request<Streaming<NameList>>) -> Result<Response<Report>, Status> {
-        let caller = match request.extensions().get::<PeerIdentity>() {
-            Some(peer) => Caller { role: Role::Operator, local: false, who: format!("node {}", peer.node_id).into() },
-            None => Caller::of(&request),
-        };
+        let caller = caller_of(&request);
         self.push_names(&caller, read_names(request.into_inner()).await?).await.map(Response::new)
+    }
+
+    async fn admit_doctor(&self, request: Request<AdmitDoctorRequest>) -> Result<Response<Report>, Status> {
+        let caller = caller_of(&request);
+        let request = request.get_ref();
+        let key = convert::node_public("key", &request.key)?;
+        let servers = request.servers;
+        let own = move |service: &Self| {
+            // The doctor's packets would bypass the throttle.
+            if service.registry.networks().egress().is_throttled() {
+                return Err(Status::resource_exhausted("its egress budget is spent"));
+            }
+            service.registry.doctors().admit(key, servers, now());
+            Ok(Report::default())
+        };
+        let ask =
+            |_, mut node: NetworksClient<PeerChannel>| async move { Ok(node.admit_doctor(request.clone()).await?.into_inner()) };
+        let report = self.gather(LOOKUP, own, ask).await;
+        audit::record(&caller, "admit_doctor", &format!("key={key}"), Ok(Response::new(report)))
     }
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {

@@ -120,7 +120,7 @@ fn role_needed(method: &str) -> Option<Role> {
         ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest" | "ListLedgers") => {
             Some(Role::Viewer)
         }
-        ("causeway.networks.Networks", "SetNames" | "PutLedger") => Some(Role::Operator),
+        ("causeway.networks.Networks", "SetNames" | "PutLedger" | "AdmitDoctor") => Some(Role::Operator),
         ("causeway.monitor.Monitor", "GetHealth" | "GetFleet" | "ListClients" | "ListRefusals" | "ListEvents") => {
             Some(Role::Viewer)
         }

@@ -106,7 +106,7 @@ impl Record {
 
     /// Keeps the old names if there are no new ones: a control plane forgets a key as soon as it is replaced.
     fn name(&mut self, machine: Option<Machine>, now_us: u64) {
-        let Some(Machine { id, name, user }) = machine else { return };
+        let Some(Machine { id, name, user, .. }) = machine else { return };
         self.machine_id = id.into();
         self.set_machine(&name, now_us);
         if self.user.is_empty() {

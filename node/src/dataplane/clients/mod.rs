@@ -4,6 +4,7 @@ mod behind_derpers;
 mod clones;
 pub mod connection;
 mod departed;
+pub(crate) mod doctors;
 pub mod events;
 pub mod limits;
 mod liveness_checks;

@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::behind_derpers::BehindDerpers;
 use super::connection::{ClientConnection, ClientFacts, NOT_HERE_RATE, Software};
 use super::departed::Departed;
+use super::doctors::Doctors;
 use super::limits::ClientLimits;
 use super::liveness_checks::PendingChecks;
 use super::metrics::ClientMetrics;
@@ -109,6 +110,7 @@ pub struct Registry {
     pending_checks: PendingChecks,
     departed: Departed,
     refusals: Refusals,
+    doctors: Doctors,
     networks: Arc<Networks>,
     notices: Mutex<Notices>,
     /// The numbers of registered clients and derpers.
@@ -140,6 +142,7 @@ impl Registry {
             pending_checks: PendingChecks::default(),
             departed: Departed::default(),
             refusals: Refusals::default(),
+            doctors: Doctors::default(),
             networks,
             notices: Mutex::default(),
             clients: watch::Sender::new(0),
@@ -207,6 +210,10 @@ impl Registry {
 
     pub(crate) const fn networks(&self) -> &Arc<Networks> {
         &self.networks
+    }
+
+    pub(crate) const fn doctors(&self) -> &Doctors {
+        &self.doctors
     }
 
     pub(crate) const fn refusals(&self) -> &Refusals {
@@ -577,8 +584,11 @@ impl Registration {
             return None;
         }
         let by_network = Some(self.membership.meter.network.rate.spend(bytes as u64, now)).filter(|pause| !pause.is_zero());
-        let until =
-            self.pace.spend(bytes as u64, self.registry.limits.load().rates, now).max(by_network.map(|pause| now + pause));
+        let by_client = self.pace.spend(bytes as u64, self.registry.limits.load().rates, now);
+        if let Some(until) = by_client {
+            self.connection.traffic.note_pause(until);
+        }
+        let until = by_client.max(by_network.map(|pause| now + pause));
         if until.is_some() {
             self.registry.metrics.rate_pauses.inc();
         }

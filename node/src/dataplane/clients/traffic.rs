@@ -3,11 +3,16 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use causeway_proto::key::NodePublic;
+use parking_lot::Mutex;
+use tokio::sync::broadcast;
 
 use crate::dataplane::forward::DropCounts;
+
+/// Pongs that a subscriber may lag behind.
+const PONGS_QUEUED_MAX: usize = 32;
 
 /// The counters of one connection. Its reader and writer tasks each update their own.
 #[derive(Debug, Default)]
@@ -21,6 +26,10 @@ pub struct Traffic {
     pub(crate) drops: DropCounts,
     /// 0: not read yet.
     round_trip_us: AtomicU32,
+    /// The end of the latest pause for the rate limit of the connection or of its key.
+    paused_until: Mutex<Option<Instant>>,
+    /// Allocated when an operator first measures the connection.
+    pongs: OnceLock<broadcast::Sender<([u8; 8], Instant)>>,
 }
 
 /// Packets in one direction, and the bytes of their payloads.
@@ -72,6 +81,26 @@ impl Traffic {
 
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
+    }
+
+    pub(super) fn note_pause(&self, until: Instant) {
+        *self.paused_until.lock() = Some(until);
+    }
+
+    /// Whether its own rate limit has paused the connection at any time after `since`.
+    pub(crate) fn has_paused(&self, since: Instant) -> bool {
+        *self.paused_until.lock() > Some(since)
+    }
+
+    /// The payload and arrival time of each further pong.
+    pub(crate) fn subscribe_to_pongs(&self) -> broadcast::Receiver<([u8; 8], Instant)> {
+        self.pongs.get_or_init(|| broadcast::Sender::new(PONGS_QUEUED_MAX)).subscribe()
+    }
+
+    pub(crate) fn note_pong(&self, data: [u8; 8], now: Instant) {
+        if let Some(pongs) = self.pongs.get() {
+            let _unobserved = pongs.send((data, now));
+        }
     }
 
     /// Called by the reader only.

@@ -1,6 +1,6 @@
 //! A rate limit that several connections can share.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -16,8 +16,10 @@ const OVERDRAFT: Duration = Duration::from_millis(250);
 /// Bytes per second. Without a limit it takes no lock.
 #[derive(Debug, Default)]
 pub(crate) struct SharedRate {
-    is_limited: AtomicBool,
+    bytes_per_second: AtomicU64,
     bucket: Mutex<Option<TokenBucket>>,
+    /// The end of the latest pause of a stream.
+    paused_until: Mutex<Option<Instant>>,
 }
 
 impl SharedRate {
@@ -37,16 +39,30 @@ impl SharedRate {
             Some(bucket) => bucket.set_rate(rate, now),
             None => *bucket = Some(TokenBucket::new(rate, now)),
         }
-        self.is_limited.store(bucket.is_some(), Ordering::Relaxed);
+        self.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
 
     pub(crate) fn is_limited(&self) -> bool {
-        self.is_limited.load(Ordering::Relaxed)
+        self.bytes_per_second() > 0
+    }
+
+    /// 0: no limit.
+    pub(crate) fn bytes_per_second(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed)
+    }
+
+    /// Whether a stream has had to pause at any time after `since`.
+    pub(crate) fn has_paused(&self, since: Instant) -> bool {
+        self.is_limited() && *self.paused_until.lock() > Some(since)
     }
 
     /// Counts bytes of a stream, and returns how long it must pause.
     pub(crate) fn spend(&self, bytes: u64, now: Instant) -> Duration {
-        self.with_bucket(|bucket| bucket.spend(bytes, now)).unwrap_or_default()
+        let pause = self.with_bucket(|bucket| bucket.spend(bytes, now)).unwrap_or_default();
+        if !pause.is_zero() {
+            *self.paused_until.lock() = Some(now + pause);
+        }
+        pause
     }
 
     /// Counts a datagram, or returns false if it must be dropped.

@@ -27,7 +27,7 @@ pub(crate) use egress::{Datagrams, Egress, frame_header_len};
 pub(crate) use meter::{Client, Direction, Membership, Meter, Reading};
 pub(crate) use metered::Metered;
 use metrics::{NetworkCounters, NetworkMetrics};
-pub(crate) use roster::{Machine, Roster, SharedRoster};
+pub(crate) use roster::{Expiry, Machine, Roster, SharedRoster};
 
 /// The configuration of a network, apart from its admission sources.
 #[derive(Clone, Debug)]

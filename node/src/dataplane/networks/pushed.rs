@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use super::{Machine, Network, Networks, Roster};
+use super::{Expiry, Machine, Network, Networks, Roster};
 
 /// The most machines in one list.
 pub(crate) const MACHINES_MAX: usize = 250_000;
@@ -81,7 +81,8 @@ fn digest_of(encoded: &[u8]) -> Bytes {
 fn roster(list: &NameList) -> Roster {
     let entries = list.machines.iter().filter_map(|machine| {
         let key = NodePublic::from_bytes(machine.key[..].try_into().ok()?);
-        Some((key, Machine::new(&machine.id, &machine.name, &machine.user)))
+        let expiry = machine.expires_us.map(|at_us| if at_us == 0 { Expiry::NotDue } else { Expiry::InHeadscale { at_us } });
+        Some((key, Machine { expiry, ..Machine::new(&machine.id, &machine.name, &machine.user) }))
     });
     entries.collect()
 }

@@ -14,12 +14,33 @@ pub(crate) struct Machine {
     pub(crate) id: Box<str>,
     pub(crate) name: Box<str>,
     pub(crate) user: Box<str>,
+    /// `None` if the source does not report it.
+    pub(crate) expiry: Option<Expiry>,
+}
+
+/// When a machine's login expires. This explains a client's state, and never decides its admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    NotDue,
+    InHeadscale { at_us: u64 },
+    PassedInTailscale,
+}
+
+impl Expiry {
+    /// The control server in which the login has expired, if it has.
+    pub(crate) const fn passed_in(self, now_us: u64) -> Option<&'static str> {
+        match self {
+            Self::InHeadscale { at_us } if at_us <= now_us => Some("Headscale"),
+            Self::PassedInTailscale => Some("Tailscale"),
+            Self::NotDue | Self::InHeadscale { .. } => None,
+        }
+    }
 }
 
 impl Machine {
     /// Takes untrusted text.
     pub(crate) fn new(id: &str, name: &str, user: &str) -> Self {
-        Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into() }
+        Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into(), expiry: None }
     }
 
     /// As [`Self::new`], for a Tailscale device. Its name is the first label of its MagicDNS name, or else its host name.

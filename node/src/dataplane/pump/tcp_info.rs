@@ -69,6 +69,30 @@ impl TcpSent {
     }
 }
 
+/// The counters that show loss. Those of segments wrap around.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TcpDelivery {
+    pub(crate) segments_out: u32,
+    pub(crate) retransmitted: u32,
+    pub(crate) segments_in: u32,
+    pub(crate) out_of_order: u32,
+    pub(crate) bytes_acked: u64,
+}
+
+impl TcpDelivery {
+    pub(crate) fn read(info: &[u8]) -> Option<Self> {
+        let field = |at: usize| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+        Some(Self {
+            segments_out: field(offset_of!(tcp_info, tcpi_data_segs_out))?,
+            retransmitted: field(offset_of!(tcp_info, tcpi_total_retrans))?,
+            segments_in: field(offset_of!(tcp_info, tcpi_data_segs_in))?,
+            // Linux has it since 5.4.
+            out_of_order: field(offset_of!(tcp_info, tcpi_rcv_ooopack)).unwrap_or(0),
+            bytes_acked: u64::from_ne_bytes(*info.get(offset_of!(tcp_info, tcpi_bytes_acked)..)?.first_chunk()?),
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

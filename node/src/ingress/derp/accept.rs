@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::upgraded::{Opening, UpgradedStream};
-use super::{DerpServer, connection, probe_session};
+use super::{DerpServer, connection, doctor_session, probe_session};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::refusals::{RefusalReason, RefusedLogin};
 use crate::dataplane::clients::{ClientFacts, RegisterError, Registration, Software};
@@ -99,6 +99,13 @@ impl AcceptError {
     }
 }
 
+/// Who has logged in.
+enum Admitted {
+    Client(Registration),
+    Prober,
+    Doctor,
+}
+
 /// Room offered to a read during login.
 const LOGIN_READ_ROOM: usize = 2 * 1024;
 
@@ -139,29 +146,30 @@ impl DerpServer {
     async fn accept(self: &Arc<Self>, mut stream: UpgradedStream, on_login: impl FnOnce(&Login)) -> Result<(), AcceptError> {
         let deadline = stream.permit.login_deadline().into();
         let evicted = stream.permit.evicted();
-        let (session, registration) = tokio::select! {
+        let (session, admitted) = tokio::select! {
             () = self.parts.cancel.cancelled() => return Err(AcceptError::Eof),
             () = evicted.cancelled() => return Err(AcceptError::Evicted),
             // Dropped with whatever it has registered when one of the others comes first.
             login = tokio::time::timeout_at(deadline, self.log_in(&mut stream, on_login)) => login.map_err(|_| AcceptError::Timeout)??,
         };
         stream.io = stream.io.moved_to(self.parts.spawner.runtime())?;
-        let Some(registration) = registration else {
-            probe_session::start(self, stream, session);
-            return Ok(());
-        };
-        self.metrics.logged_in();
-        self.parts.registry.refusals().forget(&session.login.key);
-        connection::start(self, stream.io, stream.buffered, session.decoder, registration, stream.permit);
+        match admitted {
+            Admitted::Client(registration) => {
+                self.metrics.logged_in();
+                self.parts.registry.refusals().forget(&session.login.key);
+                connection::start(self, stream.io, stream.buffered, session.decoder, registration, stream.permit);
+            }
+            Admitted::Prober => probe_session::start(self, stream, session),
+            Admitted::Doctor => doctor_session::start(self, stream, session),
+        }
         Ok(())
     }
 
-    /// The prober of a node gets no registration.
     async fn log_in(
         &self,
         stream: &mut UpgradedStream,
         on_login: impl FnOnce(&Login),
-    ) -> Result<(ServerSession, Option<Registration>), AcceptError> {
+    ) -> Result<(ServerSession, Admitted), AcceptError> {
         let handshake = ServerHandshake::new(Arc::clone(&self.parts.identity));
         let mut greeting = BytesMut::new();
         if stream.opening == Opening::Upgrade {
@@ -177,7 +185,10 @@ impl DerpServer {
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
         if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {
-            return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, None));
+            return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, Admitted::Prober));
+        }
+        if login.info.app_name == DOCTOR_APP_NAME && self.parts.registry.doctors().is_admitted(&login.key, now()) {
+            return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, Admitted::Doctor));
         }
         // derper refuses other names, but deployed clients have them.
         let app_name = to_app_name(&login.info.app_name);
@@ -214,7 +225,7 @@ impl DerpServer {
             logins.record(applicant.source);
         }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
-        Ok((answer_login(pending, &info, &mut stream.io).await?, Some(registration)))
+        Ok((answer_login(pending, &info, &mut stream.io).await?, Admitted::Client(registration)))
     }
 
     /// Decides on a proven login; whether it has the rights of a derper.

@@ -309,6 +309,7 @@ impl ConnectionHandler {
             }
             Frame::Ping { data } => self.ping(data, now),
             Frame::Pong { data } => {
+                self.connection().traffic().note_pong(data, now);
                 if let Some((target, backlog)) = self.backlog_target().zip(self.backlog.as_mut()) {
                     backlog.pong(data, target, now);
                 }

@@ -5,6 +5,7 @@ mod backlog;
 pub(crate) mod balancers;
 pub(crate) mod config;
 mod connection;
+mod doctor_session;
 mod door;
 pub(crate) mod frontend;
 mod metrics;

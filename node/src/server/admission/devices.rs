@@ -33,7 +33,7 @@ use crate::base::config::Files;
 use crate::base::http_client::{HttpClient, Transport, read_body};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
-use crate::dataplane::networks::{Machine, Roster, SharedRoster};
+use crate::dataplane::networks::{Expiry, Machine, Roster, SharedRoster};
 
 /// The least pause between two fetches, however many unknown keys log in.
 const FETCH_PAUSE: Duration = Duration::from_secs(3);
@@ -112,6 +112,8 @@ pub(super) struct Devices {
     client: HttpClient,
     /// The devices that may log in.
     pub(super) roster: SharedRoster,
+    /// Those and the expired ones, which operators still look up by name.
+    pub(super) names: SharedRoster,
     /// When the roster was fetched.
     valid_at: Mutex<Option<Instant>>,
     fetched: watch::Sender<Option<Fetched>>,
@@ -156,14 +158,15 @@ struct Device {
 }
 
 impl Device {
-    /// `None` if it may not log in.
+    /// `None` if it is not authorised.
     fn into_entry(self, now: SystemTime) -> Option<(NodePublic, Machine)> {
         // A key without an expiry has an empty time or one in year 1, and neither parses.
         let expiry = self.expires.and_then(|expires| humantime::parse_rfc3339_weak(&expires).ok());
         let has_expired = self.key_expiry_disabled != Some(true) && expiry.is_some_and(|expiry| expiry <= now);
-        let key = self.node_key?.parse().ok().filter(|_| self.authorized != Some(false) && !has_expired)?;
+        let key = self.node_key?.parse().ok().filter(|_| self.authorized != Some(false))?;
         let [id, name, hostname, user] = [self.node_id, self.name, self.hostname, self.user].map(Option::unwrap_or_default);
-        Some((key, Machine::of_tailscale(&id, &name, &hostname, &user)))
+        let expiry = Some(if has_expired { Expiry::PassedInTailscale } else { Expiry::NotDue });
+        Some((key, Machine { expiry, ..Machine::of_tailscale(&id, &name, &hostname, &user) }))
     }
 }
 
@@ -177,6 +180,7 @@ impl Devices {
             lifetimes,
             client,
             roster,
+            names: SharedRoster::default(),
             valid_at,
             fetched,
             fetching_since,
@@ -229,7 +233,9 @@ impl Devices {
             let started_at = Instant::now();
             *self.fetching_since.lock() = Some(started_at);
             let timed_out = |_| Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs()).into());
-            let result = timeout(FETCH_TIMEOUT, self.fetch(&mut token)).await.unwrap_or_else(timed_out).map(|roster| {
+            let result = timeout(FETCH_TIMEOUT, self.fetch(&mut token)).await.unwrap_or_else(timed_out).map(|mut roster| {
+                self.names.replace(roster.clone());
+                roster.retain(|_, machine| machine.expiry != Some(Expiry::PassedInTailscale));
                 self.stored.replace(&roster);
                 let has_changed = self.roster.replace(roster);
                 *self.valid_at.lock() = Some(Instant::now());

@@ -217,7 +217,7 @@ impl NetworkRules {
     pub(super) fn rosters(&self) -> Vec<SharedRoster> {
         let of_services = self.sources.iter().filter_map(|rule| match rule {
             Rule::Tailscaled(daemon) => Some(&daemon.source().roster),
-            Rule::Devices(api) => Some(&api.source().roster),
+            Rule::Devices(api) => Some(&api.source().names),
             Rule::List(..) | Rule::VerifyUrl(_) => None,
         });
         of_services.chain(self.lists().map(|list| &list.names)).cloned().collect()

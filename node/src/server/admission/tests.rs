@@ -174,7 +174,7 @@ async fn tailscales_api_admits_and_names_the_valid_devices_of_a_tailnet() {
     let (dir, [laptop, expired, unauthorised, added]) = (tempfile::tempdir().unwrap(), [(); 4].map(|()| key()));
     let devices = json!([
         { "nodeKey": laptop, "nodeId": "n1", "name": "laptop.tail1.ts.net", "user": "ann@example.com", "expires": "0001-01-01T00:00:00Z" },
-        { "nodeKey": expired, "expires": "2020-01-01T00:00:00Z", "keyExpiryDisabled": false },
+        { "nodeKey": expired, "hostname": "phone", "expires": "2020-01-01T00:00:00Z", "keyExpiryDisabled": false },
         { "nodeKey": unauthorised, "authorized": false, "expires": "" },
         { "nodeKey": null },
     ]);
@@ -192,6 +192,7 @@ async fn tailscales_api_admits_and_names_the_valid_devices_of_a_tailnet() {
     let decisions = futures::future::join_all([laptop, expired, unauthorised].map(|key| node.network_of(key))).await;
     assert_eq!(decisions, [Ok("a".to_owned()), Err(Denial::NotListed), Err(Denial::NotListed)]);
     assert_eq!(node.name_of(laptop, "a").unwrap(), ["n1", "laptop", "ann@example.com"]);
+    assert_eq!(node.name_of(expired, "a").unwrap(), ["", "phone", ""]);
 
     // A flood of unknown keys shares one fetch, which finds the new device and revokes the removed one.
     let (connection, requests) = (node.connect(laptop, "a"), api.requests().len());

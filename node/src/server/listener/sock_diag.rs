@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with};
 
-use crate::dataplane::pump::tcp_info::{TcpInfo, TcpSent};
+use crate::dataplane::pump::tcp_info::{TcpDelivery, TcpInfo, TcpSent};
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -63,7 +63,8 @@ pub(crate) struct Socket {
     /// 0 if no process has it open.
     pub(crate) inode: u32,
     pub(crate) sent: Option<TcpSent>,
-    info: TcpInfo,
+    pub(crate) delivery: Option<TcpDelivery>,
+    pub(crate) info: TcpInfo,
 }
 
 fn open() -> io::Result<OwnedFd> {
@@ -180,6 +181,7 @@ fn connection(body: &[u8]) -> Option<Socket> {
                 uid: u32_at(body, UID_AT)?,
                 inode: u32_at(body, INODE_AT)?,
                 sent: TcpSent::read(value),
+                delivery: TcpDelivery::read(value),
                 info: TcpInfo::read(value)?,
             });
         }

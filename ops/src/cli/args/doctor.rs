@@ -33,7 +33,8 @@ pub(crate) struct DoctorArgs {
     /// Also fail if no server answers STUN, or if one refuses the random key. For monitoring.
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Also measure the throughput of each server, for 3 s or 100 MB.
+    /// Also measure the throughput of each server, for 3 s or 100 MB. A closed relay needs an operator: run this on
+    /// the server, or with --ssh.
     #[arg(long)]
     pub(crate) speed: bool,
     /// Repeat the checks until they pass, for at most this long.

@@ -21,7 +21,10 @@ pub(crate) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum InspectCommand {
-    /// Show a client's node, latency, traffic and dropped packets.
+    /// Find out why a client cannot connect, or is slow.
+    ///
+    /// Names the cause and the next step, then shows the client's latency, traffic and dropped packets. It measures for two
+    /// seconds, so run it while the client is slow.
     ///
     /// A client has one connection for each region that it uses. If it has none, shows where and when it was last seen.
     /// Also shows which nodes refuse it, and why.

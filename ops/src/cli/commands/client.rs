@@ -1,97 +1,45 @@
 //! `causeway client get`.
 
-use bytes::Bytes;
-use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::monitor::{self, ClientPage, ListClientsRequest};
-use serde::Serialize;
+use causeway_rpc::wire::monitor;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, byte_rate, bytes, count, microseconds, note, one_line, timestamp};
 use crate::base::values::ClientArg;
 use crate::client::connection::Settings;
-use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
+use crate::client::machines::{LastSeen, Unanswered};
 use crate::client::monitor::{FleetClient, drop_cause};
-
-#[derive(Serialize)]
-struct ClientView {
-    key: String,
-    #[serde(flatten)]
-    identity: Identity,
-    /// The one to its home region first.
-    connections: Vec<monitor::Client>,
-    /// Only if there are no connections.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_seen: Option<LastSeen>,
-    /// At each node that refused its latest login.
-    refusals: Vec<monitor::Refusal>,
-    unanswered: Vec<Unanswered>,
-}
+use crate::observe::diagnosis::{Diagnosis, absence};
 
 pub(super) async fn get(typed: &ClientArg, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let client = FleetClient::connect(settings).await?;
-    let key = resolve(&client, typed).await?;
-    let request = ListClientsRequest { search: key.to_text(), exact: true, ..ListClientsRequest::default() };
-    let ((mut connections, unanswered), refused) = tokio::try_join!(search(&client, key.to_text()), client.refusals(request))?;
-    let refusals = refused.unwrap_or_default().refusals;
-    connections.sort_by_key(|connection| !connection.home);
-    let Some(first) = connections.first() else { return explain_absence(&client, key, refusals, unanswered, output).await };
-    let identity = Identity { name: first.name.clone(), user: first.user.clone(), network: first.network.clone() };
-    let view = ClientView { key: key.to_text(), identity, connections, last_seen: None, refusals, unanswered };
-    output.one(&view, || view.text())?;
-    if let Some(nodes) = Unanswered::list(&view.unanswered) {
+    let diagnosis = Diagnosis::of(&FleetClient::connect(settings).await?, typed).await?;
+    let Diagnosis { key, connections, refusals, unanswered, .. } = &diagnosis;
+    if !diagnosis.is_known() {
+        return Err(absence(format!("{key} is not connected\n{}", answers(&diagnosis).trim_end()), unanswered));
+    }
+    output.one(&diagnosis, || text(&diagnosis))?;
+    if connections.is_empty() {
+        let refused = refusals.first().map(|refusal| one_line(&format!(": {} refused it ({})", refusal.node, refusal.reason)));
+        return Err(absence(format!("{key} is not connected{}", refused.unwrap_or_default()), unanswered));
+    }
+    if let Some(nodes) = Unanswered::list(unanswered) {
         note(&format!("it may also be connected to a node that did not answer: {nodes}"));
     }
     Ok(())
 }
 
-async fn resolve(client: &FleetClient, typed: &ClientArg) -> Result<NodePublic, Failure> {
-    match (client.call(|operator| async move { machines::resolve(&operator, typed.clone()).await }).await, typed) {
-        (Ok(key), _) if key.space.is_none() => Ok(key.key.0),
-        (Ok(_), _) => Err(Failure::Usage("only DERP clients can be shown: expected a machine name or a node key".to_owned())),
-        (Err(Failure::NotFound(why)), ClientArg::Name(name)) => Err(absence(why, &search(client, name.clone()).await?.1)),
-        (Err(failure), _) => Err(failure),
+fn answers(diagnosis: &Diagnosis) -> String {
+    diagnosis.answers.iter().map(|answer| format!("{}\n  {}\n", answer.message, answer.next_step)).collect()
+}
+
+fn text(diagnosis: &Diagnosis) -> String {
+    let title = one_line(format!("{}  {}", diagnosis.key, diagnosis.identity.text()).trim_end());
+    let mut sections = vec![title + "\n", answers(diagnosis)];
+    if diagnosis.connections.is_empty() {
+        sections.push(LastSeen::describe(diagnosis.last_seen.as_ref()) + "\n");
     }
-}
-
-async fn search(client: &FleetClient, search: String) -> Result<(Vec<monitor::Client>, Vec<Unanswered>), Failure> {
-    let request = ListClientsRequest { search, exact: true, ..ListClientsRequest::default() };
-    let ClientPage { clients, unanswered, .. } = client.clients(request).await?;
-    Ok((clients, unanswered.into_iter().map(Unanswered::from).collect()))
-}
-
-/// Prints what the nodes remember of a client without connections, and fails.
-async fn explain_absence(
-    client: &FleetClient,
-    key: NodePublic,
-    refusals: Vec<monitor::Refusal>,
-    unanswered: Vec<Unanswered>,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let history = |operator| async move { Ok(machines::history(&operator, Bytes::copy_from_slice(key.as_bytes())).await) };
-    let History { identity, last_seen, .. } = client.call(history).await?;
-    let refused = refusals.first().map(|refusal| one_line(&format!(": {} refused it ({})", refusal.node, refusal.reason)));
-    let failure = absence(format!("{} is not connected{}", key.to_text(), refused.unwrap_or_default()), &unanswered);
-    if let Some(identity) = identity.or_else(|| (!refusals.is_empty()).then(Identity::default)) {
-        let view = ClientView { key: key.to_text(), identity, connections: Vec::new(), last_seen, refusals, unanswered };
-        output.one(&view, || view.text())?;
-    }
-    Err(failure)
-}
-
-/// A client is absent only if every node says so.
-fn absence(why: String, unanswered: &[Unanswered]) -> Failure {
-    Unanswered::list(unanswered).map_or(Failure::NotFound(why), |nodes| {
-        Failure::Unreachable(format!("the client may be connected to a node that did not answer: {nodes}"))
-    })
-}
-
-impl ClientView {
-    fn text(&self) -> String {
-        let title = one_line(format!("{}  {}", self.key, self.identity.text()).trim_end());
-        let seen = self.connections.is_empty().then(|| LastSeen::describe(self.last_seen.as_ref()) + "\n");
-        let sections = self.connections.iter().map(describe).chain(self.refusals.iter().map(describe_refusal));
-        format!("{title}\n{}{}", seen.unwrap_or_default(), sections.map(|section| format!("\n{section}")).collect::<String>())
-    }
+    sections.extend(diagnosis.connections.iter().map(describe));
+    sections.extend(diagnosis.refusals.iter().map(describe_refusal));
+    sections.join("\n")
 }
 
 fn describe_refusal(refusal: &monitor::Refusal) -> String {
@@ -108,7 +56,11 @@ fn describe_refusal(refusal: &monitor::Refusal) -> String {
 
 fn describe(connection: &monitor::Client) -> String {
     let traffic = |rate, total| format!("{}, {} in total", byte_rate(rate), bytes(total));
-    let rtt = if connection.rtt_us == 0 { "not measured yet".to_owned() } else { microseconds(connection.rtt_us.into()) };
+    let rtt = match connection.measurement.as_ref().and_then(|measured| measured.pings) {
+        Some(pings) if pings.answered > 0 => microseconds(pings.median_us.into()),
+        _ if connection.rtt_us == 0 => "not measured yet".to_owned(),
+        _ => microseconds(connection.rtt_us.into()),
+    };
     let mut table = Table::properties();
     table
         .property("node", one_line(&connection.node) + if connection.home { " (home)" } else { "" })

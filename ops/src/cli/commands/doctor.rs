@@ -13,12 +13,18 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, Output, Table};
 use crate::cli::args::DoctorArgs;
 use crate::client::connection::Settings;
-use crate::observe::doctor::{self, Doctor, Target};
+use crate::observe::doctor::{self, Doctor, Fleet, Target};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 const RELAY_UNCHECKED: &str = "No check failed, but relaying was not checked: a server that refuses every client looks the same.\n\
     Run `causeway status` on the server, or log in with the `--node-key` of an admitted client.";
+
+const ADMISSION_UNCHECKED: &str =
+    "No check failed. Whether your own clients are admitted was not checked: see `causeway status`.";
+
+const SPEED_SCOPE: &str =
+    "Speed is measured between this machine and each server. For a client's speed, run this in its network.";
 
 #[derive(Serialize)]
 struct Diagnosis<'a> {
@@ -50,9 +56,16 @@ impl<'a> Diagnosis<'a> {
         let table = Table::of(["NODE", "CHECK", "RESULT", "DETAIL"], self.checks, |check| {
             [check.node.clone(), check.step.name().to_owned(), check.status.name().to_owned(), check.detail.clone()]
         });
+        let has_speed = self.checks.iter().any(|check| check.bits_per_second.is_some());
+        let table = if has_speed { format!("{table}\n{SPEED_SCOPE}") } else { table.to_string() };
         let Some(Finding { check, cause, remedy }) = &self.finding else {
             let is_unproven = self.checks.iter().any(|check| check.step == Step::Relay && check.status == Status::Skipped);
-            return format!("{table}\n{}", if is_unproven { RELAY_UNCHECKED } else { "All checks passed." });
+            let verdict = match (is_unproven, has_speed) {
+                (true, true) => ADMISSION_UNCHECKED,
+                (true, false) => RELAY_UNCHECKED,
+                (false, _) => "All checks passed.",
+            };
+            return format!("{table}\n{verdict}");
         };
         let mut finding = Table::properties();
         finding.property(if self.ok { "warning" } else { "cause" }, format!("{}: {cause}", check.place()));
@@ -65,11 +78,15 @@ pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Out
     let usage = |flag: &'static str| move |error| Failure::Usage(format!("{flag}: {error}"));
     let key = args.node_key.as_deref().map(probe::load_or_make_key).transpose().map_err(usage("--node-key"))?;
     let client = doctor::client(args.tls_ca.as_ref().map(Trust::ca_file).transpose().map_err(usage("--tls-ca"))?)?;
-    let target = match &args.target {
-        Some(target) => Target::parse(target, args.stun_port)?,
-        None => Target::Text(super::status::open(settings).await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
+    let (target, fleet) = if let Some(target) = &args.target {
+        (Target::parse(target, args.stun_port)?, Fleet::Configured(Box::new(settings.clone())))
+    } else {
+        let mut operator = super::status::open(settings).await?;
+        let map = operator.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json;
+        (Target::Text(map), Fleet::Connected(Box::new(operator)))
     };
-    let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, is_strict: args.strict, measures_speed: args.speed };
+    let doctor =
+        Doctor { client, key, expects_refusal: args.expect_refusal, is_strict: args.strict, speed: args.speed.then_some(fleet) };
 
     let (started, mut news) = (Instant::now(), News::default());
     loop {

@@ -155,7 +155,7 @@ async fn get(
 
 /// Prints what the nodes remember of a client without claims, and fails with `why`.
 async fn explain_absence(operator: &Operator, key: KeyArg, why: String, output: &mut Output<'_>) -> Result<(), Failure> {
-    let History { identity, last_seen, unanswered } = machines::history(operator, bytes_of(key)).await;
+    let History { identity, last_seen, unanswered, .. } = machines::history(operator, bytes_of(key)).await;
     if let Some(identity) = identity {
         let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name() };
         let seen = LastSeen::describe(last_seen.as_ref());

@@ -18,6 +18,8 @@ struct View {
     ok: bool,
     /// Some node admits every client.
     open: bool,
+    /// Connected DERP clients, each counted once.
+    machines: u64,
     relays: Vec<Relay>,
     links: Vec<MapLink>,
     findings: Vec<Cause>,
@@ -43,6 +45,7 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         ok: health.state != State::Failing && relays.iter().any(|relay| relay.accepts_clients),
         open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
+        machines: health.cluster.clients,
         relays,
         links: health.map_links,
     };
@@ -97,7 +100,14 @@ impl View {
             );
         }
         let links = if self.links.is_empty() { String::new() } else { format!("\n{}", self.link_table()) };
-        format!("{}\n\n{table}{links}{}", self.headline(), self.findings.iter().map(Cause::text).collect::<String>())
+        let is_counted_twice = self.relays.iter().map(|relay| relay.clients).sum::<u64>() > self.machines;
+        let remark = if is_counted_twice { " A machine is a client of each relay that it uses." } else { "" };
+        let machines = match self.machines {
+            0 => String::new(),
+            1 => format!("\n1 machine is connected.{remark}\n"),
+            machines => format!("\n{machines} machines are connected.{remark}\n"),
+        };
+        format!("{}\n\n{table}{machines}{links}{}", self.headline(), self.findings.iter().map(Cause::text).collect::<String>())
     }
 
     fn link_table(&self) -> Table {

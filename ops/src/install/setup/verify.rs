@@ -64,8 +64,7 @@ pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str
 
 /// Waits until the connected node works for clients. With `is_closed`, it must refuse a stranger.
 pub(crate) async fn verify(operator: &mut Operator, is_closed: bool, wait: Duration) -> Result<Relay, Failure> {
-    let doctor =
-        Doctor { client: doctor::client(None)?, key: None, expects_refusal: is_closed, is_strict: false, measures_speed: false };
+    let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal: is_closed, is_strict: false, speed: None };
     let (started, mut news) = (Instant::now(), News::default());
     loop {
         match attempt(operator, &doctor).await? {

@@ -1,6 +1,8 @@
 //! Checks DERP servers from outside, as a client would (`troubleshooting.md`).
 
+mod admission;
 mod relay;
+mod speed;
 mod target;
 
 use std::collections::{BTreeSet, HashMap};
@@ -13,6 +15,7 @@ use causeway_proto::network::clean_name;
 use futures::{StreamExt, stream};
 
 use crate::base::failure::Failure;
+pub(crate) use admission::Fleet;
 pub(crate) use target::Target;
 
 const NODES_AT_ONCE: usize = 16;
@@ -26,7 +29,8 @@ pub(crate) struct Doctor {
     pub(crate) expects_refusal: bool,
     /// Blames the servers for what this machine's network or a random key could also explain.
     pub(crate) is_strict: bool,
-    pub(crate) measures_speed: bool,
+    /// Measures throughput, for which this fleet may admit the doctor.
+    pub(crate) speed: Option<Fleet>,
 }
 
 impl Doctor {
@@ -53,11 +57,8 @@ impl Doctor {
         while let Some((index, check)) = meshes.next().await {
             checks[index].push(check);
         }
-        // One by one, so that they do not share this machine's bandwidth.
-        for (checks, endpoint) in checks.iter_mut().zip(&endpoints).filter(|_| self.measures_speed) {
-            if let Some(endpoint) = endpoint {
-                checks.push(self.measure_speed(endpoint).await);
-            }
+        if let Some(fleet) = &self.speed {
+            self.measure_speeds(fleet, &nodes, &mut checks).await;
         }
         let named = nodes
             .iter()

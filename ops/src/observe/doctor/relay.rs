@@ -1,40 +1,17 @@
-//! Logins, relayed packets and throughput.
+//! Logins and relayed packets.
 
-use std::time::Duration;
-
-use causeway_client::probe::{Check, PACKET_LEN, RESEND_PAUSE, Step, Visitor, classify_login};
+use causeway_client::probe::{Check, PACKET_LEN, Step, Visitor, classify_login};
 use causeway_client::{ConnectError, Endpoint, NodePrivate};
 use causeway_proto::checks::Code;
-use tokio::time::Instant;
 
 use super::Doctor;
 
-const SPEED_TIME: Duration = Duration::from_secs(3);
-const SPEED_PACKET_LEN: usize = 32_000;
-const SPEED_PACKETS_MAX: u64 = 100_000_000 / SPEED_PACKET_LEN as u64;
-
-/// Packets in flight. derper queues 32 for a client.
-const SPEED_WINDOW: u64 = 24;
-
-/// Sends packets to itself, and returns how many arrived.
-async fn circulate(visitor: &mut Visitor, started: Instant) -> Result<u64, String> {
-    let (mut sent, mut settled, mut arrived) = (0, 0, 0);
-    while started.elapsed() < SPEED_TIME && settled < SPEED_PACKETS_MAX {
-        while sent < SPEED_PACKETS_MAX.min(settled + SPEED_WINDOW) && started.elapsed() < SPEED_TIME {
-            visitor.send(visitor.key, sent, SPEED_PACKET_LEN).await;
-            sent += 1;
-        }
-        // Packets arrive in order, so those before one that arrives are lost, and after a silence all are.
-        let number = visitor.receive(visitor.key, RESEND_PAUSE).await?;
-        arrived += u64::from(number.is_some());
-        settled = number.map_or(sent, |number| number.saturating_add(1).clamp(settled, sent));
-    }
-    Ok(arrived)
-}
-
 impl Doctor {
-    async fn log_in(&self, endpoint: &Endpoint) -> Result<Visitor, ConnectError> {
-        let key = self.key.clone().unwrap_or_else(NodePrivate::generate);
+    pub(super) async fn log_in(&self, endpoint: &Endpoint) -> Result<Visitor, ConnectError> {
+        self.log_in_as(self.key.clone().unwrap_or_else(NodePrivate::generate), endpoint).await
+    }
+
+    pub(super) async fn log_in_as(&self, key: NodePrivate, endpoint: &Endpoint) -> Result<Visitor, ConnectError> {
         Visitor::log_in(&self.client.clone().key(key).endpoint(endpoint.clone())).await
     }
 
@@ -74,23 +51,6 @@ impl Doctor {
                 Err(why) => Step::Mesh.found(Code::RegionNotMeshed, format_args!("at {to}, {why}")),
             },
             Err(error) => Step::Mesh.found(Code::ServerUnavailable, error),
-        }
-    }
-
-    pub(super) async fn measure_speed(&self, endpoint: &Endpoint) -> Check {
-        let mut visitor = match self.log_in(endpoint).await {
-            Ok(visitor) => visitor,
-            Err(error) => return Step::Speed.found(Code::ServerUnavailable, error),
-        };
-        let started = Instant::now();
-        match circulate(&mut visitor, started).await {
-            Ok(0) => Step::Speed.found(Code::PacketLost, "no large packet arrived"),
-            Ok(packets) => {
-                let bits = u128::from(packets) * SPEED_PACKET_LEN as u128 * 8 * 1_000_000 / started.elapsed().as_micros().max(1);
-                let detail = format!("{}.{} Mbit/s in each direction", bits / 1_000_000, bits / 100_000 % 10);
-                Check { bits_per_second: Some(bits), ..Step::Speed.ok(detail) }
-            }
-            Err(why) => Step::Speed.found(Code::PacketLost, why),
         }
     }
 }

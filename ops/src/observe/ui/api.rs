@@ -21,12 +21,16 @@ use serde_json::{Value, json};
 
 use super::cache::Cache;
 use crate::base::failure::Failure;
+use crate::base::values::ClientArg;
 use crate::client::monitor::{FleetClient, complete_key, drop_cause};
+use crate::observe::diagnosis::Diagnosis;
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
 const LIVE: Duration = Duration::from_millis(1500);
 /// Every node reads its usage files for a report.
 const REPORTS: Duration = Duration::from_secs(10);
+/// A diagnosis pings the client for two seconds.
+const DIAGNOSES: Duration = Duration::from_secs(5);
 const MAX_ROWS: u32 = 100;
 const MAX_EVENTS: u32 = 2000;
 const MAX_DAYS: u32 = 366;
@@ -39,6 +43,7 @@ struct Api {
     fleet: Cache<FleetQuery, Answer>,
     clients: Cache<ClientsQuery, Answer>,
     refusals: Cache<ClientsQuery, Answer>,
+    diagnoses: Cache<DiagnosisQuery, Answer>,
     derp_map: Cache<(), Answer>,
     trace: Cache<TraceQuery, Answer>,
     events: Cache<EventsQuery, Answer>,
@@ -52,6 +57,7 @@ pub(super) fn router(client: FleetClient) -> Router {
         fleet: Cache::new(LIVE),
         clients: Cache::new(LIVE),
         refusals: Cache::new(LIVE),
+        diagnoses: Cache::new(DIAGNOSES),
         derp_map: Cache::new(LIVE),
         trace: Cache::new(LIVE),
         events: Cache::new(LIVE),
@@ -62,6 +68,7 @@ pub(super) fn router(client: FleetClient) -> Router {
         .route("/fleet", get(fleet))
         .route("/clients", get(clients))
         .route("/refusals", get(refusals))
+        .route("/diagnosis", get(diagnosis))
         .route("/derpmap", get(derp_map))
         .route("/trace", get(trace))
         .route("/events", get(events))
@@ -134,7 +141,7 @@ struct ClientsQuery {
 impl ClientsQuery {
     fn request(&self) -> Result<ListClientsRequest, Failure> {
         let Self { search, exact, offset, limit } = self.clone();
-        Ok(ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)? })
+        Ok(ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)?, measure: false })
     }
 }
 
@@ -142,6 +149,20 @@ async fn refusals(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>
     let too_old = || ApiError::new(StatusCode::NOT_IMPLEMENTED, "the connected node's release keeps no refusals");
     let call = async { encode(&api.client.refusals(query.request()?).await?.ok_or_else(too_old)?) };
     respond(api.refusals.get(query.clone(), call).await)
+}
+
+#[derive(Deserialize, Clone, PartialEq, Eq, Hash)]
+struct DiagnosisQuery {
+    /// As for `causeway client get`.
+    client: String,
+}
+
+async fn diagnosis(State(api): State<Arc<Api>>, Query(query): Query<DiagnosisQuery>) -> Response {
+    let call = async {
+        let typed: ClientArg = query.client.parse().map_err(|error| Failure::Usage(format!("invalid client: {error}")))?;
+        encode(&Diagnosis::of(&api.client, &typed).await?)
+    };
+    respond(api.diagnoses.get(query.clone(), call).await)
 }
 
 async fn derp_map(State(api): State<Arc<Api>>) -> Response {

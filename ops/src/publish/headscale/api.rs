@@ -1,11 +1,12 @@
 //! Reads the names of machines from Headscale's API. Its key may do everything, so only the CLI holds it, never a node.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::anyhow;
 use causeway_client::Trust;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::clean_name;
+use causeway_proto::time::whole_us;
 use causeway_rpc::wire::networks::Machine;
 use reqwest::{Client, StatusCode, Url};
 use serde::Deserialize;
@@ -38,6 +39,7 @@ struct Node {
     given_name: String,
     name: String,
     user: Option<User>,
+    expiry: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -83,14 +85,34 @@ fn parse(body: &[u8]) -> Option<Vec<Machine>> {
     let machines = serde_json::from_slice::<NodeList>(body).ok()?.nodes.into_iter().filter_map(|node| {
         let (key, user) = (node.node_key.parse::<NodePublic>().ok()?, node.user.unwrap_or_default());
         let (name, user) = (either(&node.given_name, &node.name), either(&user.name, &user.email));
-        Some(Machine { key: key.as_bytes().to_vec().into(), id: clean_name(&node.id), name, user })
+        Some(Machine {
+            key: key.as_bytes().to_vec().into(),
+            id: clean_name(&node.id),
+            name,
+            user,
+            expires_us: expires_us(node.expiry.as_deref()),
+        })
     });
     Some(machines.collect())
+}
+
+/// As [`Machine::expires_us`]. A login that never expires has no time, or Go's zero time.
+fn expires_us(expiry: Option<&str>) -> Option<u64> {
+    match expiry {
+        None | Some("0001-01-01T00:00:00Z") => Some(0),
+        Some(time) => Some(whole_us(humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok()?).max(1)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_expiry_is_a_time_or_never_or_unknown() {
+        let times = [None, Some("0001-01-01T00:00:00Z"), Some("1970-01-01T00:02:03.000004567Z"), Some("soon")];
+        assert_eq!(times.map(expires_us), [Some(0), Some(0), Some(123_000_004), None]);
+    }
 
     #[test]
     fn nodes_without_a_user_or_a_key_do_not_spoil_the_list() {

@@ -69,6 +69,7 @@ impl Traffic {
             id: name.to_owned(),
             name: name.to_owned(),
             user: user.to_owned(),
+            expires_us: Some(0),
         });
         let names = NameList { network: DEFAULT_NETWORK.to_owned(), machines: machines.collect(), ..NameList::default() };
         operator.networks()?.set_names(futures::stream::iter(names.into_chunks().collect::<Vec<_>>())).await?;

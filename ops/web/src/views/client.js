@@ -1,6 +1,6 @@
 import { html } from "htm/preact";
 import { useEffect, useState } from "preact/hooks";
-import { Card, Empty, Facts, Heading, Loaded, NodeLink, Tile } from "../components/basics.js";
+import { Card, Empty, Facts, Heading, Loaded, NodeLink, Prose, Tile } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { Table } from "../components/table.js";
 import { bytes, capitalise, count, latency, NONE, rate, rtt, shortKey, since } from "../format.js";
@@ -9,10 +9,12 @@ import { href } from "../route.js";
 import { connectionKey, owner } from "./clients.js";
 import { Refusals } from "./refusals.js";
 
-/** @import { Client, ClientPage, ViewProps } from "../types.d.ts" */
+/** @import { Client, ClientPage, Diagnosis, ViewProps } from "../types.d.ts" */
 
 const MAX_CONNECTIONS = 64;
 const MAX_SAMPLES = 150;
+/** Each diagnosis pings the client. */
+const DIAGNOSIS_MS = 8000;
 
 /** @type {Record<"traffic" | "latency", [string, (client: Client) => number | null][]>} */
 const SERIES = {
@@ -28,14 +30,18 @@ const SERIES = {
 
 /** @param {ViewProps} props */
 export function ClientDetail({ fleet, params }) {
-  const key = params.get("key") || "none";
+  const typed = params.get("key") || "none";
+  /** @type {import("../hooks.js").Poll<Diagnosis>} */
+  const diagnosis = usePoll("diagnosis", { client: typed }, DIAGNOSIS_MS);
+  const key = diagnosis.data?.key ?? typed;
   /** @type {import("../hooks.js").Poll<ClientPage>} */
   const poll = usePoll("clients", { search: key, exact: true, limit: MAX_CONNECTIONS });
-  const first = poll.data?.clients[0];
+  const first = poll.data?.clients[0] ?? diagnosis.data;
   return html`
     <${Heading} title=${first?.name || shortKey(key)} parent=${["clients", "Clients"]} detail=${first && owner(first)}>
       <a class="button" href=${href("path", { from: key })}>Trace a path from here</a>
     <//>
+    <${Card} title="Diagnosis"><${Loaded} poll=${diagnosis}>${answers}<//><//>
     <${Refusals} search=${key} exact nowUs=${fleet.at_us} />
     <${Loaded} poll=${poll}>
       ${(/** @type {ClientPage} */ { clients, drop_causes }) =>
@@ -46,11 +52,21 @@ export function ClientDetail({ fleet, params }) {
                 (client) =>
                   html`<${Connection} key=${connectionKey(client)} client=${client} causes=${drop_causes} nowUs=${fleet.at_us} />`,
               )
-          : html`<${Empty} icon="laptop" title="Not connected">
-              <code>causeway presence get</code> shows where and when this client was last seen.
-            <//>`}
+          : html`<${Empty} icon="laptop" title="Not connected" />`}
     <//>
   `;
+}
+
+/** @param {Diagnosis} diagnosis */
+function answers(diagnosis) {
+  return html`<ul class="findings">
+    ${diagnosis.answers.map(
+      ({ message, next_step }) => html`<li key=${message}>
+        <p><strong><${Prose} text=${message} /></strong></p>
+        <p><${Prose} text=${next_step} /></p>
+      </li>`,
+    )}
+  </ul>`;
 }
 
 /**

@@ -20,8 +20,10 @@ export function Clients({ fleet, params }) {
   const search = params.get("search") ?? "";
   const page = Math.min(pageOf(params), REACHABLE / PAGE_SIZE - 1);
   const poll = usePoll("clients", { search, offset: page * PAGE_SIZE, limit: PAGE_SIZE });
+  const connections = plural(total(fleet.nodes, "clients"), "connection");
+  const connected = fleet.clients === null ? connections : `${plural(fleet.clients, "machine")} with ${connections}`;
   return html`
-    <${Heading} title="Clients" detail="${plural(total(fleet.nodes, "clients"), "connection")} · the busiest first">
+    <${Heading} title="Clients" detail="${connected} · the busiest first">
       <a class="button" href=${href("path")}>Trace a path</a>
     <//>
     <${Card} title=${search ? "Search results" : "Top talkers"} aside=${html`<${Search} value=${search} />`}>
@@ -32,6 +34,7 @@ export function Clients({ fleet, params }) {
               ? html`<${ClientTable} clients=${clients} />`
               : html`<${Empty} icon="laptop" title=${search ? "No connected client matches" : "No clients to show"}>
                 ${search ? "Search for part of a name or user, or the start of a key." : "Connected clients appear here."}
+                ${search && html`${" "}<a href=${href("client", { key: search })}>Why is “${search}” not connected?</a>`}
               <//>`
           }
           <${Pager} page=${page} total=${total} reachable=${REACHABLE} />

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Child;
 
 use super::*;
+use crate::diagnosis::wait_for_answer;
 
 const NETWORKS: [(&str, u16); 2] = [("acme", 8081), ("home", 8082)];
 const NODES: [&str; 2] = ["a-1", "b-1"];
@@ -117,7 +118,7 @@ fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
     }
     Programs::get()?;
     let (program, mut network) = (program.canonicalize()?, Network::new(1)?);
-    let hosts = [network.client()?, network.client()?, network.client()?, network.client()?];
+    let hosts = [network.client()?, network.client()?, network.client()?, network.client()?, network.client()?];
     network.hub().run_within(Duration::from_secs(400), async || {
         let tables = NETWORKS.map(|(name, port)| format!("{{ name = '{name}', verify_url = 'http://127.0.0.1:{port}/verify' }}"));
         let arguments = ["--regions=2", "--nodes-per-region=1", &format!("--bind={}", netns::address(1))];
@@ -146,6 +147,15 @@ fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
         ensure!(code == Some(2) && errors.contains(home_nas["key"].as_str().context("a key")?), "{errors}");
         ensure!(cluster.causeway_json("a-1", &["trace", "laptop", "acme/nas"]).await?["delivered"] == true);
         ensure!(cluster.causeway_json("a-1", &["trace", "laptop", "home/nas"]).await?["delivered"] == false);
+
+        // An expired machine, and its new login.
+        let watch = home.join(&cluster, &hosts[4], "watch").await?;
+        get("watch").await?;
+        let config = cluster.dir().join("home/config.json");
+        output_of(Command::new(&program).arg("--config").arg(config).args(["nodes", "expire", "--identifier=3"]))?;
+        wait_for_answer(&cluster, "watch", "expired", "expired in Headscale").await?;
+        watch.until(&["up", "--force-reauth", "--reset", "--hostname=watch", &home.login[0], &home.login[1]], "").await?;
+        wait_for_answer(&cluster, "watch", "none", "It is connected").await?;
 
         // Isolation. No stock client addresses another tailnet, so ours does it with the phone's key.
         let key = phone.node_key()?;

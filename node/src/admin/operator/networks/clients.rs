@@ -9,6 +9,7 @@ use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 
 use super::NetworksService;
 use crate::admin::usage::LastSeen;
+use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::networks::{Machine, Network};
 
 fn is_same(typed: &str, name: &str) -> bool {
@@ -107,10 +108,17 @@ impl NetworksService {
         }
     }
 
-    fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user }: &Machine) -> Client {
+    fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user, expiry }: &Machine) -> Client {
         let key = key.as_bytes().to_vec().into();
         Client {
-            machine: Some(networks::Machine { key, id: id.to_string(), name: name.to_string(), user: user.to_string() }),
+            machine: Some(networks::Machine {
+                key,
+                id: id.to_string(),
+                name: name.to_string(),
+                user: user.to_string(),
+                expires_us: None,
+            }),
+            expired_in: expiry.map(|expiry| expiry.passed_in(wall_clock_us()).unwrap_or_default().to_owned()),
             network: network.name(),
             peers: network.peers(),
             node: self.name.clone(),

@@ -1,0 +1,236 @@
+//! Why a client is slow, judged only by what its nodes have just measured.
+
+use causeway_rpc::wire::monitor::{Client, Measurement, ReachedLimit};
+
+use super::answer::{Answer, Cause};
+use crate::base::output::microseconds;
+
+/// An RTT that interactive programs notice.
+const FAR_US: u32 = 100_000;
+/// A delay beyond the lowest RTT that jitter does not explain.
+const QUEUE_US: u32 = 40_000;
+/// Bytes per second that can fill a slow line. Keepalives and the node's pings stay below it.
+const BUSY_RATE: f64 = 16_000.0;
+
+/// Loss needs both this many segments and one of the shares below.
+const LOST_SEGMENTS_MIN: u32 = 3;
+const RETRANSMITTED_PERCENT: f64 = 1.0;
+/// Higher, because all segments that follow a lost one are out of order until it is retransmitted.
+const OUT_OF_ORDER_PERCENT: f64 = 5.0;
+
+pub(super) fn causes(connections: &[Client]) -> Vec<Answer> {
+    let mut answers = Vec::new();
+    for (index, client) in connections.iter().enumerate() {
+        let Some(measured) = &client.measurement else { continue };
+        let path = Path { client, measured, is_main: index == 0 };
+        answers.extend(path.budget());
+        answers.extend(measured.limits.iter().map(|limit| path.limit(limit)));
+        // An idle connection to a peer's region slows nothing.
+        if path.is_main || client.sent_bytes_per_second + client.received_bytes_per_second > 0.0 {
+            answers.extend(path.impairments());
+        }
+    }
+    answers
+}
+
+/// The answer for a connected client without [`causes`].
+pub(super) fn no_cause(connections: &[Client]) -> Answer {
+    if let Some(Client { node, .. }) = connections.iter().find(|client| client.measurement.is_none()) {
+        return Answer::new(
+            Cause::Unmeasured,
+            &format!("It is connected, but its connection to {node} was not measured."),
+            "Try again. Measuring needs nodes of release 0.4.0 or later, and a --timeout above 5 s.",
+        );
+    }
+    let sees_loss = connections.iter().flat_map(|client| &client.measurement).all(|measured| measured.tcp.is_some());
+    let caveat = if sees_loss { "" } else { " Loss cannot be seen on this connection, as is usual behind a proxy." };
+    Answer::new(
+        Cause::None,
+        &format!("It is connected, and its relay sees nothing that slows it now.{caveat}"),
+        "If a transfer is slow, check again while it runs, and check the machine at its other end.",
+    )
+}
+
+fn bit_rate(bytes_per_second: f64) -> String {
+    format!("{:.2} Mbit/s", bytes_per_second * 8.0 / 1e6)
+}
+
+/// The percentage of `segments`, if it is significant.
+fn significant(affected: u32, segments: u32, percent_min: f64) -> Option<f64> {
+    let percent = f64::from(affected) * 100.0 / f64::from(segments.max(affected));
+    (affected >= LOST_SEGMENTS_MIN && percent >= percent_min).then_some(percent)
+}
+
+/// The path between a client and one node.
+struct Path<'a> {
+    client: &'a Client,
+    measured: &'a Measurement,
+    /// To its home, if that is in this fleet.
+    is_main: bool,
+}
+
+impl Path<'_> {
+    fn budget(&self) -> Option<Answer> {
+        self.measured.budget_spent.then(|| {
+            Answer::new(
+                Cause::Budget,
+                &format!("{} has spent its monthly egress budget, and throttles all its clients.", self.client.node),
+                "Raise `limits.egress_bytes_per_month`, or wait for the day that `causeway budget` shows.",
+            )
+        })
+    }
+
+    fn limit(&self, limit: &ReachedLimit) -> Answer {
+        let Client { node, network, .. } = self.client;
+        let who = if limit.of_network { format!("Its network `{network}`") } else { "It".to_owned() };
+        let whose = if limit.of_network { "the network's " } else { "" };
+        Answer::new(
+            Cause::Limit,
+            &format!("{who} has reached its rate limit of {} on {node}.", bit_rate(limit.bytes_per_second as f64)),
+            &format!("Raise {whose}`{}` where it is set: in the policy, or in the node's configuration.", limit.key),
+        )
+    }
+
+    fn impairments(&self) -> Vec<Answer> {
+        if let Some(silent) = self.silent() {
+            return vec![silent];
+        }
+        let loss = self.loss();
+        // Loss slows TCP, so queues form at its ends although the line has room.
+        let is_queue_explained = loss.is_some() && !self.has_queue_on_line();
+        let full_line =
+            if is_queue_explained { None } else { self.node_uplink().or_else(|| self.downlink()).or_else(|| self.uplink()) };
+        let distance = self.distance(full_line.is_some());
+        [full_line, loss, distance].into_iter().flatten().collect()
+    }
+
+    /// The node writes to a large socket buffer in bursts, so acknowledgements are the better measure.
+    fn download_rate(&self) -> f64 {
+        self.measured.tcp.map_or(self.client.received_bytes_per_second, |tcp| tcp.acknowledged_bytes_per_second)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.download_rate().max(self.client.sent_bytes_per_second) >= BUSY_RATE
+    }
+
+    /// A rate limit delays the client's pongs, which then say nothing about the path.
+    fn is_limited(&self) -> bool {
+        !self.measured.limits.is_empty()
+    }
+
+    /// How much longer than the lowest RTT the pings take; 0 if unknown.
+    fn delay_us(&self) -> u32 {
+        match (self.measured.pings, self.measured.tcp) {
+            (Some(pings), Some(tcp)) if !self.is_limited() => pings.median_us.saturating_sub(tcp.lowest_rtt_us),
+            _ => 0,
+        }
+    }
+
+    /// Unlike the pings, TCP's own RTT excludes the socket buffers.
+    fn has_queue_on_line(&self) -> bool {
+        self.measured.tcp.is_some_and(|tcp| tcp.rtt_us.saturating_sub(tcp.lowest_rtt_us) >= QUEUE_US)
+    }
+
+    fn silent(&self) -> Option<Answer> {
+        let is_silent = self.measured.pings?.answered == 0
+            && self.client.sent_bytes_per_second <= 0.0
+            && !self.is_busy()
+            && !self.is_limited();
+        is_silent.then(|| {
+            Answer::new(
+                Cause::Silent,
+                &format!("It has a connection to {}, but did not answer within 2 s.", self.client.node),
+                "Check that the machine is awake and online, and that its line is not overloaded.",
+            )
+        })
+    }
+
+    fn loss(&self) -> Option<Answer> {
+        let tcp = self.measured.tcp?;
+        let evidence = if let Some(percent) = significant(tcp.retransmitted, tcp.segments_to, RETRANSMITTED_PERCENT) {
+            format!("{percent:.0} % of the packets to it had to be sent again")
+        } else {
+            let percent = significant(tcp.out_of_order, tcp.segments_from, OUT_OF_ORDER_PERCENT)?;
+            format!("{percent:.0} % of the packets from it arrived after a gap")
+        };
+        let doubt = if self.is_busy() { "A full line loses packets too, so check again when it is idle. " } else { "" };
+        Some(Answer::new(
+            Cause::Loss,
+            &format!("There is packet loss between it and {}: {evidence}.", self.client.node),
+            &format!(
+                "{doubt}Check its Wi-Fi or mobile signal, or try another network. If all clients have loss, check the server's network."
+            ),
+        ))
+    }
+
+    fn node_uplink(&self) -> Option<Answer> {
+        let shared_us = self.delay_us().min(*self.measured.others_delay_us.iter().min()?);
+        (shared_us >= QUEUE_US && self.has_queue_on_line()).then(|| Answer::new(
+            Cause::NodeUplink,
+            &format!("The uplink of {} is probably full: this client and those measured at other addresses all wait at least {} longer than usual.", self.client.node, microseconds(shared_us.into())),
+            "Find the busiest clients with `causeway top`, and look for other traffic on the server; or add a node.",
+        ))
+    }
+
+    fn downlink(&self) -> Option<Answer> {
+        let rate = self.download_rate();
+        let is_downloading = rate >= BUSY_RATE && rate > self.client.sent_bytes_per_second;
+        let is_delayed = self.delay_us().max(self.client.queue_delay_us) >= QUEUE_US;
+        if self.measured.queue_drops == 0 && !(is_downloading && is_delayed) {
+            return None;
+        }
+        let node = &self.client.node;
+        let (line, next_step) = if self.measured.others_delay_us.is_empty() {
+            (
+                format!("Its downlink or the uplink of {node}"),
+                "Run `causeway doctor --speed` from another network: if that is faster, the limit is at the machine's end.",
+            )
+        } else {
+            ("Its own downlink".to_owned(), "Pause its other downloads, or use a faster network.")
+        };
+        let message = format!("{line} is full: it receives {} from {node}, and further packets wait.", bit_rate(rate));
+        Some(Answer::new(Cause::Downlink, &message, next_step))
+    }
+
+    fn uplink(&self) -> Option<Answer> {
+        let rate = self.client.sent_bytes_per_second;
+        let has_backlog = self.measured.backlog_drops > 0 || self.delay_us() >= QUEUE_US;
+        (rate >= BUSY_RATE && has_backlog && !self.is_limited()).then(|| {
+            Answer::new(
+                Cause::Uplink,
+                &format!(
+                    "Its own uplink is full: it sends {} to {}, and further packets wait.",
+                    bit_rate(rate),
+                    self.client.node
+                ),
+                "Pause or limit its uploads, or use a faster network.",
+            )
+        })
+    }
+
+    fn distance(&self, has_full_line: bool) -> Option<Answer> {
+        let Measurement { pings, tcp, .. } = *self.measured;
+        let rtt_us = match (pings, tcp) {
+            (Some(pings), Some(tcp)) if !has_full_line => pings.fastest_us.min(tcp.rtt_us),
+            (_, Some(tcp)) => tcp.lowest_rtt_us,
+            (Some(pings), None) if !has_full_line && !self.is_limited() => pings.fastest_us,
+            (_, None) => return None,
+        };
+        if rtt_us < FAR_US {
+            return None;
+        }
+        let may_be_queue = tcp.map_or_else(|| self.is_busy(), |tcp| rtt_us.saturating_sub(tcp.lowest_rtt_us) >= QUEUE_US);
+        let doubt = if may_be_queue { ", or its line is full" } else { "" };
+        let message = format!(
+            "It is far from its relay {}{doubt}: a round trip takes {} or more.",
+            self.client.node,
+            microseconds(rtt_us.into())
+        );
+        let next_step = if self.is_main {
+            "`tailscale netcheck` on the machine shows its distance to each region. If none is near, add one with `causeway join`."
+        } else {
+            "It uses this relay to reach a machine whose home is there. Only a direct connection between them avoids that."
+        };
+        Some(Answer::new(Cause::Distance, &message, next_step))
+    }
+}
