@@ -190,6 +190,23 @@ impl Admin {
         self.fleet.take_lease(reason, self.signed.as_deref()).await
     }
 
+    /// Keeps the lease that this node has just taken from ending while it serves, until the returned value is dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hold_lease(&self, reason: Reason<'_>) -> impl Send + use<> {
+        self.fleet.usability.hold_lease(self.fleet.own_lease(reason))
+    }
+
+    /// Lets the next process serve sooner, if it starts right after this one has exited.
+    #[doc(hidden)]
+    pub fn expect_restart(&self) {
+        if !self.fleet.view.clock().is_corrected()
+            && let Err(error) = crate::restart_marker::write(self.fleet.dir.path(), self.fleet.own.epoch)
+        {
+            tracing::debug!(%error, "failed to write the restart marker; the next start asks the fleet first");
+        }
+    }
+
     /// Gives up this node's maintenance lease, and cancels the eviction that it may entail.
     ///
     /// # Errors

@@ -15,6 +15,7 @@
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
 //! DATA_DIR/checkpoint/          the last members, evictions and settings, for a start without Raft
+//! DATA_DIR/restart              left by a process whose clients wait for the next one
 //! DATA_DIR/derpmap.json         the last DERP map that was served
 //! ```
 

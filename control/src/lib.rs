@@ -45,6 +45,7 @@ mod records;
 mod refusals;
 mod released;
 mod reports;
+mod restart_marker;
 mod start;
 #[doc(hidden)]
 pub mod status;

@@ -32,7 +32,7 @@ use crate::records::record::TX3;
 use crate::refusals::CallsRefused;
 use crate::task::spawn;
 use crate::watch::{Follower, WatchMetrics, WatchService};
-use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
+use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status, restart_marker};
 
 /// Finds what would keep the node called `name` from using a data directory; changes nothing, and does not mind that the node runs.
 ///
@@ -119,7 +119,9 @@ impl ControlPlane {
             peers: &peers,
             directory: &directory,
         };
-        let mut answers = starting.ask_seeds().await?;
+        let has_marker = restart_marker::take(dir.path(), own.epoch).unwrap_or(false);
+        let is_quick_restart = has_marker && is_epoch_stored && !starting.is_new && config.mesh_key_next.is_none();
+        let mut answers = if is_quick_restart { Default::default() } else { starting.ask_seeds().await? };
         // The fleet may have finished a key rotation whose last step was forgotten here.
         if let Some(next) = config.mesh_key_next.as_ref().filter(|_| answers.refuse_our_key()) {
             mesh_tls.set_trust(FleetTrust::new(next, Some(&config.mesh_key)));
@@ -127,7 +129,7 @@ impl ControlPlane {
         }
         starting.judge(&answers)?;
         // The members may know an epoch that this disk does not, or outvote this clock.
-        if !is_epoch_stored || !answers.are_conclusive() {
+        if !is_quick_restart && (!is_epoch_stored || !answers.are_conclusive()) {
             let members = storage.checkpoint(own.id()).unwrap_or_default().fleet.nodes;
             let others = members.into_values().filter(|node| node.node_id != own.id().0).map(|node| node.mesh_addr);
             let unasked = others.filter(|address| !seeds.contains(address) && *address != own.record.mesh_addr).collect();

@@ -44,7 +44,7 @@ pub(crate) struct SelfReport {
     /// How its service is degraded although it accepts connections.
     pub(crate) warnings: Vec<Finding>,
     pub(crate) doors: Published,
-    /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft.
+    /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft, or if it holds one while serving.
     pub(crate) lease: Option<v1::Lease>,
 }
 
@@ -127,6 +127,8 @@ pub struct UsabilityBoard {
     own_text: watch::Sender<Arc<Usability>>,
     /// With the time of arrival. A report stays while its node is unreachable, so that silence does not look like recovery.
     peers: Mutex<BTreeMap<NodeId, (Arc<SelfReport>, Instant)>>,
+    /// Cloned by [`Self::hold_lease`].
+    lease_holds: Arc<()>,
 }
 
 impl UsabilityBoard {
@@ -139,6 +141,7 @@ impl UsabilityBoard {
             health: watch::Sender::default(),
             own_text: watch::Sender::default(),
             peers: Mutex::default(),
+            lease_holds: Arc::default(),
         }
     }
 
@@ -166,6 +169,17 @@ impl UsabilityBoard {
 
     pub(crate) fn set_lease(&self, lease: Option<v1::Lease>) {
         update(&self.own, |own| SelfReport { lease, ..own.clone() });
+    }
+
+    /// Reports the lease for at least as long as the returned value lives.
+    pub(crate) fn hold_lease(&self, lease: v1::Lease) -> Arc<()> {
+        let hold = Arc::clone(&self.lease_holds);
+        self.set_lease(Some(lease));
+        hold
+    }
+
+    pub(crate) fn is_lease_held(&self) -> bool {
+        Arc::strong_count(&self.lease_holds) > 1
     }
 
     /// This node's report, and each change of it.

@@ -28,6 +28,7 @@ pub mod preflight;
 mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
+mod restart;
 pub(crate) mod sections;
 pub(crate) mod settings;
 mod spent;
@@ -57,7 +58,6 @@ use crate::base::telemetry::traces::Traces;
 pub use crate::released::app::{config, run};
 use crate::server::http::metrics_port::METRICS;
 use crate::server::listener::metrics::IngressMetrics;
-use crate::server::protocol::contract::DrainPlan;
 pub use command::main;
 use host::{Host, Process};
 use listeners::Listeners;
@@ -175,6 +175,7 @@ async fn live<H: Host>(
     tracing::info!(ready = ?node.serving.ready, "serving");
     let mut restored = std::pin::pin!(node.key_files.replaced.cancelled().then(|()| sleep(REPLY_TIME)).fuse());
     let handover = node.drainer.handover.clone();
+    let takeover = node.drainer.takeover.clone();
     let mut drainer = std::pin::pin!(node.drainer.run());
     let restart = loop {
         tokio::select! {
@@ -209,9 +210,7 @@ async fn live<H: Host>(
             }
         }
     };
-    // Nobody shall wait for a leader while clients find their way.
-    tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
-    handover.before_exit().await;
+    restart::stop_serving(&takeover, &node.doors, &handover).await;
     Ok(restart)
 }
 

@@ -3,6 +3,8 @@
 //!
 //! The leader grants a lease and stores it in Raft. In a fleet below [`Feature::Leases`] that would raise the feature level and prevent a
 //! rollback, so there a node checks the rule itself and reports the lease in its heartbeats. Two nodes may then get one at the same moment.
+//!
+//! A node that serves until a rollout restarts it also reports its lease, which keeps the leader from ending it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -115,7 +117,10 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let (mut holders, mut own_holder) = (Holders::default(), Holders::default());
     let own = fleet.own.id();
     while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
-        let aside = fleet.usability.aside();
+        let mut aside = fleet.usability.aside();
+        if fleet.usability.is_lease_held() {
+            aside.insert(own);
+        }
         let reported = fleet.usability.of(own).lease.iter().map(|lease| (own, lease.clone())).collect();
         if !own_holder.over(&reported, &BTreeSet::from([own]), &aside, now()).is_empty() {
             fleet.usability.set_lease(None);
@@ -133,8 +138,10 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         let is_alive =
             |holder: &NodeId| (fleet.reach(*holder) == Reach::Direct || is_back(*holder)) && !view.fenced.contains(holder);
         let alive = leases.keys().copied().filter(is_alive).collect();
+        let is_needed = |holder: &NodeId| refusing.contains(holder) || fleet.usability.of(*holder).lease.is_some();
+        let needed = leases.keys().copied().filter(is_needed).collect();
         for holder in
-            holders.over(leases, &alive, &refusing, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
+            holders.over(leases, &alive, &needed, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
         {
             tracing::info!(%holder, "maintenance lease ended");
             if let Err(error) = fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {
@@ -171,11 +178,15 @@ impl Fleet {
         })
     }
 
-    /// Takes a lease for this node, or changes the reason of the one that it holds.
-    pub(crate) async fn take_lease(&self, reason: Reason<'_>, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+    pub(crate) fn own_lease(&self, reason: Reason<'_>) -> v1::Lease {
         let own = self.own.id();
         let since_us = self.usability.of(own).lease.as_ref().map_or_else(|| self.now_us(), |held| held.since_us);
-        let lease = v1::Lease { node_id: own.0, since_us, ..reason.into() };
+        v1::Lease { node_id: own.0, since_us, ..reason.into() }
+    }
+
+    /// Takes a lease for this node, or changes the reason of the one that it holds.
+    pub(crate) async fn take_lease(&self, reason: Reason<'_>, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+        let lease = self.own_lease(reason);
         if self.may(Feature::Leases) || self.fleet_id().is_empty() {
             return self.change(Change::Lease(lease), signed).await;
         }

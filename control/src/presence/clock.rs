@@ -41,6 +41,11 @@ impl HybridClock {
         previous
     }
 
+    /// Whether the peers have outvoted the local wall clock.
+    pub(crate) fn is_corrected(&self) -> bool {
+        self.correction_us.load(Ordering::Relaxed) != 0
+    }
+
     /// Returns a timestamp greater than all earlier ones, assigned or observed, and than the corrected wall time `now_us`.
     pub fn mint(&self, now_us: u64) -> u64 {
         let now_us = self.corrected(now_us);

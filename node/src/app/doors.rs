@@ -134,6 +134,12 @@ impl OpenDoors {
         join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
+    /// As [`Self::drain`] for a shutdown, but the clients of DERP, which is the first door, stay connected.
+    pub(super) async fn drain_all_but_derp(&self) {
+        self.close();
+        join_all(self.doors.iter().skip(1).map(|door| door.let_go(DrainPlan::default()))).await;
+    }
+
     /// Returns when new clients are refused. Connected ones stay.
     pub(super) async fn refuse_new(&self) {
         self.close();

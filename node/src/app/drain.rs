@@ -1,4 +1,4 @@
-//! Empties the node at an operator's wish, and lets it serve again. Its end is the same at full speed, and asks nobody.
+//! Empties the node at an operator's wish, and lets it serve again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,13 +37,17 @@ pub(super) struct Drainer {
     pub(super) pending: Option<DrainPlan>,
 }
 
-/// The running trial or drain.
+/// The running trial or drain, or the wait for a restart.
 type Work = Fuse<BoxFuture<'static, Outcome>>;
 
 enum Outcome {
+    /// The rollout has ended without restarting this node.
+    NotRestarted,
     TrialPassed,
     TrialFailed(String),
-    Drained { cut_streams: usize },
+    Drained {
+        cut_streams: usize,
+    },
 }
 
 /// The time in which other nodes can accept this many clients.
@@ -70,6 +74,8 @@ impl Drainer {
                     drop(answer.send(done));
                 }
                 outcome = &mut work => match outcome {
+                    // Only the lease of a node that leaves can fail to be released.
+                    Outcome::NotRestarted => drop(self.admin.release_lease().await),
                     Outcome::TrialPassed => self.commit(&mut work),
                     Outcome::TrialFailed(why) => {
                         tracing::warn!(why, "the node does not leave, because its clients need it");
@@ -101,6 +107,9 @@ impl Drainer {
             }
             return Ok(());
         }
+        if drain.keep_serving {
+            return self.await_restart(&drain, work).await;
+        }
         let clients = self.takeover.clients.key_count();
         let room = async {
             if drain.even_if_crowded { Ok(Vec::new()) } else { self.takeover.check_room(self.takeover.destinations()).await }
@@ -124,6 +133,26 @@ impl Drainer {
         } else {
             self.commit(work);
         }
+        Ok(())
+    }
+
+    /// Takes the lease, and holds it for as long as the rollout runs.
+    async fn await_restart(&mut self, drain: &v1::Drain, work: &mut Work) -> Result<(), AdminError> {
+        if !drain.reason().is_rollout() {
+            return Err(AdminError::Refused("field keep_serving: expected the kind LEASE_KIND_ROLLOUT".to_owned()));
+        }
+        if drain.without_lease {
+            return Ok(());
+        }
+        self.admin.signed(drain.signed.clone()).take_lease_for(drain.reason()).await?;
+        let hold = self.admin.hold_lease(drain.reason());
+        let desk = self.desk.clone();
+        let waiting = async move {
+            desk.rollout_ended().await;
+            drop(hold);
+            Outcome::NotRestarted
+        };
+        *work = waiting.boxed().fuse();
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use super::substitutes::Answer;
 use super::takeover::Takeover;
 use crate::admin::links::leads_to_node;
 use crate::base::lifecycle::clock::now;
+use crate::dataplane::clients::ClientConnection;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
@@ -29,6 +30,9 @@ const HOLD_MAX: Duration = Duration::from_secs(16 * 60);
 /// The pause before clients that had to stay are considered again.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
+/// A node that stops serving is known to have done so within this time.
+const DETECTION_TIME: Duration = Duration::from_secs(5);
+
 /// The most connections that are closed before their node is checked again.
 const BATCH_LEN: usize = 200;
 
@@ -37,6 +41,8 @@ const BATCH_LEN: usize = 200;
 struct Recovery {
     /// The epoch in which it serves; `None` while it does not.
     serving: Option<u64>,
+    /// When `serving` last changed.
+    changed_at: Instant,
     hold: Duration,
     /// Connections from before this time return.
     stable_at: Instant,
@@ -47,7 +53,11 @@ struct Recovery {
 
 impl Recovery {
     const fn new(now: Instant) -> Self {
-        Self { serving: None, hold: HOLD_MIN, stable_at: now, next_attempt: None, returned_at: None }
+        Self { serving: None, changed_at: now, hold: HOLD_MIN, stable_at: now, next_attempt: None, returned_at: None }
+    }
+
+    fn was_serving_at(&self, at: Instant, now: Instant) -> bool {
+        self.serving.is_some() && self.changed_at + CHECK_PERIOD < at && at + DETECTION_TIME < now
     }
 
     /// Returns whether an attempt is due.
@@ -60,6 +70,7 @@ impl Recovery {
                 self.hold = HOLD_MAX.min(2 * self.hold);
             }
             self.serving = serving;
+            self.changed_at = now;
             self.stable_at = now + self.hold;
             self.next_attempt = serving.is_some().then_some(self.stable_at);
         }
@@ -82,6 +93,9 @@ pub(super) async fn run(takeover: Takeover) {
         first_entries.retain(|name, _| is_substitute || targets.iter().any(|target| target.entry.name == *name));
         // Verdicts are too expensive for an idle node.
         let failing = if is_substitute { status.failing_listeners() } else { Vec::new() };
+        let mut guests = if is_substitute { takeover.clients.real_connections() } else { Vec::new() };
+        guests.retain(|guest| guest.software.ideal_node.is_some() && !guest.is_confined());
+        let observed_at = now();
         for target in targets.iter().filter(|target| target.entry.name != own.entry.name && !target.entry.stun_only) {
             let first_entry = first_entries.entry(target.entry.name.clone()).or_insert_with(|| target.entry.clone());
             let serves = target.is_open && target.is_connected && !failing.contains(&target.node);
@@ -89,16 +103,18 @@ pub(super) async fn run(takeover: Takeover) {
             if recovery.observe(serves.then_some(target.epoch), now()) {
                 return_batch(&takeover, target, first_entry, recovery).await;
             }
+            for guest in &guests {
+                if recovery.was_serving_at(guest.connected_at, observed_at) && prefers(guest, target) {
+                    guest.set_confined();
+                }
+            }
         }
     }
 }
 
 async fn return_batch(takeover: &Takeover, target: &ProbeTarget, first_entry: &Node, recovery: &mut Recovery) {
     let mut batch = takeover.clients.real_connections();
-    batch.retain(|connection| {
-        connection.connected_at < recovery.stable_at
-            && connection.software.ideal_node.as_deref().is_some_and(|ideal| is_name_of(ideal, &target.entry.name))
-    });
+    batch.retain(|connection| connection.connected_at < recovery.stable_at && prefers(connection, target));
     if batch.is_empty() {
         recovery.next_attempt = None;
         return;
@@ -130,6 +146,10 @@ async fn networks_that_may_return(takeover: &Takeover, target: &ProbeTarget, fir
     takeover.substitutes(&[target.node]).await.into_iter().filter(may_return).map(|answer| answer.network.id).collect()
 }
 
+fn prefers(connection: &ClientConnection, target: &ProbeTarget) -> bool {
+    connection.software.ideal_node.as_deref().is_some_and(|ideal| is_name_of(ideal, &target.entry.name))
+}
+
 /// A published name may end in `@REGION`, `~DIGEST` or both.
 fn is_name_of(published: &str, name: &str) -> bool {
     published.strip_prefix(name).is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(['@', SUFFIX_SEPARATOR]))
@@ -143,6 +163,19 @@ mod tests {
     fn a_published_name_may_have_suffixes() {
         assert!(["a-1", "a-1@902", "a-1~0f", "a-1@902~0f"].iter().all(|published| is_name_of(published, "a-1")));
         assert!(!["a-10", "a-", "", "b-1@a-1"].iter().any(|published| is_name_of(published, "a-1")));
+    }
+
+    #[test]
+    fn only_a_client_that_came_while_its_node_served_is_confined() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut recovery = Recovery::new(start);
+        recovery.observe(Some(1), at(10));
+        assert!(recovery.was_serving_at(at(20), at(30)));
+        assert!(!recovery.was_serving_at(at(9), at(30)));
+        assert!(!recovery.was_serving_at(at(29), at(30)), "the node may have just stopped");
+        recovery.observe(None, at(31));
+        assert!(!recovery.was_serving_at(at(40), at(50)));
     }
 
     #[test]

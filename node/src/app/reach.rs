@@ -106,6 +106,11 @@ fn has_proxies(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.derp.is_empty()
 }
 
+/// Whether another program may accept the clients' connections. TCP passthrough shows only in the advertised port.
+pub(super) fn may_be_proxied(config: &Config, bound: &Bound) -> bool {
+    has_proxies(config) || config.advertise.derp_port.is_some_and(|port| port != bound.derp.port())
+}
+
 /// Whether a proxy is provided for that shows clients a certificate of its own.
 pub(super) fn ends_tls_elsewhere(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.plain_http.is_empty()

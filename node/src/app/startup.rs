@@ -165,6 +165,7 @@ impl Startup<'_> {
             admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
             fleet: context.fleet(),
+            is_behind_proxy: reach::may_be_proxied(self.config, &listeners.bound),
             links,
             peers: core.control.peers.clone(),
             status: core.control.status.clone(),

@@ -41,6 +41,8 @@ pub(super) struct Answer {
     link: Option<Link>,
     /// Some other node would serve the network.
     has_candidate: bool,
+    /// One of those is in this region.
+    pub(super) has_neighbour: bool,
     /// A live link could not reach the fleet without this node.
     is_link_dependent: bool,
 }
@@ -52,9 +54,13 @@ struct Candidate {
 }
 
 impl Answer {
+    pub(super) const fn is_linked(&self) -> bool {
+        self.link.is_some()
+    }
+
     /// Whether the network's clients must not simply be sent away. Without a link, the map's delivery is up to the operator.
     pub(super) fn is_at_risk(&self) -> bool {
-        self.link.is_some() && !self.held.is_yes()
+        self.is_linked() && !self.held.is_yes()
     }
 
     /// Describes the risk, with the remedy.
@@ -132,9 +138,9 @@ impl Takeover {
         connected_at_risk(answers, &self.clients.networks_in_use())
     }
 
-    /// What a command needs to know before it removes this node.
+    /// What a command needs to know before it removes or restarts this node.
     pub(super) async fn dependents(self) -> v1::Dependents {
-        let answers = self.substitutes_anywhere().await;
+        let (answers, can_move) = tokio::join!(self.substitutes_anywhere(), self.can_move());
         let links = answers.iter().filter(|answer| answer.is_link_dependent).map(|answer| answer.network.name()).collect();
         let describe = |answer: &Answer| v1::DependentClients {
             problem: answer.problem(),
@@ -142,7 +148,7 @@ impl Takeover {
             is_being_delivered: answer.is_being_delivered(),
         };
         let clients = connected_at_risk(answers, &self.clients.networks_in_use()).iter().map(describe).collect();
-        v1::Dependents { clients, links }
+        v1::Dependents { clients, links, can_move: Some(can_move) }
     }
 
     fn is_linked(&self) -> bool {
@@ -173,6 +179,7 @@ impl Takeover {
         let has_written_no_other =
             |link: &Link| link.written.as_deref().is_some_and(|map| held_in(map, own, &working) == Held::No);
         let has_candidate = !working.is_empty();
+        let has_neighbour = working.iter().any(|other| other.target.region == own.region);
         let is_link_dependent = has_candidate && links.iter().any(|link| link.is_alive && has_written_no_other(link));
         let judge = |link: &Link| match link.served.as_deref().map(|served| held_in(served, own, &working)) {
             // Clients may have got a newer map since the link died.
@@ -182,7 +189,7 @@ impl Takeover {
         };
         let link = links.into_iter().min_by_key(judge);
         let held = link.as_ref().map_or(by_logins, judge);
-        Answer { network, held, link, has_candidate, is_link_dependent }
+        Answer { network, held, link, has_candidate, has_neighbour, is_link_dependent }
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Takeover {
     pub(super) admission: Arc<Policy>,
     pub(super) clients: Arc<Registry>,
     pub(super) fleet: Fleet,
+    /// The proxy accepts connections while this node refuses them, so clients never try their next entry.
+    pub(super) is_behind_proxy: bool,
     pub(super) links: Links,
     pub(super) peers: PeerChannels,
     pub(super) status: Status,

@@ -183,8 +183,9 @@ pub(crate) enum Command {
     Node(AnyNodeCommand),
     /// Upgrade the nodes one at a time.
     ///
-    /// For each node: drains it, runs COMMAND, and waits until the fleet is healthy. Stops at the first node that does
-    /// not recover. Safe to interrupt and rerun; nodes that already run the release are skipped. Only one
+    /// For each node: drains it if its clients can move to another at once, runs COMMAND, and waits until the fleet is healthy.
+    /// Stops at the first node that does not recover.
+    /// Safe to interrupt and rerun; nodes that already run the release are skipped. Only one
     /// rollout runs at a time.
     Rollout(RolloutArgs),
     /// List the regions of the fleet.

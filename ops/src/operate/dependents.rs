@@ -32,7 +32,7 @@ pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeReco
     loop {
         let status = operator.dependents(NodeId(node.node_id)).await?;
         // A drained node has none, and one before 0.4.0 does not say.
-        let v1::Dependents { clients, links } = status.dependents.unwrap_or_default();
+        let v1::Dependents { clients, links, .. } = status.dependents.unwrap_or_default();
         if patience.is_unattended && !status.undone.is_empty() {
             note(&format!("{name} has just tried to move its clients; wait a minute before you run the command again"));
             return Err(undone(name, &status.undone));

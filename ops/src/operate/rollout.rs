@@ -5,6 +5,7 @@
 
 mod gate;
 mod lock;
+mod method;
 mod order;
 
 use std::process::Stdio;
@@ -20,6 +21,7 @@ use tonic::Code;
 
 use self::gate::{Before, Turn};
 use self::lock::Lock;
+use self::method::Method;
 pub(crate) use self::order::runs;
 use self::order::{Next, Rollout};
 use super::release::Release;
@@ -72,7 +74,7 @@ pub(crate) struct RolloutArgs {
     /// Time that the fleet must stay healthy before the next node is upgraded.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
     pub(crate) watch: Duration,
-    /// Spread each node's disconnections over this time [default: as fast as other nodes accept the clients].
+    /// Spread the disconnections of each drain over this time [default: as fast as other nodes accept the clients].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) over: Option<Duration>,
     /// Drain a node even if the others lack the capacity for all its clients.
@@ -266,7 +268,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         note(&format!("{}: installing {} (last reported version: {})", node.name, self.rollout.to, node.version));
         let before = self.before(node).await?;
         if node.is_heard {
-            self.empty(node, turn).await?;
+            self.prepare(node, turn).await?;
         }
         (self.install)(&node.name).await?;
         self.wait_restored(node, &before).await
@@ -287,17 +289,26 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         }
     }
 
-    /// Drains the node, if its release supports that.
-    async fn empty(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
+    /// Takes the node's lease, and drains it if that is better for its clients.
+    async fn prepare(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
+        let method = Method::choose(&mut self.operator, node).await?;
+        if let Some(why) = method.why_no_drain() {
+            note(&format!("{} serves until it restarts, and its clients then reconnect: {why}", node.name));
+        }
+        if method == Method::RestartWithoutLease {
+            return Ok(());
+        }
         let deadline = Instant::now() + self.args.wait;
         let drain = v1::Drain {
             over_ms: self.args.over.map_or(0, whole_ms),
             without_lease: !node.takes_lease || turn != Turn::Regular,
             even_if_crowded: self.args.even_if_crowded || turn == Turn::Repair,
+            keep_serving: method == Method::Restart,
             ..self.rollout.reason().into()
         };
         let begun = drain::begin(&mut self.operator, &node.name, &node.id, drain, deadline).await;
         match begun {
+            Ok(_) if method == Method::Restart => Ok(()),
             Ok(status) => drain::follow(&mut self.operator, &node.name, status).await.map(drop),
             Err(refused) if refused.code() == Code::Unimplemented => {
                 note(&format!(

@@ -48,6 +48,9 @@ pub(crate) const CLIENTS_CHECKED: usize = 1024;
 /// How long a drain that was undone is reported. Provisioning commands retry a broken connection for half as long.
 const UNDONE_REPORTED_FOR: Duration = Duration::from_secs(60);
 
+/// Between checks whether a rollout still holds its lock.
+const LOCK_CHECK_PERIOD: Duration = Duration::from_millis(500);
+
 /// Finds the clients and links that may know no other node.
 pub(crate) struct ListDependents(pub(crate) Box<dyn Fn() -> BoxFuture<'static, v1::Dependents> + Send + Sync>);
 
@@ -144,6 +147,15 @@ impl DrainDesk {
     pub(crate) fn set_admission(&self, policy: Arc<Policy>) {
         if let Some(owner) = self.0.get() {
             owner.admission.get_or_init(|| policy);
+        }
+    }
+
+    /// Returns when the rollout that holds the lock now has released or lost it.
+    pub(crate) async fn rollout_ended(&self) {
+        let holder = || Some(self.0.get()?.ownership.lock().holder(Instant::now())?.id);
+        let Some(current) = holder() else { return };
+        while holder() == Some(current) {
+            tokio::time::sleep(LOCK_CHECK_PERIOD).await;
         }
     }
 
@@ -367,12 +379,15 @@ fn recorded(
     let outcome = answer.as_ref().map(drop).map_err(|status| status.message().to_owned());
     match wish {
         None => {}
-        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, .. })) => {
-            let details =
-                format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
+        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, keep_serving, .. })) => {
+            let suffix = if *keep_serving { " keep_serving=true" } else { "" };
+            let details = format!(
+                "{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}{suffix}"
+            );
             let remarks = [
                 (!why.is_empty(), why.as_str()),
                 (*over_ms > 0, &*format!("over {}", humantime::format_duration(Duration::from_millis(*over_ms)))),
+                (*keep_serving, "the node serves until it restarts"),
                 (*without_lease, "without a lease"),
                 (*even_if_crowded, "even if the other nodes lack room"),
             ];

@@ -125,6 +125,7 @@ pub struct ClientConnection {
     pub(super) has_newer: AtomicBool,
     pub(super) is_active: AtomicBool,
     pub(super) preferred: AtomicBool,
+    pub(super) is_confined: AtomicBool,
     /// The clock of the newest claim of the key that was known at login, or that has since triggered a liveness check.
     pub(super) known_us: AtomicU64,
     /// The connection is in the list of pending liveness checks.
@@ -144,6 +145,15 @@ impl PartialEq for ClientConnection {
 }
 
 impl ClientConnection {
+    /// Whether the client came here although the node that it wanted was serving, as behind a firewall.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.is_confined.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_confined(&self) {
+        self.is_confined.store(true, Ordering::Relaxed);
+    }
+
     /// Unique among the connections of this process.
     #[must_use]
     pub const fn id(&self) -> u64 {

@@ -62,7 +62,7 @@ impl Ownership {
         }
     }
 
-    fn holder(&self, now: Instant) -> Option<&v1::RolloutLock> {
+    pub(super) fn holder(&self, now: Instant) -> Option<&v1::RolloutLock> {
         self.lock.as_ref().filter(|(_, renewed)| now < *renewed + v1::RolloutLock::TTL).map(|(lock, _)| lock)
     }
 }
