@@ -1,18 +1,18 @@
 //! `causeway upgrade`: a rollout that copies the release to each node over SSH.
 
+mod packages;
+
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use causeway_rpc::wire::v1;
-use causeway_secret_file::input;
 use clap::Args;
-use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
 
+use self::packages::{Packages, common_version};
 use super::machine::ssh::Ssh;
+use super::machine::staging;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::values::parse_duration;
@@ -28,27 +28,29 @@ systemctl --quiet is-enabled causeway 2>/dev/null || [ -d /run/causeway ] ||
 uname -m
 /usr/bin/causeway node get -o json 2>/dev/null || cat /var/lib/causeway/identity/name
 "#;
-/// A node whose configuration has become invalid would not come back. After a failed installation, a rollback may be the fix.
-const CHECK: &str = r#"[ "$(dpkg-query -W -f '${db:Status-Status}' causeway 2>/dev/null)" != installed ] ||
-    /usr/bin/causewayd --config /etc/causeway/causewayd.toml --check"#;
+/// Prints the machine's architecture if its node should run, but does not. A service that was stopped on purpose stays so.
+const IS_DOWN: &str = r#"
+case $(systemctl show --property=ActiveState --value causeway 2>/dev/null) in
+failed | activating) echo "down $(uname -m)" ;;
+'') [ ! -d /run/causeway ] || /usr/bin/causeway node get >/dev/null 2>&1 || echo "down $(uname -m)" ;;
+esac
+"#;
 const IS_PACKAGED: &str = "if dpkg-query -S /usr/bin/causewayd >/dev/null 2>&1; then echo yes; fi";
-/// The package restarts the service by itself.
-const RESTART: &str =
-    r#"case $1 in *.deb) systemctl --quiet is-active causeway && exit ;; esac; /usr/bin/causeway machine here restart"#;
 
 /// Install a release on every node, over SSH.
 ///
-/// Needs --ssh. Checks that it can log in to every node, and then upgrades one at a time, as `causeway rollout` does. Safe to
-/// interrupt and rerun. To roll back, run it with the earlier release.
+/// Needs --ssh. Copies the release to every node and checks it there, and then restarts one node at a time, as `causeway
+/// rollout` does. Safe to interrupt and rerun. To roll back, run it with the earlier release.
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// A Debian package or a static archive of Causeway.
-    pub(crate) file: PathBuf,
+    /// A Debian package or a static archive of Causeway, for each architecture in the fleet.
+    #[arg(value_name = "FILE", required = true)]
+    pub(crate) files: Vec<PathBuf>,
     /// Where ssh reaches a node; repeatable [default: a host in ~/.ssh/config with its name or region code, or else the user
     /// of --ssh at its address].
     #[arg(long, value_name = "NODE=DESTINATION", value_parser = parse_destination)]
     pub(crate) host: Vec<(String, String)>,
-    /// Check the file and the logins, and list the nodes in upgrade order.
+    /// Check the logins and the release on every node, and list the nodes in upgrade order.
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Time limit for each step of a node.
@@ -70,9 +72,20 @@ fn parse_destination(text: &str) -> Result<(String, String), &'static str> {
     Ok((node.to_owned(), destination.to_owned()))
 }
 
+/// A node's server.
+struct Server<'a> {
+    node: &'a v1::NodeRecord,
+    is_running: bool,
+    destination: String,
+    architecture: String,
+}
+
 pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let release = release_in(&args.file).map_err(|error| Failure::Usage(format!("{}: {error}", args.file.display())))?;
+    let packages = Packages::read(&args.files)?;
     let ssh = Ssh::as_user(first)?;
+    if !args.dry_run {
+        revive(&ssh, first, &packages).await?;
+    }
     let (fleet, health) =
         ssh.connected(None, settings, async |settings| Ok(settings.open().await?.cluster_health().await?)).await?;
     let nodes: Vec<(&v1::NodeRecord, bool)> =
@@ -80,10 +93,9 @@ pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
     if let Some((name, _)) = args.host.iter().find(|(name, _)| nodes.iter().all(|(node, _)| node.name != *name)) {
         return Err(Failure::NotFound(format!("--host: the fleet has no node {name:?}")));
     }
-    let version = version_of(&release, &ssh).await?;
 
-    let (mut destinations, mut architectures) = (BTreeMap::new(), BTreeMap::new());
-    for (node, is_running) in &nodes {
+    let mut servers = Vec::new();
+    for (node, is_running) in nodes {
         let candidates = match args.host.iter().find(|(name, _)| *name == node.name) {
             Some((_, destination)) => vec![destination.clone()],
             None if node.name == health.view_of => vec![first.to_owned()],
@@ -92,41 +104,68 @@ pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
         match locate(node, candidates).await {
             Ok((destination, architecture)) => {
                 note(&format!("{} is at {destination}", node.name));
-                check_installation(&destination, *is_running, &release).await?;
-                destinations.insert(node.name.as_str(), destination);
-                architectures.insert(architecture, node.name.as_str());
+                servers.push(Server { node, is_running, destination, architecture });
             }
             // The rollout decides whether it can do without the node.
             Err(failure) if !is_running => note(&format!("warning: {failure}")),
             Err(failure) => return Err(failure),
         }
     }
-    if architectures.len() > 1 {
-        return Err(
-            anyhow!("one file cannot serve nodes of several architectures ({architectures:?}): use `causeway rollout`").into()
-        );
+    // Only a voter may drain other nodes.
+    let voter = servers.iter().find(|server| server.is_running && fleet.voters.contains(&server.node.node_id));
+    let voter = voter.map_or(first, |server| &server.destination);
+    let done = roll_out(args, &packages, &servers, voter, settings, output).await;
+    for server in &servers {
+        staging::discard(&Ssh::as_user(&server.destination)?).await;
+    }
+    done
+}
+
+/// Installs the release at once if the node that is to be asked has failed, as after an upgrade to a release that does not start.
+async fn revive(ssh: &Ssh<'_>, destination: &str, packages: &Packages) -> Result<(), Failure> {
+    let printed = ssh.script(IS_DOWN, &[]).await?;
+    // A login script may print too.
+    let Some(architecture) = printed.lines().find_map(|line| line.strip_prefix("down ")) else { return Ok(()) };
+    note(&format!("the node at {destination} is down, so it gets the release first"));
+    let release = packages.choose(ssh, architecture).await?;
+    staging::check(ssh, &release).await?;
+    staging::activate(ssh, &release).await
+}
+
+async fn roll_out(
+    args: UpgradeArgs,
+    packages: &Packages,
+    servers: &[Server<'_>],
+    voter: &str,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut releases = BTreeMap::new();
+    for Server { destination, architecture, .. } in servers {
+        if !releases.contains_key(architecture) {
+            releases.insert(architecture, packages.choose(&Ssh::as_user(destination)?, architecture).await?);
+        }
+    }
+    let version = common_version(releases.values())?;
+    for server in servers.iter().filter(|server| server.is_running && !rollout::runs(&server.node.version, &version)) {
+        prepare(server, &releases[&server.architecture]).await?;
     }
 
     let install = async |node: &str| {
-        let ssh = Ssh::as_user(destinations.get(node).context("it could not be reached over SSH")?)?;
-        ssh.install(&release).await?;
-        ssh.script(RESTART, &[&release.source]).await.map(drop)
+        let server = servers.iter().find(|server| server.node.name == node).context("it could not be reached over SSH")?;
+        staging::activate(&Ssh::as_user(&server.destination)?, &releases[&server.architecture]).await
     };
     let UpgradeArgs { dry_run, wait, watch, even_if_crowded, even_if_unhealthy, .. } = args;
     let args =
         RolloutArgs { to: Some(version), dry_run, wait, watch, even_if_crowded, even_if_unhealthy, ..RolloutArgs::default() };
-    // Only a voter may drain other nodes.
-    let voter = nodes.iter().find(|(node, is_running)| *is_running && fleet.voters.contains(&node.node_id));
-    let voter = voter.and_then(|(node, _)| destinations.get(node.name.as_str())).map_or(first, String::as_str);
     let roll = async |settings| rollout::run_with(args, install, "the earlier release", &settings, output).await;
     Ssh::as_user(voter)?.connected(None, settings, roll).await
 }
 
-async fn check_installation(destination: &str, is_running: bool, release: &Release) -> Result<(), Failure> {
+async fn prepare(Server { node, destination, .. }: &Server<'_>, release: &Release) -> Result<(), Failure> {
+    note(&format!("{}: copying and checking {}", node.name, release.source));
     let ssh = Ssh::as_user(destination)?;
-    if is_running {
-        ssh.script(CHECK, &[]).await?;
-    }
+    staging::check(&ssh, release).await?;
     // Only warnings, because one file has to serve a fleet with both kinds.
     match (ssh.script(IS_PACKAGED, &[]).await?.contains("yes"), release.source.ends_with(".deb")) {
         (true, false) => note(&format!("warning: {destination} has the package, so dpkg will keep reporting the old version")),
@@ -134,26 +173,6 @@ async fn check_installation(destination: &str, is_running: bool, release: &Relea
         _ => {}
     }
     Ok(())
-}
-
-fn release_in(file: &Path) -> io::Result<Release> {
-    let (source, mut digest) = (file.display().to_string(), Sha256::new());
-    if !file.metadata()?.is_file() || ![".deb", ".tar.gz", ".tgz", ".tar"].iter().any(|end| source.ends_with(end)) {
-        return Err(io::Error::other("expected a .deb or .tar.gz file of Causeway"));
-    }
-    io::copy(&mut input::open(file, crate::operate::release::LEN_MAX)?, &mut digest)?;
-    Ok(Release { version: String::new(), source, sha256: HEXLOWER.encode(&digest.finalize()) })
-}
-
-/// Runs the release's program from a temporary directory on the server, which also shows that it works there.
-async fn version_of(release: &Release, ssh: &Ssh<'_>) -> Result<String, Failure> {
-    // /tmp may forbid execution.
-    let dir = format!("/var/lib/causeway-release-{:016x}", rand::random::<u64>());
-    let unpacked = ssh.install_into(release, &dir).await;
-    let version = ssh.script(r#"trap 'rm -rf "$1"' EXIT; "$1/causewayd" --version"#, &[&dir]).await;
-    let version =
-        unpacked.and(version).map_err(|why| anyhow!("{} is not a release that runs on the server: {why}", release.source))?;
-    Ok(version.trim().trim_start_matches("causewayd ").to_owned())
 }
 
 /// The user's SSH aliases for the node, and then its addresses with the user of `first`.

@@ -39,3 +39,5 @@ for program in causeway causewayd; do
     install -D -m 755 "$found" "$bin/.$program.$$"
     mv -f "$bin/.$program.$$" "$bin/$program"
 done
+# A staged release is installed from this copy.
+[ "$bin" != /var/lib/causeway-release ] || mv -f "$dir/$name" "$bin/release"

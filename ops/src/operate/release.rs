@@ -12,7 +12,7 @@ use crate::base::failure::Failure;
 
 pub(crate) const LEN_MAX: usize = 2 << 30;
 
-const INSTALL: &str = include_str!("install-release.sh");
+pub(crate) const INSTALL: &str = include_str!("install-release.sh");
 
 /// A release of both programs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,9 +16,9 @@ use crate::base::output::{Output, Table, note};
 use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
 use crate::install::machine::fleet::Fleet;
-use crate::install::machine::remote;
 use crate::install::machine::spec::{Machine, parse};
 use crate::install::machine::ssh::Ssh;
+use crate::install::machine::{remote, staging};
 use crate::observe::health::Summary;
 use crate::operate::formation::{self, Init};
 use crate::operate::roster::Removals;
@@ -81,6 +81,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         }
         MachineCommand::Rollout { machines, how } => {
             let parsed: Vec<Machine> = parse("--machines", &machines.machines)?;
+            remote::stage(&parsed, &parse("--release", &how.release)?).await?;
             let fleet = Fleet::reach(&parsed).await?;
             let upgrade = ["machine", "upgrade", "--machines", &machines.machines, "--name"];
             rollout::run_own(&fleet.asked, &upgrade, &how, settings, output).await
@@ -90,8 +91,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             let machine = machines.iter().find(|machine| machine.name == name);
             let machine = machine.ok_or_else(|| Failure::NotFound(format!("--name: there is no machine {name:?}")))?;
             let ssh = Ssh::to(machine).await?;
-            ssh.install(&parse("--release", &release)?).await?;
-            ssh.causeway(&["machine", "here", "restart"]).await?;
+            staging::activate(&ssh, &parse("--release", &release)?).await?;
             Ok(output.one(&Named { node: &name }, || format!("{name} is running"))?)
         }
         MachineCommand::MeshKey { machines, key } => {

@@ -6,4 +6,5 @@ pub mod here;
 pub(crate) mod remote;
 pub mod spec;
 pub mod ssh;
+pub(crate) mod staging;
 pub mod voucher;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::spec::{Machine, NodeWanted, Wanted};
 use super::ssh::Ssh;
+use super::staging;
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
 use crate::operate::enrol::{Secrets, enrol};
@@ -70,6 +71,26 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
     equip(&ssh, &wanted).await?;
     enrol(&machine.name, mesh_port, &Secrets { nonce, key, next: None }, wait).await?;
     ssh.settle(&wanted).await.map(drop)
+}
+
+/// Copies and checks a release on the machines that lack it, before its rollout touches any node.
+pub(crate) async fn stage(machines: &[Machine], release: &Release) -> Result<(), Failure> {
+    for machine in machines {
+        let staged = async {
+            let ssh = Ssh::to(machine).await?;
+            if rollout::runs(&ssh.installed().await?, &release.version) {
+                return Ok(());
+            }
+            note(&format!("{}: copying and checking release {}", machine.name, release.version));
+            staging::check(&ssh, release).await
+        };
+        match staged.await {
+            // The rollout decides whether it can do without the node.
+            Err(Failure::Unreachable(why)) => note(&format!("warning: {why}")),
+            staged => staged?,
+        }
+    }
+    Ok(())
 }
 
 /// The way to a new machine of a cloud, once its first boot is over.

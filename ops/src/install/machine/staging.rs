@@ -1,0 +1,60 @@
+//! Copies a release to a server and checks it there while the node serves, so that only the restart is left for later.
+
+use anyhow::anyhow;
+
+use super::ssh::Ssh;
+use crate::base::failure::Failure;
+use crate::install::paths::CONFIG;
+use crate::operate::release::{INSTALL, Release};
+
+/// Holds both programs, and the file as `release`. `install-release.sh` knows this path. /tmp may forbid execution.
+const DIR: &str = "/var/lib/causeway-release";
+
+const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
+/// A shell reports a missing loader with the code of a missing program.
+const VERSION: &str = r#""$1/causewayd" --version || exit 1"#;
+const CHECK: &str = r#"[ ! -e "$2" ] || "$1/causewayd" --config "$2" --check"#;
+/// A package normally restarts the service by itself.
+const ACTIVATE: &str = r#"
+process() { systemctl show --property=InvocationID --value causeway 2>/dev/null || true; }
+before=$(process)
+sh -c "$3" sh /usr/bin "$2" release <"$1/release"
+rm -rf "$1"
+if [ "$(process)" = "$before" ] || ! systemctl --quiet is-active causeway; then /usr/bin/causeway machine here restart; fi
+"#;
+
+/// Copies the release unless it is there, and returns the version that its program reports on that server.
+pub(crate) async fn stage(ssh: &Ssh<'_>, release: &Release) -> Result<String, Failure> {
+    let staged = async {
+        if !ssh.script(KEEP_IF_SAME, &[DIR, &release.sha256]).await?.contains("same") {
+            ssh.install_into(release, DIR).await?;
+        }
+        ssh.script(VERSION, &[DIR]).await
+    };
+    let version = staged.await.map_err(|failure| explain(failure, "the release cannot be unpacked and run on the server"))?;
+    Ok(version.trim().trim_start_matches("causewayd ").to_owned())
+}
+
+/// Stages the release, and checks that it accepts the node's configuration and data.
+pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+    let version = stage(ssh, release).await?;
+    let checked = ssh.script(CHECK, &[DIR, CONFIG]).await;
+    checked
+        .map(drop)
+        .map_err(|failure| explain(failure, &format!("release {version} was not installed, because it would not start")))
+}
+
+/// Installs the release, and restarts the node once.
+pub(crate) async fn activate(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+    stage(ssh, release).await?;
+    ssh.script(ACTIVATE, &[DIR, &release.sha256, INSTALL]).await.map(drop)
+}
+
+/// Removes the staged release. If that fails, the next one replaces it.
+pub(crate) async fn discard(ssh: &Ssh<'_>) {
+    drop(ssh.script(r#"rm -rf "$1""#, &[DIR]).await);
+}
+
+fn explain(failure: Failure, what: &str) -> Failure {
+    if matches!(failure, Failure::Failed(_)) { anyhow!("{what}: {failure}").into() } else { failure }
+}
