@@ -1,5 +1,6 @@
 //! The binaries under test, built once per test process.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
@@ -120,4 +121,19 @@ pub fn output_of(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("failed to run {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
+}
+
+/// A program that does the same and calls itself another build.
+///
+/// # Errors
+/// If the program, `strip` or `sed` fails.
+pub fn other_build(of: &Path, at: &Path) -> anyhow::Result<()> {
+    let said = String::from_utf8(Command::new(of).arg("--version").output()?.stdout)?;
+    let version = said.trim().strip_prefix("causewayd ").context("a version")?;
+    // Most of it is for debuggers, and takes long to search.
+    output_of(Command::new("strip").arg("-o").args([at, of]))?;
+    // Unoptimised Rust takes seconds for this.
+    let replace = format!("s/{}/{}x/g", version.replace('.', "\\."), &version[..version.len() - 1]);
+    output_of(Command::new("sed").env("LC_ALL", "C").args(["-i", &replace]).arg(at))?;
+    Ok(std::fs::set_permissions(at, std::fs::Permissions::from_mode(0o755))?)
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::machine::Image;
 use super::network::{CITIES, City, FRA, NYC, SIN};
-use super::relays::Relay;
+use super::relays::{Link, Relay};
 use super::site::Site;
 
 /// Above the 120 s after which a client gives up a silent connection.
@@ -19,6 +19,8 @@ const DELIVERY_MAX: Duration = Duration::from_secs(90);
 const NETCHECK_INTERVAL: Duration = Duration::from_secs(26);
 /// A pause has ended once pings are answered for this long.
 const STEADY: Duration = Duration::from_secs(10);
+/// Clients return to a node once it has served for 30 s.
+const RETURN_TIME: Duration = Duration::from_secs(35);
 const POLL: Duration = Duration::from_millis(500);
 
 /// The receiver is always in the first city, whose relay is the one that fails.
@@ -37,9 +39,11 @@ enum Event {
     /// The sender's firewall drops packets to the relays of other cities.
     Firewall,
     NewRegion,
+    /// A rollout to all nodes.
+    Upgrade(Link),
 }
 
-pub(super) const CASES: [Case; 8] = [
+pub(super) const CASES: [Case; 13] = [
     Case { name: "killed", regions: 3, sender: NYC, event: Event::Kill },
     Case { name: "killed, far", regions: 3, sender: SIN, event: Event::Kill },
     Case { name: "silent", regions: 3, sender: NYC, event: Event::PowerCut },
@@ -48,6 +52,11 @@ pub(super) const CASES: [Case; 8] = [
     Case { name: "new region", regions: 2, sender: NYC, event: Event::NewRegion },
     Case { name: "one region", regions: 3, sender: NYC, event: Event::Firewall },
     Case { name: "one region, far", regions: 3, sender: SIN, event: Event::Firewall },
+    Case { name: "upgrade one", regions: 1, sender: NYC, event: Event::Upgrade(Link::Managed) },
+    Case { name: "upgrade two", regions: 2, sender: NYC, event: Event::Upgrade(Link::Managed) },
+    Case { name: "upgrade three", regions: 3, sender: NYC, event: Event::Upgrade(Link::Managed) },
+    Case { name: "upgrade two, plain", regions: 2, sender: NYC, event: Event::Upgrade(Link::Unmanaged) },
+    Case { name: "upgrade three, plain", regions: 3, sender: NYC, event: Event::Upgrade(Link::Unmanaged) },
 ];
 
 pub(super) struct Figure {
@@ -58,8 +67,22 @@ pub(super) struct Figure {
 }
 
 impl Case {
+    /// `upgrade` selects all cases of that kind.
+    pub(super) fn is_called(&self, name: &str) -> bool {
+        self.name == name || (name == "upgrade" && self.is_upgrade())
+    }
+
+    pub(super) fn applies_to(&self, relay: Relay) -> bool {
+        relay == Relay::Causeway || !self.is_upgrade()
+    }
+
+    const fn is_upgrade(&self) -> bool {
+        matches!(self.event, Event::Upgrade(_))
+    }
+
     pub(super) async fn measure(&self, image: &Image, dir: &Path, relay: Relay) -> anyhow::Result<Vec<Figure>> {
-        let mut site = Site::start(image, dir, relay, &CITIES[..self.regions], self.sender).await?;
+        let link = if let Event::Upgrade(link) = self.event { link } else { Link::Managed };
+        let mut site = Site::start(image, dir, relay, link, &CITIES[..self.regions], self.sender).await?;
         if self.event == Event::Firewall {
             site.network.confine_client(self.sender)?;
         }
@@ -80,6 +103,14 @@ impl Case {
             anyhow::Ok(Figure { time: pings.longest_pause(since), limit: OUTAGE_MAX, ..steady })
         };
         let began = Instant::now();
+        if self.is_upgrade() {
+            site.relays.upgrade(&image.next_release(), dir)?;
+            let during = longest_pause("longest pause", began).await?;
+            let upgraded = Instant::now();
+            sleep(RETURN_TIME).await;
+            ensure!(site.is_home(&receiver)? && site.is_home(&sender)?, "a client has not returned to its own relay");
+            return Ok(vec![during, longest_pause("pause on the way back", upgraded).await?]);
+        }
         if self.event == Event::NewRegion {
             let city = CITIES[self.regions];
             site.add_region(city).await?;

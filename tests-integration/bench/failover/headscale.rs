@@ -8,6 +8,8 @@ use super::network::HEADSCALE;
 const PUBLIC_MAP: &str = r#"{"Regions": {"1": {"RegionID": 1, "RegionCode": "public", "Nodes": [
     {"Name": "1a", "RegionID": 1, "HostName": "127.0.0.1", "IPv4": "127.0.0.1", "IPv6": "none", "DERPPort": 1}]}}}"#;
 
+pub(super) const CONFIG: &str = "/etc/headscale/config.yaml";
+
 /// Does what `systemctl restart headscale` would.
 pub(super) const RESTART: &str = "/etc/headscale/restart";
 const RESTART_SCRIPT: &str = r#"#!/bin/sh
@@ -53,7 +55,7 @@ pub(super) async fn start(machine: &Machine, config: &str) -> anyhow::Result<Str
         &format!("cd /var/www; openssl s_server -WWW -accept 127.0.0.1:443 -cert {CERTIFICATE} -key {KEY}"),
     )?;
     machine.until_logged("public-map", "ACCEPT").await?;
-    machine.write("/etc/headscale/config.yaml", config)?;
+    machine.write(CONFIG, config)?;
     machine.write(RESTART, RESTART_SCRIPT)?;
     machine.run(&format!("chmod 755 {RESTART}; {RESTART}"))?;
     machine.until_logged("headscale", "listening and serving debug").await?;

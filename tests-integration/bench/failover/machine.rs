@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::{DEADLINE, wait_for};
 use causeway_tests_integration::netns::Host;
-use causeway_tests_integration::programs::{Programs, output_of};
+use causeway_tests_integration::programs::{Programs, other_build, output_of};
 use causeway_tests_integration::talking::Talking;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
@@ -43,6 +43,7 @@ pub(super) struct Image {
     programs: Vec<PathBuf>,
     files: Vec<(&'static str, String)>,
     pub(super) headscale_config: String,
+    next_release: tempfile::TempDir,
 }
 
 impl Image {
@@ -69,7 +70,15 @@ impl Image {
             ("/etc/passwd", "root:x:0:0::/var/lib:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n".to_owned()),
             ("/etc/group", "root:x:0:\nnogroup:x:65534:\n".to_owned()),
         ];
-        Ok(Self { programs: programs.iter().map(std::path::absolute).collect::<Result<_, _>>()?, files, headscale_config })
+        let programs = programs.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
+        let image = Self { programs, files, headscale_config, next_release: tempfile::tempdir()? };
+        other_build(&ours.causewayd(), &image.next_release())?;
+        Ok(image)
+    }
+
+    /// A `causewayd` with another version. The path is the same on every machine.
+    pub(super) fn next_release(&self) -> PathBuf {
+        self.next_release.path().join("causewayd")
     }
 }
 

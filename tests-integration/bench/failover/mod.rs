@@ -1,4 +1,4 @@
-//! Failover: what two `tailscaled` of a stock Headscale experience when a region fails, is blocked or is new.
+//! Failover: what two `tailscaled` of a stock Headscale experience when a region fails, is blocked, is new or is upgraded.
 //!
 //! Every run has a site of its own. Runs mostly wait, so they overlap.
 
@@ -32,8 +32,8 @@ struct Run<'a> {
 /// Measures the case called `only`, or all; with the `chosen` relays, or all.
 #[expect(clippy::disallowed_methods, reason = "it paces the starts, outside the runtime")]
 pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
-    let cases: Vec<&Case> = CASES.iter().filter(|case| only.is_none_or(|name| case.name == name)).collect();
-    ensure!(!cases.is_empty(), "invalid --case: expected one of {:?}", CASES.map(|case| case.name));
+    let cases: Vec<&Case> = CASES.iter().filter(|case| only.is_none_or(|name| case.is_called(name))).collect();
+    ensure!(!cases.is_empty(), "invalid --case: expected \"upgrade\" or one of {:?}", CASES.map(|case| case.name));
     let mut relays = vec![Relay::Causeway];
     if derper.is_some() {
         relays.push(Relay::Derper);
@@ -44,10 +44,13 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
     let image = &Image::new(derper)?;
 
     println!("\nfailover: seconds, median of {rounds} and each run");
+    let mut planned = 0;
     let runs: Vec<Run<'_>> = std::thread::scope(|scope| {
         let mut threads = Vec::new();
         for &case in &cases {
             let mut order = relays.clone();
+            order.retain(|relay| case.applies_to(*relay));
+            planned += order.len() * rounds;
             for _ in 0..rounds {
                 for &relay in &order {
                     threads.push(scope.spawn(move || {
@@ -65,7 +68,7 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
             print_rows(&runs.iter().filter(|run| run.case.name == case.name && run.relay == relay).collect::<Vec<_>>());
         }
     }
-    let failed = cases.len() * relays.len() * rounds - runs.len();
+    let failed = planned - runs.len();
     ensure!(failed == 0, "{failed} runs failed, and are missing from the table");
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The relays of a site: a fleet from the README's commands, or derpers with a handwritten map. All admit only Headscale's clients.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::Context as _;
 use causeway_tests_integration::cluster::{DEADLINE, wait_for};
@@ -11,9 +12,29 @@ use super::machine::{CERTIFICATE, KEY, Machine};
 use super::network::{City, FRA};
 
 pub(super) const DERPER_MAP_FILE: &str = "/etc/headscale/derp.yaml";
+pub(super) const LINK_MAP_FILE: &str = "/var/lib/causeway-link/default.yaml";
 const LOG: &str = "relay";
 /// The last message of `init` and `join` on a machine without systemd has this word.
 const INSTALLED: &str = "foreground";
+
+/// Waits for the path of a program, and then restarts the node with it, by the steps of the systemd unit.
+const AWAIT_UPGRADE: &str = r#"
+    mkfifo /var/upgrade
+    read -r program </var/upgrade
+    kill $!
+    wait
+    ! "$program" --config /etc/causeway/causewayd.toml --is-evicted
+    chown -R root /etc/causeway
+    exec "$program" --config /etc/causeway/causewayd.toml
+"#;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Link {
+    /// Clients get a failover map.
+    Managed,
+    /// Each region lists only its own node.
+    Unmanaged,
+}
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Relay {
@@ -55,7 +76,7 @@ impl Relays {
         } else {
             format!("join {}", self.token("cwj1:").await?)
         };
-        machine.start(LOG, &format!("causeway {command} --region {}", city.code))?;
+        machine.start(LOG, &format!("causeway {command} --region {} & {AWAIT_UPGRADE}", city.code))?;
         machine.until_logged(LOG, INSTALLED).await?;
         self.servers.insert(city, machine);
         Ok(())
@@ -76,14 +97,28 @@ impl Relays {
         Ok(())
     }
 
+    /// Rolls out `program`, with an installation that takes four seconds. The machines' files are in `dir`.
+    pub(super) fn upgrade(&self, program: &Path, dir: &Path) -> anyhow::Result<()> {
+        let program = program.display();
+        let install = format!("sleep 4; echo {program} >{}/${{0%-1}}/var/upgrade", dir.display());
+        let rollout =
+            format!("causeway rollout --wait 1m --to $({program} --version | cut -d' ' -f2) -- sh -c '{install}' {{node}}");
+        self.servers[&FRA].run(&format!("{rollout} 2>/var/log/rollout.log")).map(drop)
+    }
+
     pub(super) fn kill(&mut self, city: City) {
         self.servers.remove(&city);
     }
 
     /// Links the fleet to the Headscale on `control`, and waits until the fleet has its final voters.
-    pub(super) async fn link(&self, control: &Machine) -> anyhow::Result<()> {
+    pub(super) async fn link(&self, control: &Machine, link: Link) -> anyhow::Result<()> {
         let token = self.token("cwl1:").await?;
-        let command = format!("causeway link {token} --manage --public-relays drop --restart-command {}", headscale::RESTART);
+        let command = match link {
+            Link::Managed => {
+                format!("causeway link {token} --manage --public-relays drop --restart-command {}", headscale::RESTART)
+            }
+            Link::Unmanaged => format!("causeway link {token}"),
+        };
         control.start("link", &command)?;
         control.until_logged("link", "Ctrl-C").await?;
         let voters = if self.servers.len() < 3 { 1 } else { 3 };

@@ -12,13 +12,14 @@ use super::headscale;
 use super::machine::{Image, Machine, ROOTS};
 use super::network::{City, FRA, HEADSCALE, Network};
 use super::pings::Pings;
-use super::relays::{DERPER_MAP_FILE, Relay, Relays, derper_map};
+use super::relays::{DERPER_MAP_FILE, LINK_MAP_FILE, Link, Relay, Relays, derper_map};
 
 pub(super) struct Site<'a> {
     image: &'a Image,
     dir: &'a Path,
     control: Machine,
     auth_key: String,
+    has_failover_map: bool,
     pub(super) relays: Relays,
     pub(super) network: Network,
 }
@@ -29,6 +30,7 @@ impl<'a> Site<'a> {
         image: &'a Image,
         dir: &'a Path,
         relay: Relay,
+        link: Link,
         cities: &[City],
         sender: City,
     ) -> anyhow::Result<Self> {
@@ -40,12 +42,17 @@ impl<'a> Site<'a> {
             config = headscale::with_own_map(&config, DERPER_MAP_FILE)?;
         }
         let auth_key = headscale::start(&control, &config).await?;
-        let mut site = Self { image, dir, control, auth_key, relays: Relays::new(relay), network };
+        let has_failover_map = relay == Relay::Causeway && link == Link::Managed;
+        let mut site = Self { image, dir, control, auth_key, has_failover_map, relays: Relays::new(relay), network };
         for &city in cities {
             site.add_region(city).await?;
         }
         if relay == Relay::Causeway {
-            site.relays.link(&site.control).await?;
+            site.relays.link(&site.control, link).await?;
+        }
+        if link == Link::Unmanaged {
+            site.control.write(headscale::CONFIG, &headscale::with_own_map(&config, LINK_MAP_FILE)?)?;
+            site.control.run(headscale::RESTART)?;
         }
         Ok(site)
     }
@@ -67,31 +74,32 @@ impl<'a> Site<'a> {
         Machine::boot(self.image, self.network.host(city.server()), self.dir.join(city.code))
     }
 
-    /// Starts the city's client, and waits until it has the whole map and has chosen its city's relay.
+    /// Starts the city's client, and waits until it has the whole map and has chosen its home.
     pub(super) async fn log_in(&self, city: City) -> anyhow::Result<Client> {
         let up = ["--login-server", &headscale::url(), "--auth-key", &self.auth_key, "--hostname", city.code];
         let daemon =
             Tailscaled::start(self.network.host(city.client()), "tailscale0", Some(&self.control.path(ROOTS)), &up).await?;
-        let client = Client { city, daemon };
-        let entries = if self.relays.kind == Relay::Causeway { self.relays.cities().len() } else { 1 };
+        let home = if self.relays.cities().contains(&city) { city } else { FRA };
+        let client = Client { city, home, daemon };
+        let entries = if self.has_failover_map { self.relays.cities().len() } else { 1 };
         wait_for(&format!("the client in {} to be at its relay, with {entries} entries", city.code), 2 * DEADLINE, async || {
-            Ok((self.is_home(&client)? && client.entries(city)? == entries).then_some(()))
+            Ok((self.is_home(&client)? && client.entries(home)? == entries).then_some(()))
         })
         .await?;
         Ok(client)
     }
 
-    /// Whether the client's home is its city's region, and it is connected to that city's server.
+    /// Whether the client's home is the expected region, and it is connected to that region's server.
     pub(super) fn is_home(&self, client: &Client) -> anyhow::Result<bool> {
         let mut sockets = self.network.host(client.city.client()).command("ss");
-        sockets.args(["-Htn", "state", "established", "dst", &format!("{}:443", client.city.server())]);
-        Ok(!output_of(&mut sockets)?.is_empty() && client.ask(&["status", "--json"])?["Self"]["Relay"] == client.city.code)
+        sockets.args(["-Htn", "state", "established", "dst", &format!("{}:443", client.home.server())]);
+        Ok(!output_of(&mut sockets)?.is_empty() && client.ask(&["status", "--json"])?["Self"]["Relay"] == client.home.code)
     }
 
     /// Starts pinging once each client knows the other's home.
     pub(super) async fn ping(&self, sender: &Client, receiver: &Client) -> anyhow::Result<Pings> {
         for (client, peer) in [(sender, receiver), (receiver, sender)] {
-            client.daemon.until(&["status", "--json"], &format!("\"Relay\": \"{}\"", peer.city.code)).await?;
+            client.daemon.until(&["status", "--json"], &format!("\"Relay\": \"{}\"", peer.home.code)).await?;
         }
         let address = receiver.daemon.until(&["ip", "-4"], "100.").await?.trim().parse()?;
         Pings::start(self.network.host(sender.city.client()), self.network.host(receiver.city.client()), address)
@@ -100,6 +108,8 @@ impl<'a> Site<'a> {
 
 pub(super) struct Client {
     city: City,
+    /// Its own city, if that has a relay.
+    home: City,
     daemon: Tailscaled,
 }
 

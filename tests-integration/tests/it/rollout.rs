@@ -1,7 +1,8 @@
 //! Another release on all nodes of a fleet, by one command that fails and is killed on the way, while clients talk.
 
+mod in_place;
+
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use causeway_rpc::wire::v1;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
-use causeway_tests_integration::programs::{Programs, output_of};
+use causeway_tests_integration::programs::{Programs, other_build};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -129,18 +130,6 @@ pub(crate) async fn roll_out(old: Programs, new: &Path) -> anyhow::Result<()> {
     traffic.wait_held(&cluster, &NODES).await?;
     traffic.finish(&rollout.restarts()?).await?;
     cluster.finish(&NODES, &Expected::default()).await
-}
-
-/// A program that does the same and calls itself another build.
-pub(crate) fn other_build(of: &Path, at: &Path) -> anyhow::Result<()> {
-    let said = String::from_utf8(Command::new(of).arg("--version").output()?.stdout)?;
-    let version = said.trim().strip_prefix("causewayd ").context("a version")?;
-    // Most of it is for debuggers, and takes long to search.
-    output_of(Command::new("strip").arg("-o").args([at, of]))?;
-    // Unoptimised Rust takes seconds for this.
-    let replace = format!("s/{}/{}x/g", version.replace('.', "\\."), &version[..version.len() - 1]);
-    output_of(Command::new("sed").env("LC_ALL", "C").args(["-i", &replace]).arg(at))?;
-    Ok(std::fs::set_permissions(at, std::fs::Permissions::from_mode(0o755))?)
 }
 
 #[tokio::test(flavor = "multi_thread")]

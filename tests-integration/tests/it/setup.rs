@@ -24,12 +24,10 @@ use anyhow::{Context as _, ensure};
 use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::netns::{self, Host, Network};
-use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::programs::{Programs, other_build};
 use causeway_tests_integration::ssh::Site;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
-
-use crate::rollout::other_build;
 
 const DEADLINE: Duration = Duration::from_secs(90);
 const VERIFIED: &str = "test packet has passed";
@@ -297,9 +295,27 @@ fn a_laptop_checks_and_upgrades_two_nodes_over_its_own_ssh() -> anyhow::Result<(
         laptop.run("causeway --ssh root@second init 192.0.2.1 --open", 2, "acts on this machine").await?;
         let upgrade = "causeway upgrade --ssh root@second --watch 1s new.tar";
         laptop.run(&format!("{upgrade} --host fra-1=second"), 4, "has another node").await?;
+        // The second server poses as another architecture. No node is touched until the release suits all.
+        let on_second = async |script: &str| laptop.run(&format!("ssh second '{script}'"), 0, "").await;
+        on_second("rm /usr/bin/uname; echo echo riscv64 >/usr/bin/uname; chmod +x /usr/bin/uname").await?;
+        laptop
+            .run("mkdir other; cp /bin/false other/causeway; cp /bin/false other/causewayd; tar -cf other.tar other", 0, "")
+            .await?;
+        laptop.run("causeway upgrade --ssh root@second other.tar", 1, "no FILE works on").await?;
+        laptop
+            .run(&format!("touch a_arm64.deb b-aarch64.tar; {upgrade} a_arm64.deb b-aarch64.tar"), 2, "are both for aarch64")
+            .await?;
+        on_second(r#"sed -i "1i typo = 1" /etc/causeway/causewayd.toml"#).await?;
+        ensure!(!laptop.run(upgrade, 1, "it would not start").await?.contains("installing"));
+        on_second("sed -i 1d /etc/causeway/causewayd.toml; test ! -e /var/lib/causeway-release").await?;
+
         fs::write(at("logins"), "")?;
-        laptop.run(upgrade, 0, "nyc-1, fra-1 now run").await?;
+        let said = laptop.run(&upgrade.replace("new.tar", "other.tar new.tar"), 0, "nyc-1, fra-1 now run").await?;
         assert_eq!(fs::read_to_string(at("logins"))?.lines().count(), 2, "one login per server");
+        ensure!(said.contains("new.tar on riscv64") && said.rfind("copying") < said.find("installing"), "{said}");
+        // A release that does not start can be replaced through the node that it has stopped.
+        on_second("rm /usr/bin/causewayd; cp /bin/false /usr/bin/causewayd; ! causeway machine here restart").await?;
+        laptop.run(upgrade, 0, "gets the release first").await?;
         laptop.run(upgrade, 0, "every node already runs").await?;
         laptop.until("causeway status --ssh root@second", 0, "2 of 2 relays").await.map(drop)
     })

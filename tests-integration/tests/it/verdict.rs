@@ -12,13 +12,13 @@ use causeway_tests_integration::cluster::{Cluster, DEADLINE, PROBES, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::metrics::http_status;
 use causeway_tests_integration::ports;
+use causeway_tests_integration::programs::other_build;
 use causeway_tests_integration::proxy::MeshProxies;
 use serde_json::Value;
 use tokio::process::Command;
 
 use crate::derpmap::{apply, expire_certificate, wait_shown};
 use crate::prober::{restart_with, status};
-use crate::rollout::other_build;
 
 /// The setting that publishes the node's DERP port, or one on which nothing listens.
 fn published_port(cluster: &Cluster, node: &str, is_right: bool) -> anyhow::Result<String> {

@@ -183,11 +183,7 @@ func (r *round) rollout(program string, defect *fault) bool {
 			}
 		})
 	}))
-	flags := ""
-	if len(r.members()) == 1 {
-		flags = "--even-if-crowded"
-	}
-	ok := r.console(nil).operate("rollout --to %s --wait %ds %s -- curl -fsS %s/{node}", versionOf(program), sufferingTime/time.Second, flags, installer.URL)
+	ok := r.console(nil).operate("rollout --to %s --wait %ds -- curl -fsS %s/{node}", versionOf(program), sufferingTime/time.Second, installer.URL)
 	installer.Close()
 	if !ok {
 		r.undrainLeftovers()

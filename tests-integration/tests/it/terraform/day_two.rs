@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_tests_integration::cluster::wait_for;
-use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::programs::{Programs, other_build};
 use causeway_tests_integration::ssh::Site;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -19,7 +19,6 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use super::Workspace;
 use super::root::Root;
 use super::ssh::{Fleet, new_mesh_key, region, release};
-use crate::rollout::other_build;
 use crate::traffic::{PACE, Traffic};
 
 /// On a busy machine anything may take this long.
