@@ -58,6 +58,7 @@ use crate::base::telemetry::traces::Traces;
 pub use crate::released::app::{config, run};
 use crate::server::http::metrics_port::METRICS;
 use crate::server::listener::metrics::IngressMetrics;
+use crate::server::protocol::contract::DrainPlan;
 pub use command::main;
 use host::{Host, Process};
 use listeners::Listeners;
@@ -210,7 +211,15 @@ async fn live<H: Host>(
             }
         }
     };
-    restart::stop_serving(&takeover, &node.doors, &handover).await;
+    // A restart within this process needs every connection closed, because they keep the data directory locked.
+    if restart.is_none() && takeover.are_clients_left_waiting().await {
+        tasks.hurry.cancel();
+        restart::relay_until_exit(&takeover, &node.doors, &handover).await;
+    } else {
+        // Nobody shall wait for a leader while clients find their way.
+        tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
+        handover.before_exit().await;
+    }
     Ok(restart)
 }
 

@@ -1,5 +1,6 @@
 //! Every door of a node, one line each; and what is done with all of them.
 
+use std::any::TypeId;
 #[cfg(test)]
 use std::net::Ipv4Addr;
 use std::net::SocketAddr;
@@ -134,10 +135,10 @@ impl OpenDoors {
         join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
-    /// As [`Self::drain`] for a shutdown, but the clients of DERP, which is the first door, stay connected.
+    /// As [`Self::drain`] for a shutdown, but the clients of DERP stay connected.
     pub(super) async fn drain_all_but_derp(&self) {
         self.close();
-        join_all(self.doors.iter().skip(1).map(|door| door.let_go(DrainPlan::default()))).await;
+        join_all(self.doors.iter().filter(|door| !door.is_derp()).map(|door| door.let_go(DrainPlan::default()))).await;
     }
 
     /// Returns when new clients are refused. Connected ones stay.
@@ -175,6 +176,7 @@ trait Bound {
 
 /// [`Listed`] doors of any kind, open.
 trait Open: Send + Sync {
+    fn is_derp(&self) -> bool;
     fn reload(&self, config: &Config, file: &FileConfig);
     fn let_go(&self, plan: DrainPlan) -> BoxFuture<'_, usize>;
     fn take_again(&self);
@@ -205,6 +207,10 @@ impl<D: Door> Bound for Listed<D, D> {
 }
 
 impl<D: Door> Open for Listed<D, D::Open> {
+    fn is_derp(&self) -> bool {
+        TypeId::of::<D>() == TypeId::of::<DerpDoor>()
+    }
+
     fn reload(&self, config: &Config, file: &FileConfig) {
         if let Some(settings) = (self.part)(config, file) {
             self.state.reload(settings);

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_client::enrolment::is_wanted;
 use causeway_control::{Alpn, MeshTls, MeshTlsError, mesh_server};
@@ -27,9 +26,6 @@ const HANDSHAKES_MAX: usize = 256;
 
 /// Accepted gRPC connections that wait for the server.
 const GRPC_QUEUE: usize = 64;
-
-/// Requests under way may end for so long after shutdown began; watch streams end with it.
-const GRPC_GRACE: Duration = Duration::from_secs(1);
 
 /// The label of this port in metrics.
 pub const LABEL: &str = crate::server::listener::MESH;
@@ -91,13 +87,9 @@ impl MeshPort {
             });
         })?;
         let cancel = parts.tasks.cancel.clone();
-        let server =
-            mesh_server::serve(ReceiverStream::new(connections), parts.routes.clone(), Arc::clone(&parts.tls), cancel.clone());
+        let server = mesh_server::serve(ReceiverStream::new(connections), parts.routes.clone(), Arc::clone(&parts.tls), cancel);
+        let cut = parts.tasks.clone().grace_over();
         let serve = async move {
-            let cut = async {
-                cancel.cancelled().await;
-                tokio::time::sleep(GRPC_GRACE).await;
-            };
             tokio::select! {
                 ended = server => if let Err(error) = ended {
                     tracing::error!(%error, "the gRPC server on the mesh port stopped");

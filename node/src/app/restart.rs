@@ -10,7 +10,6 @@ use super::doors::OpenDoors;
 use super::substitutes::{Answer, Held};
 use super::takeover::Takeover;
 use crate::admin::usage::Handover;
-use crate::server::protocol::contract::DrainPlan;
 
 /// How long a shutdown waits to learn whether other nodes accept clients. The node serves meanwhile.
 const DECISION_DEADLINE: Duration = Duration::from_millis(500);
@@ -39,6 +38,11 @@ impl Takeover {
         !answers.is_empty() && answers.iter().filter(|answer| in_use.contains(&answer.network.id)).all(has_entry)
     }
 
+    /// Whether a shutdown leaves clients with nothing but the next process.
+    pub(super) async fn are_clients_left_waiting(&self) -> bool {
+        !self.clients.real_connections().is_empty() && timeout(DECISION_DEADLINE, self.can_move()).await != Ok(true)
+    }
+
     fn shares_balancer_with(&self, neighbours: &[NodeId]) -> bool {
         let targets = self.status.probe_targets();
         let Some(own) = targets.iter().find(|target| target.node == self.status.own()) else { return false };
@@ -48,19 +52,11 @@ impl Takeover {
     }
 }
 
-/// Disconnects all clients before the process exits.
-pub(super) async fn stop_serving(takeover: &Takeover, doors: &OpenDoors, handover: &Handover) {
+/// Prepares the exit while DERP clients are still served, and disconnects them last.
+pub(super) async fn relay_until_exit(takeover: &Takeover, doors: &OpenDoors, handover: &Handover) {
     let Takeover { admin, clients, .. } = takeover;
-    if clients.real_connections().is_empty() || timeout(DECISION_DEADLINE, takeover.can_move()).await == Ok(true) {
-        // Nobody shall wait for a leader while clients find their way.
-        tokio::join!(admin.hand_over_leadership(), doors.drain(DrainPlan::default()));
-        handover.before_exit().await;
-        return;
-    }
-    // The DERP clients wait for the next process, so they stay connected until everything else is done.
     tokio::join!(admin.hand_over_leadership(), doors.drain_all_but_derp());
     handover.before_exit().await;
     admin.expect_restart();
-    clients.let_go(Duration::ZERO).await;
-    clients.all_arrived(Duration::ZERO).await;
+    clients.let_go_in_a_hurry().await;
 }

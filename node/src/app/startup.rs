@@ -452,7 +452,7 @@ impl Startup<'_> {
     async fn operator_server(&self, parts: OperatorParts, control: &Handles) -> anyhow::Result<OperatorPort> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
         let routes = OperatorService::routes(parts).await?;
-        let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.cancel.clone());
+        let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.clone());
         tasks.spawn_on(runtime, serve);
         let (path, cancel) = (self.config.operator.socket.clone(), tasks.cancel.clone());
         let socket = match OperatorSocket::bind(&path) {

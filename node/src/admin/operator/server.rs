@@ -63,9 +63,6 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests under way may end for so long after shutdown began.
-const GRACE: Duration = Duration::from_secs(1);
-
 /// Backlog of the socket.
 const BACKLOG: i32 = 64;
 
@@ -253,11 +250,7 @@ impl std::fmt::Debug for OperatorServer {
 
 impl OperatorServer {
     /// What takes connections, and what must be run for it.
-    pub fn new(
-        routes: Routes,
-        metrics: IngressMetrics,
-        cancel: CancellationToken,
-    ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
+    pub fn new(routes: Routes, metrics: IngressMetrics, tasks: Tasks) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let (connections, incoming) = mpsc::channel(CONNECTIONS_MAX);
         let places = || Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let server = Self { connections, places: places(), handshakes: places(), metrics };
@@ -271,17 +264,13 @@ impl OperatorServer {
             .layer(authorize)
             .layer(TraceLayer::STARTS)
             .add_routes(routes)
-            .serve_with_incoming_shutdown(ReceiverStream::new(incoming), cancel.clone().cancelled_owned());
+            .serve_with_incoming_shutdown(ReceiverStream::new(incoming), tasks.cancel.clone().cancelled_owned());
         let run = async move {
-            let cut = async {
-                cancel.cancelled().await;
-                tokio::time::sleep(GRACE).await;
-            };
             tokio::select! {
                 ended = serve => if let Err(error) = ended {
                     tracing::error!(%error, "the operator server stopped");
                 },
-                () = cut => {}
+                () = tasks.grace_over() => {}
             }
         };
         (Arc::new(server), run)

@@ -9,6 +9,9 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+/// How long requests under way may continue after shutdown began.
+const REQUEST_GRACE: Duration = Duration::from_secs(1);
+
 /// A tracker and the token that ends what it tracks.
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
@@ -16,6 +19,8 @@ pub struct Tasks {
     pub tracker: TaskTracker,
     /// Ends it.
     pub cancel: CancellationToken,
+    /// Fires if clients wait for the next process, so that this one must not wait for the network.
+    pub hurry: CancellationToken,
 }
 
 /// Some tasks did not end in time.
@@ -35,6 +40,12 @@ impl Tasks {
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         spawn_boxed(&self.tracker, runtime, Box::pin(task))
+    }
+
+    /// Returns when a server that is shutting down must stop waiting for its peers.
+    pub async fn grace_over(self) {
+        self.cancel.cancelled().await;
+        self.hurry.run_until_cancelled(tokio::time::sleep(REQUEST_GRACE)).await;
     }
 
     /// Tells every task to end and waits for them.

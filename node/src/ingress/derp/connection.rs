@@ -35,6 +35,8 @@ const KEEP_ALIVE_JITTER: Duration = Duration::from_secs(5);
 
 /// A client that was let go may say so long what it had begun to say.
 const LAST_WORDS: Duration = Duration::from_secs(1);
+/// The same while clients wait for the next process, which a sleeping phone must not delay.
+const LAST_WORDS_HURRIED: Duration = Duration::from_millis(10);
 
 /// Why a connection was ended by this side after its login.
 #[derive(Debug, thiserror::Error)]
@@ -112,7 +114,8 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
             drop(io.shutdown().await);
             cancel.cancelled().await;
         };
-        drop(timeout(LAST_WORDS, last_words).await);
+        let patience = if server.parts.registry.is_hurried() { LAST_WORDS_HURRIED } else { LAST_WORDS };
+        drop(timeout(patience, last_words).await);
     }
     match &end {
         WriterEnd::Stalled => server.ended(&connection, "write_stalled"),

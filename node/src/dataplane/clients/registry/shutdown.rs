@@ -1,6 +1,7 @@
 //! Disconnects all connections on a drain or shutdown: first the clients, then the derpers that watch them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::derp::frame::Frame;
@@ -24,6 +25,17 @@ impl Registry {
     pub async fn let_go(&self, over: Duration) {
         self.end_all(false, over).await;
         self.end_all(true, Duration::ZERO).await;
+    }
+
+    /// As [`Self::let_go`], but waits neither for clients to close their side, nor for them to arrive elsewhere.
+    pub(crate) async fn let_go_in_a_hurry(&self) {
+        self.is_hurried.store(true, Ordering::Relaxed);
+        self.let_go(Duration::ZERO).await;
+        self.all_arrived(Duration::ZERO).await;
+    }
+
+    pub(crate) fn is_hurried(&self) -> bool {
+        self.is_hurried.load(Ordering::Relaxed)
     }
 
     /// Closes one connection as a drain does. `reason` is stored with the client's usage.
