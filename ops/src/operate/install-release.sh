@@ -1,7 +1,8 @@
 # Puts both programs of a release in place: sh -c THIS sh FOLDER SHA256 NAME [URL]. Without a URL the release comes on standard input.
+# With CAUSEWAY_KEEP_AS, the file stays in FOLDER under that name.
 # What runs goes on with the program it was started with.
 set -eu
-bin=$1 sha256=$2 name=$3 url=${4-}
+bin=$1 sha256=$2 name=$3 url=${4-} keep_as=${CAUSEWAY_KEEP_AS-}
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 if [ -n "$url" ]; then
@@ -39,5 +40,4 @@ for program in causeway causewayd; do
     install -D -m 755 "$found" "$bin/.$program.$$"
     mv -f "$bin/.$program.$$" "$bin/$program"
 done
-# A staged release is installed from this copy.
-[ "$bin" != /var/lib/causeway-release ] || mv -f "$dir/$name" "$bin/release"
+[ -z "$keep_as" ] || mv -f "$dir/$name" "$bin/$keep_as"

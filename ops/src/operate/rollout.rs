@@ -41,6 +41,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 
+/// What the fleet reports of a node in its first seconds needs no remedy, and is not shown.
+const START_TIME: Duration = Duration::from_secs(10);
+
 /// Options of `local rollout` and `machine rollout`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReleaseArgs {
@@ -324,7 +327,9 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
 
     /// Waits until the node has run the release for long enough, with nothing worse than `before`.
     async fn wait_restored(&mut self, node: &Next, before: &Before) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.args.wait + self.args.watch;
+        note(&format!("{}: checking the new process", node.name));
+        let began = Instant::now();
+        let deadline = began + self.args.wait + self.args.watch;
         let (mut restored_since, mut news) = (None, News::default());
         loop {
             // The node asked may be the one that restarts.
@@ -338,7 +343,9 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
                 Err(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
                 Err(why) => {
                     restored_since = None;
-                    news.tell(format!("{} is waiting: {why}", node.name));
+                    if began.elapsed() >= START_TIME {
+                        news.tell(format!("{} is waiting: {why}", node.name));
+                    }
                 }
             }
             sleep(LOOK_INTERVAL).await;

@@ -315,7 +315,7 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// As [`Self::causeway`]; also if the release is none, or another one than its digest says.
     pub async fn install(&self, release: &Release) -> Result<(), Failure> {
-        self.install_into(release, "/usr/bin").await
+        self.install_into(release, "/usr/bin", None).await
     }
 
     /// Runs a shell script as root, and returns its output.
@@ -324,8 +324,11 @@ impl<'a> Ssh<'a> {
         Ok(output.with_context(|| format!("{}: Causeway is not installed", self.name))?)
     }
 
-    pub(crate) async fn install_into(&self, release: &Release, folder: &str) -> Result<(), Failure> {
+    /// With `keep_as`, the release's file stays in `folder` under that name.
+    pub(crate) async fn install_into(&self, release: &Release, folder: &str, keep_as: Option<&str>) -> Result<(), Failure> {
         let (command, file) = release.installation(folder)?;
+        let keep_as = format!("CAUSEWAY_KEEP_AS={}", keep_as.unwrap_or_default());
+        let command = [vec!["env", &keep_as], command].concat();
         let done = self.run(&command, file.map_or(Input::Nothing, Input::File)).await?;
         let lacks = || Failure::Failed(anyhow!("{}: tar, sha256sum or (for a URL) curl is not installed", self.name));
         done.map(drop).ok_or_else(lacks)

@@ -7,7 +7,7 @@ use crate::base::failure::Failure;
 use crate::install::paths::CONFIG;
 use crate::operate::release::{INSTALL, Release};
 
-/// Holds both programs, and the file as `release`. `install-release.sh` knows this path. /tmp may forbid execution.
+/// Holds both programs, and the file as `release`. /tmp may forbid execution.
 const DIR: &str = "/var/lib/causeway-release";
 
 const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
@@ -27,7 +27,7 @@ if [ "$(process)" = "$before" ] || ! systemctl --quiet is-active causeway; then 
 pub(crate) async fn stage(ssh: &Ssh<'_>, release: &Release) -> Result<String, Failure> {
     let staged = async {
         if !ssh.script(KEEP_IF_SAME, &[DIR, &release.sha256]).await?.contains("same") {
-            ssh.install_into(release, DIR).await?;
+            ssh.install_into(release, DIR, Some("release")).await?;
         }
         ssh.script(VERSION, &[DIR]).await
     };
