@@ -16,8 +16,9 @@ use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 use crate::client::token::TokenClient;
 
-/// How often Headscale is asked between two pushes, so that a new or expired login shows promptly.
-const POLL_PAUSE: Duration = Duration::from_secs(5);
+/// How often Headscale is asked between two pushes, so that a new or expired login shows promptly. Each request costs
+/// Headscale a password hash and a line in its log.
+const POLL_PAUSE: Duration = Duration::from_secs(10);
 /// A long list is polled less often: the pause is at least this many times as long as Headscale took.
 const PAUSE_FACTOR: u32 = 50;
 

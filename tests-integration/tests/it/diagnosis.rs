@@ -20,7 +20,6 @@ pub(crate) async fn wait_for_answer(cluster: &Cluster, client: &str, cause: &str
         let output = cluster.causeway("a-1", &["client", "get", client, "-ojson"]).await?;
         shown = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let answer = &shown["answers"][0];
-        println!("{}", shown["answers"]);
         Ok((answer["cause"] == cause && answer.to_string().contains(text)).then_some(()))
     });
     waited.await.with_context(|| format!("{shown:#}"))

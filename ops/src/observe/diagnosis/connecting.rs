@@ -29,7 +29,8 @@ impl Evidence<'_> {
             answers.push(Answer::new(
                 Cause::Expired,
                 &format!("Its login has expired in {server}, so it cannot reach other machines."),
-                "Log in again on the machine: in the Tailscale app, or with `tailscale up --force-reauth` and its usual flags.",
+                "Log in again on the machine: in the Tailscale app, or with `tailscale up --force-reauth` and its usual flags. \
+                 That can take a minute to show here.",
             ));
         }
         answers.extend(self.refused());
@@ -146,7 +147,8 @@ pub(super) fn unknown_name(links: &[MapLink]) -> &'static str {
     if links.iter().any(|link| link.state == "dead") {
         "A `causeway link` has stopped, so new machines are missing: run `causeway status`"
     } else if links.iter().any(|link| link.state == "alive") {
-        "If the control server does not list the machine either (`headscale nodes list`), log in on the machine"
+        "If the control server does not list the machine either (`headscale nodes list`), log in on the machine. \
+         Otherwise wait 30 s, then check that `causeway link` logs \"pushed the names\""
     } else {
         "The fleet learns Headscale's names only while `causeway link` runs; `tailscale status --json` on the machine shows its key"
     }

@@ -11,6 +11,8 @@ const FAR_US: u32 = 100_000;
 const QUEUE_US: u32 = 40_000;
 /// Bytes per second that can fill a slow line. Keepalives and the node's pings stay below it.
 const BUSY_RATE: f64 = 16_000.0;
+/// From this rate on, half of [`QUEUE_US`] counts, because BBR keeps the queue of a full line short.
+const BULK_RATE: f64 = 250_000.0;
 
 /// Loss needs both this many segments and one of the shares below.
 const LOST_SEGMENTS_MIN: u32 = 3;
@@ -53,6 +55,11 @@ pub(super) fn no_cause(connections: &[Client]) -> Answer {
 
 fn bit_rate(bytes_per_second: f64) -> String {
     format!("{:.2} Mbit/s", bytes_per_second * 8.0 / 1e6)
+}
+
+/// Whether a transfer at this rate and with this delay fills its line.
+fn fills_line(rate: f64, delay_us: u32) -> bool {
+    (rate >= BUSY_RATE && delay_us >= QUEUE_US) || (rate >= BULK_RATE && delay_us >= QUEUE_US / 2)
 }
 
 /// The percentage of `segments`, if it is significant.
@@ -174,13 +181,13 @@ impl Path<'_> {
 
     fn downlink(&self) -> Option<Answer> {
         let rate = self.download_rate();
-        let is_downloading = rate >= BUSY_RATE && rate > self.client.sent_bytes_per_second;
-        let is_delayed = self.delay_us().max(self.client.queue_delay_us) >= QUEUE_US;
+        let is_downloading = rate > self.client.sent_bytes_per_second;
+        let is_delayed = fills_line(rate, self.delay_us().max(self.client.queue_delay_us));
         if self.measured.queue_drops == 0 && !(is_downloading && is_delayed) {
             return None;
         }
         let node = &self.client.node;
-        let (line, next_step) = if self.measured.others_delay_us.is_empty() {
+        let (line, next_step) = if self.measured.others_delay_us.iter().all(|&delay_us| delay_us >= QUEUE_US / 4) {
             (
                 format!("Its downlink or the uplink of {node}"),
                 "Run `causeway doctor --speed` from another network: if that is faster, the limit is at the machine's end.",
@@ -188,18 +195,18 @@ impl Path<'_> {
         } else {
             ("Its own downlink".to_owned(), "Pause its other downloads, or use a faster network.")
         };
-        let message = format!("{line} is full: it receives {} from {node}, and further packets wait.", bit_rate(rate));
+        let message = format!("{line} is probably full: it receives {} from {node}, and further packets wait.", bit_rate(rate));
         Some(Answer::new(Cause::Downlink, &message, next_step))
     }
 
     fn uplink(&self) -> Option<Answer> {
         let rate = self.client.sent_bytes_per_second;
-        let has_backlog = self.measured.backlog_drops > 0 || self.delay_us() >= QUEUE_US;
-        (rate >= BUSY_RATE && has_backlog && !self.is_limited()).then(|| {
+        let has_backlog = self.measured.backlog_drops > 0 || fills_line(rate, self.delay_us());
+        (has_backlog && !self.is_limited()).then(|| {
             Answer::new(
                 Cause::Uplink,
                 &format!(
-                    "Its own uplink is full: it sends {} to {}, and further packets wait.",
+                    "Its own uplink is probably full: it sends {} to {}, and further packets wait.",
                     bit_rate(rate),
                     self.client.node
                 ),

@@ -63,7 +63,7 @@ fn a_full_uplink_is_named_only_while_it_is_full() -> anyhow::Result<()> {
         let key = phone.key().to_text();
         narrow(host, UPLINK)?;
         let test = async {
-            wait_for_answer(cluster, &key, "uplink", "Its own uplink is full").await?;
+            wait_for_answer(cluster, &key, "uplink", "Its own uplink is probably full").await?;
             tc(host, &format!("qdisc del dev {UPLINK} root"))?;
             wait_for_answer(cluster, &key, "none", "").await
         };
@@ -98,7 +98,7 @@ async fn a_limit_or_the_budget_is_named_once_it_is_reached() -> anyhow::Result<(
         ("admission.rate_bits_per_second=800000", "limit", "`default` has reached its rate limit of 0.80 Mbit/s"),
         ("limits.egress_bytes_per_month=1000000", "budget", "a-1 has spent"),
     ] {
-        let cluster = Cluster::start(1, 1, &[set, "limits.key_burst_bytes=100000"]).await?;
+        let cluster = Cluster::start(1, 1, &[set, "limits.key_burst_bytes=131072"]).await?;
         let mut client = TestClient::connect(&cluster, "a-1").await?;
         let key = client.key();
         during(listen(&mut client), wait_for_answer(&cluster, &key.to_text(), "none", "")).await?;
