@@ -128,6 +128,8 @@ impl Path<'_> {
     /// How much longer than the lowest RTT the pings take; 0 if unknown.
     fn delay_us(&self) -> u32 {
         match (self.measured.pings, self.measured.tcp) {
+            // The queue may be longer than the node waited, or the client may only send.
+            (Some(pings), Some(tcp)) if pings.answered == 0 => tcp.rtt_us.saturating_sub(tcp.lowest_rtt_us),
             (Some(pings), Some(tcp)) if !self.is_limited() => pings.median_us.saturating_sub(tcp.lowest_rtt_us),
             _ => 0,
         }
@@ -216,7 +218,8 @@ impl Path<'_> {
     }
 
     fn distance(&self, has_full_line: bool) -> Option<Answer> {
-        let Measurement { pings, tcp, .. } = *self.measured;
+        let pings = self.measured.pings.filter(|pings| pings.answered > 0);
+        let tcp = self.measured.tcp;
         let rtt_us = match (pings, tcp) {
             (Some(pings), Some(tcp)) if !has_full_line => pings.fastest_us.min(tcp.rtt_us),
             (_, Some(tcp)) => tcp.lowest_rtt_us,
