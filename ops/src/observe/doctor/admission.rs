@@ -52,12 +52,13 @@ impl Fleet {
         match answer {
             Ok(report) => Ok(Admission { key, exceptions: Unanswered::of(report.into_inner().unanswered) }),
             Err(status) if status.code() == Code::PermissionDenied => Err(explain_denial(&operator).await),
+            Err(status) if status.code() == Code::Unimplemented => Err(NotAdmitted::OldRelease),
             Err(status) => Err(NotAdmitted::Failed(status.into())),
         }
     }
 }
 
-/// A node also denies the methods that it does not know. `Fleet.clients` is as old as `AdmitDoctor`, and viewers may read it.
+/// The operator port also denies the methods that it does not know. `Fleet.clients` is as old as `AdmitDoctor`.
 async fn explain_denial(operator: &Operator) -> NotAdmitted {
     let fleet = async { operator.monitor()?.get_fleet(GetFleetRequest::default()).await }.await;
     if fleet.is_ok_and(|fleet| fleet.get_ref().clients.is_some()) { NotAdmitted::NoOperator } else { NotAdmitted::OldRelease }
