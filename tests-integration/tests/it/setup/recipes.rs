@@ -7,7 +7,7 @@ use causeway_test_support::{document, skip};
 use super::*;
 
 const CAUSEWAY: &str = "env SSL_CERT_FILE=site.pem causeway";
-const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
+const NGINX: &str = "user root; daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
 http {
     access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
     server {
@@ -38,7 +38,9 @@ impl Proxied {
         };
         let (shell, ip) = Shell::on(network)?;
         let openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout site.key -out site.pem";
-        shell.run(&format!("{openssl} -subj /CN=site -addext subjectAltName=IP:{ip}"), 0, "").await?;
+        shell
+            .run(&format!("{openssl} -subj /CN={ip} -addext basicConstraints=CA:false -addext subjectAltName=IP:{ip}"), 0, "")
+            .await?;
         let init = format!("{CAUSEWAY} init {ip} --open --proxy {proxy} --dir node");
         let block = shell.run(&format!("{init} --dry-run 2>&1 >/dev/null | sed -n 's/^    //p'"), 0, "3340").await?;
         ensure!(document("docs/operations/behind-a-proxy.md").contains(&block), "the manual lacks:\n{block}");
@@ -92,6 +94,14 @@ async fn each_part_that_nginx_lacks_is_named() -> anyhow::Result<()> {
     let (_node, printed) = fra.start_node().await?;
     ensure!(printed.contains("worker_connections 16384") && printed.contains("worker_rlimit_nofile"), "{printed}");
     let rerun = format!("{} --wait 1ms", fra.init);
+    let without_tunnels = fra.block.replace("|tx3|turbo", "");
+    let whole = std::mem::replace(&mut fra.block, without_tunnels);
+    fra.serve_without(&[]).await?;
+    fra.shell.run(&rerun, 0, "warning: the reverse proxy answers with HTTP status 404 instead of passing /tx3").await?;
+    let invitation = word(&fra.shell.run("causeway tunnel enable; causeway tunnel invite ann", 0, "").await?, "cwi1:")?;
+    fra.shell.run(&format!("! HOME=$PWD {CAUSEWAY} login {invitation}"), 0, "reverse proxy must pass /tx3").await?;
+    fra.block = whole;
+
     for (header, code) in [("Host", 0), ("Upgrade", 1), ("Connection", 1), ("X-Forwarded-For", 1)] {
         fra.serve_without(&[header]).await?;
         fra.shell.run(&rerun, code, &format!("does not send {header} for /derp")).await?;
