@@ -81,7 +81,8 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     sin.joins(&format!("{join} --region sin"), "sin-1", 903).await?;
     fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1 && causeway cluster backup saved", 0, "").await?;
     let old_pins = fra.pins().await?;
-    nyc.wipe("node").await?;
+    nyc.stop().await?;
+    nyc.shell.run("mv node old", 0, "").await?;
 
     nyc.exits(&format!("{join} --region nyc"), 1, "node nyc-1 of region nyc has this address").await?;
     nyc.exits(&format!("{join} --region ams --yes"), 2, "omit --region").await?;
@@ -101,6 +102,12 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     nyc.exits(&format!("{join} --yes"), 1, "This machine is as it was").await?;
     drop(occupant);
     ensure!(fra.pins().await? == old_pins);
+
+    // The old node returns before any successor has run, and stays a member.
+    nyc.shell.run("rm -r node; mv old node", 0, "").await?;
+    ensure!(nyc.joins(&join, "nyc-1", 902).await?.contains("in the fleet already"));
+    fra.shell.until("causeway status", 0, "3 of 3 relays").await?;
+    nyc.wipe("node").await?;
 
     let printed = nyc.joins(&format!("{join} --yes"), "nyc-1", 902).await?;
     ensure!(printed.contains("the policy's [nodes.nyc-1]") && !printed.contains("node evict"), "{printed}");
