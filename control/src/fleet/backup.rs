@@ -2,7 +2,7 @@
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, TUNNELS_ITEM};
+use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, TUNNELS_ITEM, item_purpose};
 use causeway_rpc::wire::backup::{Exported, Item, Records, Restoration};
 use causeway_rpc::wire::policy::{Content, Draft, Missing};
 use causeway_rpc::wire::v1;
@@ -15,22 +15,18 @@ use super::change::Proposed;
 use crate::error::AdminError;
 use crate::identity::SealingKey;
 
-fn purpose(kind: &str, node: &str) -> String {
-    format!("backup/{kind}/{node}")
-}
-
 impl Fleet {
     pub(crate) fn seal_item(&self, kind: &str, node: &str, value: &[u8]) -> Item {
         Item {
             kind: kind.to_owned(),
             node: node.to_owned(),
-            sealed: self.records.keyring().seal(&purpose(kind, node), value).into(),
+            sealed: self.records.keyring().seal(&item_purpose(kind, node), value).into(),
         }
     }
 
     /// Tries the fleet's keys, then `mesh_key`.
     pub(crate) fn unseal_item(&self, item: &Item, mesh_key: &str) -> Option<Zeroizing<Vec<u8>>> {
-        let purpose = purpose(&item.kind, &item.node);
+        let purpose = item_purpose(&item.kind, &item.node);
         let with_given_key = || SealingKey::derive(&MeshKey::from_typed(mesh_key).ok()?).open(&purpose, &item.sealed);
         self.records.keyring().unseal(&purpose, &item.sealed).map(|(value, _)| value).or_else(with_given_key)
     }

@@ -2,12 +2,10 @@
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use causeway_proto::key::MeshKey;
+use causeway_rpc::policy::SEALING_LABEL;
 use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
-
-/// Changing it makes everything unreadable that was sealed before.
-const HKDF_LABEL: &[u8] = b"causeway fleet secrets v1";
 
 /// What one mesh key seals and opens.
 pub(crate) struct SealingKey(LessSafeKey, Zeroizing<[u8; 32]>);
@@ -26,7 +24,7 @@ impl SealingKey {
     pub(crate) fn derive(mesh_key: &MeshKey) -> Self {
         let mut key = Zeroizing::new([0; 32]);
         Hkdf::<Sha256>::new(None, mesh_key.expose_bytes())
-            .expand(HKDF_LABEL, &mut *key)
+            .expand(SEALING_LABEL, &mut *key)
             .expect("32 bytes are within HKDF's limit");
         Self::from_bytes(&key)
     }

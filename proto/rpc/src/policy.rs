@@ -22,6 +22,15 @@ pub const CERTIFICATE_ITEM: &str = "certificate";
 pub const SETUP_ITEM: &str = "setup";
 pub const SETUP_VERSION: u32 = 1;
 
+/// Derives the sealing key from the mesh key. Changing it makes everything unreadable that was sealed before.
+pub const SEALING_LABEL: &[u8] = b"causeway fleet secrets v1";
+
+/// The associated data of a sealed backup item.
+#[must_use]
+pub fn item_purpose(kind: &str, node: &str) -> String {
+    format!("backup/{kind}/{node}")
+}
+
 /// Checks the size of a policy with its files.
 ///
 /// # Errors

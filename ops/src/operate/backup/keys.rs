@@ -8,6 +8,7 @@ use anyhow::Context;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use causeway_proto::key::MeshKey;
+use causeway_rpc::policy::{SEALING_LABEL, item_purpose};
 use causeway_rpc::wire::backup::Item;
 use data_encoding::BASE64;
 use zeroize::Zeroizing;
@@ -21,8 +22,6 @@ const WORK_FACTOR: u8 = 17;
 const WORK_FACTOR_MAX: u8 = 18;
 /// In base64. Two keys need a tenth of it.
 const ENCRYPTED_LEN_MAX: usize = 4096;
-/// That of the nodes' sealing key. Stored backups fix it.
-const HKDF_LABEL: &[u8] = b"causeway fleet secrets v1";
 
 /// The mesh key, and the next one during a rotation.
 #[derive(Default)]
@@ -87,9 +86,9 @@ impl Keys {
 /// As a node does it. `init --restore` has none yet.
 fn unseal(key: &MeshKey, item: &Item) -> Option<Zeroizing<Vec<u8>>> {
     let secret = Salt::new(HKDF_SHA256, &[]).extract(key.expose_bytes());
-    let cipher = LessSafeKey::new(secret.expand(&[HKDF_LABEL], &AES_256_GCM).ok()?.into());
+    let cipher = LessSafeKey::new(secret.expand(&[SEALING_LABEL], &AES_256_GCM).ok()?.into());
     let (nonce, sealed) = item.sealed.split_first_chunk::<NONCE_LEN>()?;
-    let purpose = Aad::from(format!("backup/{}/{}", item.kind, item.node));
+    let purpose = Aad::from(item_purpose(&item.kind, &item.node));
     let mut value = Zeroizing::new(sealed.to_vec());
     let len = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), purpose, &mut value).ok()?.len();
     value.truncate(len);
