@@ -122,7 +122,7 @@ pub(crate) struct Contents {
     /// Read the passphrase from the first line of this file [default: ask twice].
     #[arg(long, value_name = "FILE", requires = "with_key")]
     passphrase_file: Option<PathBuf>,
-    /// Take the mesh key from this file; needed with --endpoint, and with a node before 0.4.0.
+    /// Take the mesh key from this file; needed with --endpoint, signed changes, or a node before 0.4.0.
     #[arg(long, value_name = "FILE", requires = "with_key")]
     mesh_key_file: Option<PathBuf>,
 }
@@ -396,7 +396,10 @@ async fn restore_settings(
     if closed != is_closed(fleet) || new_ca.is_some() || backup.signed_changes {
         crate::operate::access::change_access(&mut operator, access).await?;
     }
-    let applied = if may_sign { operator } else { operator.unsigned() }.set_derp_map_settings(map).await;
+    let mut operator = if may_sign { operator } else { operator.unsigned() };
+    // Even default settings would change a rebuilt fleet's map, and turn off failover for its new links.
+    let keeps_map = !map_differs && backup.fleet_id != fleet.fleet_id;
+    let applied = if keeps_map { Ok(()) } else { operator.set_derp_map_settings(map).await.map(drop) };
     let changes = [
         (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
         (new_ca.is_some(), "the operator CA is trusted"),

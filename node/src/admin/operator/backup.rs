@@ -125,15 +125,17 @@ impl Serving {
 
     /// Only root and the node's user can open the socket, and both can read the key files.
     fn export_keys(&self, caller: &Caller) -> Result<Vec<String>, Status> {
-        let keys = if caller.local {
+        let keys = if !caller.local {
+            Err(
+                "the operator port never reveals the mesh key: take the backup on the server or with --ssh, or add --mesh-key-file",
+            )
+        } else if self.parts.status.cluster_with_findings().0.signed_changes {
+            Err("a fleet that requires signed changes does not reveal its mesh key: add --mesh-key-file")
+        } else {
             let (key, next) = self.mesh_keys.given();
             Ok(std::iter::once(key).chain(next).map(|key| key.expose_hex()).collect())
-        } else {
-            Err(Status::failed_precondition(
-                "the operator port never reveals the mesh key: take the backup on the server or with --ssh, or add --mesh-key-file",
-            ))
         };
-        audit::record(caller, "export_mesh_key", "for a backup", keys)
+        audit::record(caller, "export_mesh_key", "for a backup", keys).map_err(Status::failed_precondition)
     }
 
     fn unseal(&self, restoration: &Restoration) -> Result<Vec<Zeroizing<Vec<u8>>>, Status> {

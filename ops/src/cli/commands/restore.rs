@@ -56,7 +56,7 @@ fn next_steps(restored: &Restored, config: &Config) -> String {
     let relink = "create a token with `causeway token link`, and run `causeway link TOKEN --replace` with your earlier options";
     parts.push(match restored.entry {
         Entry::Same => format!(
-            "Its address and certificate name are as before, so clients and links return by themselves.\nIf a link was on the lost \
+            "Its entry in the DERP map is as before, so clients and links return by themselves.\nIf a link was on the lost \
              server, or is newer than the backup, {relink}."
         ),
         Entry::Unknown => format!(

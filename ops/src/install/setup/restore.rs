@@ -90,14 +90,11 @@ impl Request<'_> {
         if is_same_node && installation.origin() == Some(origin(backup)) && installation.data_dir.exists() {
             return Ok(!unfinished_file(installation).exists());
         }
-        let [key_file, _] = installation.key_files();
         Err(anyhow!(
             "this server already has the node {name}, at {host}. To restore the backup into its fleet, run `causeway cluster restore {} \
-             --overwrite`. To rebuild the server instead, stop the node, and move {}, {} and {} elsewhere",
+             --overwrite`. To rebuild the server instead, {}",
             quote::path(self.file),
-            installation.file.display(),
-            key_file.display(),
-            installation.data_dir.display()
+            installation.removal()
         )
         .into())
     }

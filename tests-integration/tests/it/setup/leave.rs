@@ -41,7 +41,7 @@ async fn a_learner_and_the_only_voter_remove_themselves() -> anyhow::Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_voters_become_one_and_grow_again() -> anyhow::Result<()> {
-    let [fra, mut nyc, mut sin] = three_servers(17720, "--set raft.settle_seconds=2").await?;
+    let [fra, mut nyc, mut sin] = three_servers(17720, "--set raft.settle_seconds=5").await?;
     fra.shell.until(VOTERS, 0, "sin-1").await?;
     sin.shell.run("causeway node leave sin-1", 0, "has left").await?;
     fra.shell.run("causeway node leave nyc-1", 0, "has left").await?;
@@ -55,7 +55,7 @@ async fn three_voters_become_one_and_grow_again() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_leaves_while_a_third_is_down() -> anyhow::Result<()> {
-    let [fra, nyc, sin] = three_servers(17740, "--set raft.settle_seconds=2").await?;
+    let [fra, nyc, sin] = three_servers(17740, "--set raft.settle_seconds=5").await?;
     fra.shell.until(VOTERS, 0, "sin-1").await?;
     sin.shell.stop(sin.process).await?;
     fra.shell.until("causeway cluster status", 0, "no more voters may fail").await?;

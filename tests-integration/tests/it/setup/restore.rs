@@ -3,6 +3,7 @@
 use causeway_control::testing::released;
 
 use super::*;
+use crate::verify_service::VerifyService;
 
 const BACKUP: &str = "echo 'correct horse' >pass; causeway cluster backup backup --with-key --passphrase-file pass";
 const RESTORE: &str = "causeway init --restore backup --passphrase-file pass --dir node";
@@ -21,7 +22,9 @@ fn printed_command<'a>(printed: &'a str, start: &str) -> anyhow::Result<&'a str>
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() -> anyhow::Result<()> {
     let [old, new] = [Shell::on_loopback()?, Shell::on_loopback()?];
-    let init = format!("causeway init {} --open --region fra --region-id 950", loopback_options(17760));
+    let port = format!("{}:17768", causeway_test_support::own_loopback());
+    let init =
+        format!("causeway init {} --open --region fra --region-id 950 --set operator.listen={port}", loopback_options(17760));
     let (node, printed) = old.start(&init, "foreground").await?;
     old.run("printf '%s\\n' 'limits.egress_bytes_per_month = \"1TB\"' [admission] | causeway policy apply --yes -", 0, "")
         .await?;
@@ -56,6 +59,7 @@ async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() 
     new.until("causeway status", 4, "").await?;
     let (node, _) = new.start(RESTORE, "clients and links return by themselves").await?;
     assert_eq!(new.run(MAP, 0, "").await?, map);
+    ensure!(!new.run("causeway status", 0, "").await?.contains("previous"));
     new.run("grep '# mine' node/causewayd.toml; causeway -o json budget", 0, "1000000000000").await?;
     new.until(&format!("HOME=$PWD causeway login {invitation}"), 0, "").await?;
     let link = word(&printed, "cwl1:")?;
@@ -63,6 +67,17 @@ async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() 
 
     new.run(&format!("causeway tunnel revoke ann; {RESTORE}"), 0, "restored already").await?;
     new.run("causeway tunnel status | grep -w ann", 1, "").await?;
+
+    let sign = "--cert ann.pem --key ann-key.pem";
+    new.run("causeway operator-ca new --dir .; causeway operator-ca issue ann --role operator --dir .", 0, "").await?;
+    new.run("causeway cluster access --operator-ca operator-ca.pem; causeway cluster ca >fleet.pem", 0, "").await?;
+    new.until(&format!("{BACKUP} --endpoint {port} {sign} --ca fleet.pem"), 1, "never reveals the mesh key").await?;
+    new.run(&format!("causeway cluster access --changes signed {sign}; {BACKUP}"), 1, "does not reveal").await?;
+    new.until(&format!("{BACKUP} --mesh-key-file node/mesh.key.next"), 0, "").await?;
+    new.stop(node).await?;
+    new.run(&format!("rm -r node; {RESTORE}"), 1, "must be signed").await?;
+    let (node, _) = new.start(&format!("{RESTORE} {sign}"), "foreground").await?;
+    new.run("causeway cluster status", 0, "signed by operators only").await?;
     new.stop(node).await
 }
 
@@ -106,17 +121,20 @@ async fn a_restore_yields_to_survivors_and_its_printed_commands_rebuild_the_flee
     bring_back(&printed, &new).await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_release_0_3_0_is_restored_with_a_key_that_is_already_in_place() -> anyhow::Result<()> {
+#[test]
+fn a_backup_of_release_0_3_0_is_restored_with_its_key_in_place_and_another_headscale() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
     }
-    let network = &mut Network::new(1)?;
-    let (shell, ip) = Shell::on(network)?;
-    released::copy(&released::dir("0.3.0"), &shell.dir.path().join("old"))?;
-    let restore = "causeway init --restore old/backup.toml --mesh-key-file node/mesh.key --dir node";
-    shell.run(&format!("mkdir node; cp old/mesh.key node; {restore}"), 2, "HOST is missing").await?;
-    let (node, _) = shell.start(&format!("{restore} {ip}"), "a-1 runs at").await?;
-    shell.run("causeway policy get", 0, "connections_per_key = 9").await?;
-    shell.stop(node).await
+    Host::new()?.run_within(2 * DEADLINE, async || {
+        let shell = Shell::on_loopback()?;
+        let headscale = VerifyService::start(Vec::new()).await?;
+        released::copy(&released::dir("0.3.0"), &shell.dir.path().join("old"))?;
+        let restore = "causeway init --restore old/backup.toml --mesh-key-file node/mesh.key --dir node";
+        shell.run(&format!("mkdir node; cp old/mesh.key node; {restore}"), 2, "HOST is missing").await?;
+        shell.run(&format!("{restore} 127.0.0.1 --open"), 2, "admits clients in another way").await?;
+        let (node, _) = shell.start(&format!("{restore} 127.0.0.1 --headscale '{}'", headscale.url), "a-1 runs at").await?;
+        shell.run("causeway policy get", 0, "connections_per_key = 9").await?;
+        shell.stop(node).await
+    })
 }
