@@ -28,8 +28,10 @@ impl Source {
     /// The file as it is now, if it parses. Overrides are merged into it, which drops its comments.
     pub(in crate::app) fn text(&self) -> Option<String> {
         let text = config::read(&self.path).ok()?;
-        let (table, _) = config::parse_with_table::<FileConfig>(&self.path, &text, &self.sets).ok()?;
-        Some(if self.sets.is_empty() { text } else { table.to_string() })
+        // These belong to whatever has started the node, such as `causeway init` in the foreground.
+        let sets: Vec<String> = self.sets.iter().filter(|set| !set.starts_with("log.")).cloned().collect();
+        let (table, _) = config::parse_with_table::<FileConfig>(&self.path, &text, &sets).ok()?;
+        Some(if sets.is_empty() { text } else { table.to_string() })
     }
 
     /// Reads everything again. Returns what is to be taken up, with the fields that changed; from then on it is in force.

@@ -27,6 +27,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Starts the line that records which command wrote a configuration.
 const ORIGIN: &str = "# Written by: ";
+const HINT: &str = "# Every key is explained in /usr/share/doc/causeway/examples/causewayd.toml.\n\n";
 
 pub(crate) struct Installation {
     pub(crate) file: PathBuf,
@@ -125,11 +126,7 @@ impl Installation {
         }
         let body = config.to_string();
         let body: String = body.split_inclusive('\n').filter(|line| !line.starts_with(ORIGIN)).collect();
-        let hint = if self.existing.is_none() {
-            "# Every key is explained in /usr/share/doc/causeway/examples/causewayd.toml.\n\n"
-        } else {
-            ""
-        };
+        let hint = if self.existing.is_none() && !body.contains(HINT) { HINT } else { "" };
         let text = format!("{ORIGIN}{origin}\n{hint}{body}");
         check(&text, self.has_left())?;
         Ok(text)
