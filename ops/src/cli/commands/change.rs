@@ -1,6 +1,6 @@
 //! `causeway init` and `causeway join` on a server that has a node already.
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use tokio_util::sync::CancellationToken;
 
 use super::setup::print_proxy_block;
@@ -64,7 +64,8 @@ impl Rerun<'_> {
             "Apply it?"
         };
         if !node.is_confirmed && !stop.run_until_cancelled(prompt::confirm(question)).await.context("interrupted")?? {
-            return Ok(false);
+            // The command that installed the node still starts and checks it.
+            return if is_same_command { Ok(false) } else { Err(anyhow!("nothing was changed").into()) };
         }
         let changed = match change.apply(installation, stop).await {
             Err(failure) if stop.is_cancelled() => return Err(failure),

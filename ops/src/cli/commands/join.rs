@@ -7,6 +7,7 @@ use super::change::Rerun;
 use super::setup::{options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note, one_line};
+use crate::base::prompt;
 use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::token::TokenClient;
@@ -41,7 +42,11 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
             if args.node.dry_run {
                 return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output);
             }
-            let hint = if installation.is_changeable() { "; with --yes, other arguments change it" } else { "" };
+            let hint = if installation.is_changeable() && !prompt::is_interactive() {
+                "; with --yes, other arguments change it"
+            } else {
+                ""
+            };
             note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
         }
     }

@@ -47,9 +47,9 @@ fn only_what_the_arguments_name_changes_in_a_file_of_release_0_3_0() -> anyhow::
             (acme, "a.test --port 9443", 0, "http-01|9443/tcp and 80/tcp", "-domains"),
             (acme, "a.test --dynamic-dns", 0, "-ipv4|+check_addresses", "+ipv4"),
             (acme, "10.90.1.2", 0, "+self_signed|-[tls.acme]", "+listen"),
-            (outdated, "b.test", 0, "+ipv4 = \"10.90.1.9\" # mine|stays self-signed", "-listen"),
+            (outdated, "b.test", 0, "+ipv4 = \"10.90.1.9\" # mine", "-listen"),
             (outdated, "b.test --acme", 0, "http-01", "-listen"),
-            (dynamic, "b.test", 0, "+host_name", "+ipv4"),
+            (dynamic, "b.test", 0, "+host_name|stays self-signed", "+ipv4"),
             (proxied, "b.test --port 444", 0, "+derp_port = 444", "-listen"),
             (proxied, "a.test --acme", 0, "+listen = \"[::]:443\"|-trusted_proxies", "http-01"),
         ] {
@@ -89,7 +89,7 @@ async fn a_new_url_passes_the_lockout_guard_and_the_rest_of_the_policy_stays() -
     server.run(&format!("{moved} --yes"), 1, "the policy was not changed").await?;
     new.allow(Vec::new());
     server.run(&format!("{moved} --dry-run"), 0, "+verify_url").await?;
-    server.run(&format!("echo n | script -qec '{moved}' /dev/null"), 1, "Apply it?").await?;
+    server.run(&format!("echo n | script -qec '{moved}' /dev/null"), 1, "nothing was changed").await?;
     server.run("causeway policy get", 0, "revision = 2").await?;
     server.run(&format!("echo y | script -qec '{moved} --region-name Hesse' /dev/null"), 0, "(Hesse)").await?;
     server.run("causeway policy get | grep '9 # mine'; causeway policy get", 0, &base(&new)).await?;

@@ -92,9 +92,10 @@ pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &s
 /// Without an option, the source changes only between an address and a name.
 fn default_source(config: &Config, old: &Config, origin: &str) -> Certificate {
     let was_chosen = origin.split(' ').any(|word| word == "--self-signed");
+    let is_new_host = !config.has_same_value(old, key::ADVERTISE_HOST_NAME.name);
     match source(old) {
         Certificate::SelfSigned if has_name(config) && !has_name(old) && !was_chosen => Certificate::Automatic,
-        Certificate::SelfSigned if has_name(config) => {
+        Certificate::SelfSigned if has_name(config) && (is_new_host || was_chosen) => {
             note("the certificate stays self-signed; --acme gets one from Let's Encrypt");
             Certificate::SelfSigned
         }
