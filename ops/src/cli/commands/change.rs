@@ -114,7 +114,7 @@ fn preview(change: &Change<'_>) -> String {
     if change.diff.is_empty() {
         return "this node is in the fleet already, and its settings match these arguments".to_owned();
     }
-    let mut text = format!("these arguments change the installed node:\n{}", change.diff.trim_end());
+    let mut text = format!("compared with the installed node:\n{}", change.diff.trim_end());
     if change.may_restart() {
         text += "\nThe node restarts if it cannot reload this, and its clients then reconnect.";
     }

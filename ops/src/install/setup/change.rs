@@ -16,6 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use causeway_proto::checks::Code;
 use causeway_rpc::wire::v1::NodeStatus;
 use serde::Serialize;
 use similar::TextDiff;
@@ -28,7 +29,7 @@ use super::check::{apply_overrides, check};
 use super::init::Admission;
 use super::installation::{Installation, with_origin};
 use super::options::Options;
-use super::verify::{Relay, await_fleet, verify};
+use super::verify::{Relay, await_fleet, verify_expecting};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::api::Operator;
@@ -204,7 +205,9 @@ impl<'a> Change<'a> {
     }
 
     async fn verify(&self, operator: &mut Operator) -> Result<Relay, Failure> {
-        let relay = verify(operator, false, self.request.wait).await?;
+        // The next steps deal with these.
+        let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost];
+        let relay = verify_expecting(operator, false, self.request.wait, &expected).await?;
         if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
             return Err(address::unreachable(&self.new));
         }

@@ -64,10 +64,20 @@ pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str
 
 /// Waits until the connected node works for clients. With `is_closed`, it must refuse a stranger.
 pub(crate) async fn verify(operator: &mut Operator, is_closed: bool, wait: Duration) -> Result<Relay, Failure> {
+    verify_expecting(operator, is_closed, wait, &[]).await
+}
+
+/// As [`verify`], without printing the `expected` warnings.
+pub(super) async fn verify_expecting(
+    operator: &mut Operator,
+    is_closed: bool,
+    wait: Duration,
+    expected: &[Code],
+) -> Result<Relay, Failure> {
     let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal: is_closed, is_strict: false, speed: None };
     let (started, mut news) = (Instant::now(), News::default());
     loop {
-        match attempt(operator, &doctor).await? {
+        match attempt(operator, &doctor, expected).await? {
             Ok(relay) => return Ok(relay),
             Err(why) if started.elapsed() >= wait => return Err(anyhow!("the relay does not pass its checks: {why}").into()),
             Err(why) if started.elapsed() >= QUIET_TIME => drop(news.tell(format!("waiting: {why}"))),
@@ -78,7 +88,7 @@ pub(crate) async fn verify(operator: &mut Operator, is_closed: bool, wait: Durat
 }
 
 /// The inner error says what the node is waiting for.
-async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Relay, String>, Failure> {
+async fn attempt(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) -> Result<Result<Relay, String>, Failure> {
     let (fleet, health) = operator.cluster_health().await?;
     let findings = || health.findings.iter().filter(|finding| finding.node == health.view_of);
     let mut nodes =
@@ -120,7 +130,9 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
     if !(verified || is_behind_nat && fleet.nodes.len() == 1) {
         return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));
     }
-    findings().for_each(|finding| note(&format!("warning: {}", finding.message)));
+    for finding in findings().filter(|finding| expected.iter().all(|code| code.entry().name != finding.code)) {
+        note(&format!("warning: {}", finding.message));
+    }
     if let Some(faults) = proxy_faults {
         note(&format!("warning: {}", faults.text));
     }

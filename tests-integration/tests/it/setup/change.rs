@@ -178,6 +178,7 @@ async fn two_servers_rename_their_region_and_change_their_addresses() -> anyhow:
     let a_ip = renumber(&a, a_ip).await?;
     let _a = a.start(&init(a_ip, "--yes"), VERIFIED).await?;
     b.until("causeway derpmap -o json", 0, &a_ip.to_string()).await?;
+    b.until("causeway status", 0, "2 of 2").await?;
     b.run(&init(b_ip, "--yes"), 0, "its settings match").await?;
     a.until("causeway status", 0, "2 of 2").await.map(drop)
 }

@@ -109,12 +109,15 @@ impl Change<'_> {
             return Ok(format!("{done}{then}"));
         }
         let token = tokens::create_link(operator, &link.network).await?.token;
+        let old_addresses = reach::dialled(&self.old).await;
+        let is_here = link.address.parse().is_ok_and(|address| old_addresses.contains(&address));
+        let place = if is_here { "its server, which shared the old address" } else { &link.address };
         let flag = if link.server == "tailscale" { " --tailscale" } else { "" };
         Ok(format!(
             "The link of network `{}` needs the new address. Run this on {}:\n\n    causeway link {}{flag}\n\nIt keeps its \
              settings.{then} Finally, run `causeway token revoke {}` here.",
             one_line(&link.network),
-            one_line(&link.address),
+            one_line(place),
             tokens::quote(&token),
             one_line(&link.token)
         ))
