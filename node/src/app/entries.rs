@@ -19,6 +19,7 @@ use causeway_proto::derpmap::Node;
 use causeway_rpc::wire::v1;
 use futures::FutureExt;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::host::DerpListener;
@@ -32,13 +33,16 @@ use crate::ingress::stun;
 use crate::server::certificates::selection::Offer;
 use crate::server::certificates::{Fault, ServerCertificate};
 use crate::server::protocol::context::NodeContext;
-use expiry::{Demand, Expiry};
 use file::{File, PREVIOUS_MAX};
 use ports::Ports;
 use previous::Previous;
-use served::Served;
+use served::{Served, Stage};
 
 const TICK: Duration = Duration::from_secs(1);
+/// While there is no previous entry.
+const IDLE_TICK: Duration = Duration::from_secs(5);
+/// Longer than `init` and `join` take to undo a change that fails.
+const NEW_FOR: Duration = Duration::from_secs(600);
 
 pub(super) struct Entries {
     file: File,
@@ -50,6 +54,8 @@ pub(super) struct Entries {
     awaits_order: bool,
     /// The previous entry that is published meanwhile.
     interim: Option<Served>,
+    /// A backup has replaced the keys of `current` with those that clients know.
+    is_provisional: bool,
     ports: Ports,
     certificate: Arc<ServerCertificate>,
     findings: watch::Sender<Vec<Finding>>,
@@ -78,15 +84,25 @@ impl Entries {
             served.certificate.preserve();
             current.own_addresses.extend(&served.own_addresses & &current.addresses());
         }
+        if previous.is_empty() {
+            // An earlier release may have served it.
+            current.stage = Stage::Established;
+        } else if let Some(index) = previous.iter().position(|served| current.covers(&served.entry)) {
+            current.stage = if previous[index].stage == Stage::Established { Stage::Established } else { Stage::New };
+            for newer in previous[..index].iter_mut().filter(|newer| newer.stage == Stage::New) {
+                newer.stage = Stage::Undone;
+            }
+        }
         previous.retain(|served| awaits_order || !current.covers(&served.entry));
         previous.truncate(PREVIOUS_MAX);
         let ports = Ports::bind(&mut previous, &current, doors::stun(config), cancel);
         let mut entries = Self {
             file,
             current,
-            previous: previous.into_iter().map(|served| Previous { served, expiry: Expiry::default(), obstacle: None }).collect(),
+            previous: previous.into_iter().map(Previous::new).collect(),
             awaits_order,
             interim: None,
+            is_provisional: false,
             ports,
             certificate: Arc::clone(certificate),
             findings: watch::Sender::default(),
@@ -105,16 +121,24 @@ impl Entries {
     }
 
     /// The DERP listener must be open, and no ACME order placed yet.
-    pub(super) fn start(mut self, control: &Handles, links: Links, node: &NodeContext) {
+    pub(super) fn start(mut self, control: &Handles, links: Links, keys_restored: CancellationToken, node: &NodeContext) {
         self.save();
         self.ports.serve(node);
-        let run = self.run(control.admin.clone(), control.status.clone(), control.nodes.clone(), links);
+        let run = self.run(control.admin.clone(), control.status.clone(), control.nodes.clone(), links, keys_restored);
         node.tasks.spawn_on(&node.control, node.tasks.cancel.clone().run_until_cancelled_owned(run).map(drop));
     }
 
-    async fn run(mut self, admin: Admin, status: Status, nodes: watch::Receiver<Arc<NodeSet>>, links: Links) {
+    async fn run(
+        mut self,
+        admin: Admin,
+        status: Status,
+        mut nodes: watch::Receiver<Arc<NodeSet>>,
+        links: Links,
+        keys_restored: CancellationToken,
+    ) {
+        let started = Instant::now();
         loop {
-            let Some(record) = nodes.borrow().get(status.own()).map(|own| own.record.clone()) else { return };
+            let Some(record) = nodes.borrow_and_update().get(status.own()).map(|own| own.record.clone()) else { return };
             if self.file.notice_deletion() {
                 self.previous.clear();
                 self.current.own_addresses.clear();
@@ -125,6 +149,9 @@ impl Entries {
                 self.current.entry.cert_name.clone_from(&relay.cert_name);
             }
             self.awaits_order = self.awaits_order && self.certificate.awaits_order(&self.current.entry.host_name, wall_clock());
+            if started.elapsed() >= NEW_FOR {
+                self.current.stage = Stage::Established;
+            }
             self.expire(&links);
             self.update_offers();
             if was_postponed || self.interim.is_some() {
@@ -137,7 +164,12 @@ impl Entries {
             status.set_addresses(&self.working_entries(), has_mesh_address);
             let moved = moved::finding(&self.current).await;
             self.findings.send_replace(moved.into_iter().chain(self.entry_findings(&links)).collect());
-            status.tick(TICK).await;
+            let is_idle = self.previous.is_empty() && !self.awaits_order;
+            tokio::select! {
+                () = status.tick(if is_idle { IDLE_TICK } else { TICK }) => {}
+                Ok(()) = nodes.changed(), if is_idle => {}
+                () = keys_restored.cancelled(), if !self.is_provisional => self.is_provisional = true,
+            }
         }
     }
 
@@ -146,14 +178,10 @@ impl Entries {
             return;
         }
         let current = &self.current;
-        self.previous.retain_mut(|Previous { served, expiry, .. }| {
-            if current.covers(&served.entry) {
-                return false;
-            }
-            let demand = Demand::of(served, current, &links.all(), links.cover_every_network());
-            let is_needed = expiry.advance(demand, TICK, &mut served.idle_hours);
+        self.previous.retain_mut(|previous| {
+            let is_needed = !current.covers(&previous.served.entry) && previous.advance(TICK, current, links);
             if !is_needed {
-                tracing::info!(entry = %served, "retired a previous entry of the DERP map");
+                tracing::info!(entry = %previous.served, "retired a previous entry of the DERP map");
             }
             is_needed
         });
@@ -184,13 +212,14 @@ impl Entries {
         {
             let host_name = current.entry.host_name.clone();
             let addresses = Vec::from_iter(current.own_addresses.clone());
-            offers.insert(0, Offer { host_name, port: listener.port(), addresses, certificate: None });
+            offers
+                .insert(0, Offer { host_name, port: listener.port(), addresses, certificate: None, is_dialled: Arc::default() });
         }
         self.certificate.set_offers(offers);
     }
 
     fn save(&mut self) {
-        let current = (!self.awaits_order).then(|| self.current.clone());
+        let current = (!self.awaits_order && !self.is_provisional).then(|| self.current.clone());
         self.file.save(current, self.previous.iter().map(|previous| previous.served.clone()).collect());
     }
 
@@ -230,5 +259,6 @@ fn configured(config: &Config, bound: &Bound, certificate: &ServerCertificate, e
         certificate: certificate.origin(),
         own_addresses: BTreeSet::new(),
         idle_hours: 0,
+        stage: Stage::New,
     }
 }

@@ -157,7 +157,7 @@ impl Startup<'_> {
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         TokenPort::mount(operator_parts, core.control.mesh_keys.clone(), self.runtimes.control().clone())?;
         if let Some(entries) = core.entries.take() {
-            entries.start(&core.control, links.clone(), &context);
+            entries.start(&core.control, links.clone(), key_files.replaced.clone(), &context);
         }
         aside::add_rejections(&context, links.clone());
         let takeover = Takeover {

@@ -78,7 +78,7 @@ async fn entries_outlast_two_changes_a_crash_and_a_revert_until_the_operator_end
     }
     ensure!(entries[0] == entries[4] && entries[0].cert_name != entries[1].cert_name);
     let (node, current) = server.start("").await?;
-    let said = until_status(&node, "for up to 24 more hours").await?;
+    let said = until_status(&node, "previous entry").await?;
     ensure!(said.matches("also serves its previous entry").count() == 2, "{said}");
 
     fs::remove_file(said.split(' ').find(|word| word.ends_with("entries.json")).context("no file is named")?)?;
@@ -127,4 +127,36 @@ async fn a_port_that_was_turned_off_or_given_to_another_program_is_not_taken_bac
     fs::write(server.dir.path().join("data/entries.json"), "damaged")?;
     let (_node, entry) = server.start(&moved).await?;
     log_in(&entry).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undone_entry_ends_soon_unless_a_client_dials_it() -> anyhow::Result<()> {
+    let server = Server::new()?;
+    server.start("").await?;
+    let (_, undone) = server.start(&server.other_ports()?).await?;
+    let (node, _) = server.start("").await?;
+    ensure!(!until_status(&node, "").await?.contains("previous entry"));
+    server.check(&undone).await?;
+    until_status(&node, "for up to 24 more hours").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_a_new_proxy_the_old_port_stays_open_unless_the_proxy_needs_it() -> anyhow::Result<()> {
+    let server = Server::new()?;
+    let (_, direct) = server.start("").await?;
+    let proxied = |port: u16| {
+        format!(
+            "advertise.derp_port={port} derp.listen={0}:0 derp.plain_http_listen={0}:0 http.trusted_proxies={0}/32",
+            server.ip
+        )
+    };
+    let (node, _) = server.start(&proxied(ports::spare(server.ip)?.port())).await?;
+    server.check(&direct).await?;
+    node.stop().await?;
+
+    let (node, _) = server.start(&proxied(server.derp.port())).await?;
+    until_status(&node, "a proxy with another certificate now has its port").await?;
+    until_status(&node, "provided that the proxy or NAT still forwards it").await?;
+    TcpListener::bind(server.derp)?;
+    Ok(())
 }

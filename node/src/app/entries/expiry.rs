@@ -9,7 +9,7 @@ use super::served::Served;
 use crate::admin::links::{Link, relays};
 
 /// Covers a map that a link had fetched before a change was reverted, and clients that reconnect to their control server.
-pub(super) const MARGIN: Duration = Duration::from_secs(120);
+const MARGIN: Duration = Duration::from_secs(120);
 /// Headscale rereads its map every three hours, but somebody has to edit one that is written by hand.
 pub(super) const IDLE_HOURS_MAX: u8 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -20,7 +20,7 @@ pub(super) enum Demand {
     Held,
     #[default]
     Unknown,
-    /// Every network's control server has a map without it.
+    /// Every network's control server has another entry of this node, or it never reached one.
     Replaced,
 }
 
@@ -28,10 +28,13 @@ impl Demand {
     pub(super) fn of(previous: &Served, current: &Served, links: &[Link], is_every_network_linked: bool) -> Self {
         let is_previous = |held: &Node| previous.covers(held) && !current.covers(held);
         let has_previous = |map: &Option<Arc<DerpMap>>| map.as_deref().is_some_and(|map| relays(map).any(is_previous));
-        let has_current = |link: &Link| link.served.as_deref().is_some_and(|map| relays(map).any(|held| current.covers(held)));
-        if links.iter().any(|link| link.is_alive && (has_previous(&link.served) || has_previous(&link.written))) {
+        let lists_node = |map: &DerpMap| relays(map).any(|held| held.name == current.entry.name);
+        let holds = |link: &Link| has_previous(&link.served) || has_previous(&link.written);
+        if links.iter().any(|link| link.is_alive && holds(link)) {
             Self::Held
-        } else if is_every_network_linked && links.iter().all(|link| has_current(link) && !has_previous(&link.written)) {
+        } else if is_every_network_linked
+            && links.iter().all(|link| link.served.as_deref().is_some_and(lists_node) && !holds(link))
+        {
             Self::Replaced
         } else {
             Self::Unknown

@@ -18,7 +18,7 @@ pub(super) const PREVIOUS_MAX: usize = 8;
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Content {
     version: u32,
-    /// `None` while the configured entry waits for its certificate.
+    /// `None` if the configured entry has no lasting certificate.
     pub(super) current: Option<Served>,
     /// The newest first.
     pub(super) previous: Vec<Served>,

@@ -2,12 +2,16 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding};
 
-use super::expiry::{Demand, Expiry, IDLE_HOURS_MAX, MARGIN};
+use super::expiry::{Demand, Expiry, IDLE_HOURS_MAX};
 use super::ports::Ports;
-use super::served::Served;
+use super::served::{Served, Stage};
+use crate::admin::links::Links;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::server::certificates::ServerCertificate;
 use crate::server::certificates::previous::is_pinned;
@@ -39,11 +43,27 @@ impl Obstacle {
 
 pub(super) struct Previous {
     pub(super) served: Served,
-    pub(super) expiry: Expiry,
+    expiry: Expiry,
+    is_dialled: Arc<AtomicBool>,
     pub(super) obstacle: Option<Obstacle>,
 }
 
 impl Previous {
+    pub(super) fn new(served: Served) -> Self {
+        Self { served, expiry: Expiry::default(), is_dialled: Arc::default(), obstacle: None }
+    }
+
+    /// Returns whether the entry is still needed after `step`.
+    pub(super) fn advance(&mut self, step: Duration, current: &Served, links: &Links) -> bool {
+        let mut demand = Demand::of(&self.served, current, &links.all(), links.cover_every_network());
+        if demand == Demand::Held || self.is_dialled.load(Ordering::Relaxed) {
+            self.served.stage = Stage::Established;
+        } else if self.served.stage == Stage::Undone {
+            demand = Demand::Replaced;
+        }
+        self.expiry.advance(demand, step, &mut self.served.idle_hours)
+    }
+
     /// `None` if a proxy presents the certificate.
     pub(super) fn offer(
         &self,
@@ -69,12 +89,18 @@ impl Previous {
         let listener = served.derp_listener(current).filter(|address| ports.derp.listens_at(*address));
         let listener = listener.ok_or(Obstacle::PortUnavailable)?;
         let addresses = Vec::from_iter(served.own_addresses.clone());
-        let is_dialled = Some(listener.port()) == served.entry.derp_port();
-        if is_dialled && !listener.ip().is_unspecified() && !addresses.is_empty() && !addresses.contains(&listener.ip()) {
+        let is_direct = Some(listener.port()) == served.entry.derp_port();
+        if is_direct && !listener.ip().is_unspecified() && !addresses.is_empty() && !addresses.contains(&listener.ip()) {
             return Err(Obstacle::ListenerNarrowed);
         }
         let host_name = served.entry.host_name.clone();
-        Ok(Some(Offer { host_name, port: listener.port(), addresses, certificate: Some(certificate) }))
+        Ok(Some(Offer {
+            host_name,
+            port: listener.port(),
+            addresses,
+            certificate: Some(certificate),
+            is_dialled: Arc::clone(&self.is_dialled),
+        }))
     }
 
     fn has_port_of_proxy(&self, current: &Served) -> bool {
@@ -93,12 +119,14 @@ impl Previous {
     /// The links' own findings say how to deliver the map.
     pub(super) fn finding(&self, current: &Served, ports: &Ports, file: &Path, is_linked: bool) -> Option<Finding> {
         let served = &self.served;
+        let end = match self.expiry.demand {
+            Demand::Held => "until clients have the new one".to_owned(),
+            Demand::Unknown => format!("for up to {} more hours", IDLE_HOURS_MAX.saturating_sub(served.idle_hours)),
+            Demand::Replaced => return None,
+        };
         let file = file.display();
         let step = if is_linked { "" } else { " Give the control server the new map (`causeway derpmap`)." };
         if let Some(obstacle) = &self.obstacle {
-            if self.expiry.demand == Demand::Replaced {
-                return None;
-            }
             let step = if is_linked && obstacle.stops_links() {
                 " If a link knows no other way to the fleet, run `causeway link` again with a token from `causeway token link`."
             } else {
@@ -112,11 +140,6 @@ impl Previous {
         let has_lost_stun = served.entry.stun_port().is_some()
             && !served.stun_listener(current).is_some_and(|address| ports.stun.listens_at(address));
         let stun = if has_lost_stun { " without STUN" } else { "" };
-        let end = match self.expiry.demand {
-            Demand::Held => "until clients have the new one".to_owned(),
-            Demand::Unknown => format!("for up to {} more hours", IDLE_HOURS_MAX.saturating_sub(served.idle_hours)),
-            Demand::Replaced => format!("for up to {} more minutes, although clients have the new one", MARGIN.as_secs() / 60),
-        };
         let condition =
             if self.depends_on_forwarding(current) { ", provided that the proxy or NAT still forwards it" } else { "" };
         Some(Code::PreviousEntryServed.of_fleet(format!(

@@ -24,6 +24,18 @@ pub(super) struct Served {
     pub(super) own_addresses: BTreeSet<IpAddr>,
     /// For how long it has been a previous entry that no link reports.
     pub(super) idle_hours: u8,
+    pub(super) stage: Stage,
+}
+
+/// How likely it is that an entry has reached clients without a link.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    /// It has been the current one for only a few minutes.
+    New,
+    /// The node returned to an earlier entry while this one was new, and nobody has used it since.
+    Undone,
+    Established,
 }
 
 impl Served {

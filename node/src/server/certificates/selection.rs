@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,13 @@ pub(crate) struct Offer {
     pub(crate) addresses: Vec<IpAddr>,
     /// `None` for the node's current certificate.
     pub(crate) certificate: Option<Arc<CertifiedKey>>,
+    /// Set when a connection is taken for one of this entry's.
+    pub(crate) is_dialled: Arc<AtomicBool>,
+}
+
+struct Candidate {
+    certificate: Arc<CertifiedKey>,
+    is_dialled: Arc<AtomicBool>,
 }
 
 impl Offer {
@@ -63,16 +71,16 @@ pub(super) struct Selection {
 
 impl Selection {
     /// The distinct certificates that such a client may want, the most likely first.
-    fn candidates(&self, server_name: Option<&str>, local: SocketAddr, current: &Arc<CertifiedKey>) -> Vec<Arc<CertifiedKey>> {
+    fn candidates(&self, server_name: Option<&str>, local: SocketAddr, current: &Arc<CertifiedKey>) -> Vec<Candidate> {
         let offers = self.offers.lock();
         let mut ranked: Vec<_> = offers.iter().map(|offer| (offer.mismatch(server_name, local), offer)).collect();
         ranked.retain(|([has_other_name, ..], offer)| !has_other_name || offer.certificate.is_none());
         ranked.sort_by_key(|(mismatch, _)| *mismatch);
-        let mut candidates: Vec<Arc<CertifiedKey>> = Vec::new();
+        let mut candidates: Vec<Candidate> = Vec::new();
         for (_, offer) in ranked {
             let certificate = offer.certificate.as_ref().unwrap_or(current);
-            if candidates.iter().all(|known| known.cert != certificate.cert) {
-                candidates.push(Arc::clone(certificate));
+            if candidates.iter().all(|known| known.certificate.cert != certificate.cert) {
+                candidates.push(Candidate { certificate: Arc::clone(certificate), is_dialled: Arc::clone(&offer.is_dialled) });
             }
         }
         candidates
@@ -153,7 +161,9 @@ impl ResolvesServerCert for Selector {
         if attempt + 1 < candidates.len() {
             self.next_attempt.get_or_init(|| attempt + 1);
         }
-        candidates.into_iter().nth(attempt)
+        let selected = candidates.into_iter().nth(attempt)?;
+        selected.is_dialled.store(true, Ordering::Relaxed);
+        Some(selected.certificate)
     }
 }
 

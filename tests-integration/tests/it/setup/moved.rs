@@ -102,7 +102,8 @@ async fn the_only_voter_and_one_of_three_return_with_a_new_address_and_region_co
     fra.stop(first).await?;
     let new = change_address(&fra, fra_ip).await?;
     let _first = start_edited(&fra, &format!(r#"s/{fra_ip}/{new}/; s/"fra"/"ber"/; s/Frankfurt/Berlin/"#)).await?;
-    let map = nyc.until("causeway status | grep '2 of 2 relays.$'; causeway -o json derpmap", 0, "Berlin").await?;
+    let map =
+        nyc.until("causeway status; causeway status | grep '2 of 2 relays[.]'; causeway -o json derpmap", 0, "Berlin").await?;
     ensure!(map.contains(&new.to_string()) && map.contains("\"ber\""), "{map}");
 
     let _third = sin.start(&join(&fra.run("causeway token join", 0, "").await?, "sin")?, VERIFIED).await?;
