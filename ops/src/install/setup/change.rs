@@ -206,7 +206,7 @@ impl<'a> Change<'a> {
 
     async fn verify(&self, operator: &mut Operator) -> Result<Relay, Failure> {
         // The next steps deal with these.
-        let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost];
+        let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost, Code::PreviousEntryServed];
         let relay = verify_expecting(operator, false, self.request.wait, &expected).await?;
         if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
             return Err(address::unreachable(&self.new));
