@@ -310,6 +310,8 @@ impl networks_server::Networks for NetworksService {
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {
         let network = self.network(&request.get_ref().network)?;
+        // The node that receives a push asks this of all others.
+        self.pushed.note_push(&network);
         self.here(move |service| Ok(Response::new(NamesDigest { digest: service.pushed.digest(&network) }))).await
     }
 }

@@ -5,6 +5,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
@@ -16,20 +17,25 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{Expiry, Machine, Network, Networks, Roster};
+use crate::base::lifecycle::clock::now;
 
 /// The most machines in one list.
 pub(crate) const MACHINES_MAX: usize = 250_000;
+/// A link pushes every 30 s, unless it cannot read Headscale's list.
+const STALE_AFTER: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub(crate) struct PushedNames {
     dir: PathBuf,
     /// The digest of each network's list. The lock also keeps each file and its roster in step.
     digests: Mutex<HashMap<String, Bytes>>,
+    /// When each list was last pushed to the fleet, or else loaded.
+    pushed_at: Mutex<HashMap<String, Instant>>,
 }
 
 impl PushedNames {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { dir: data_dir.join("names"), digests: Mutex::default() }
+        Self { dir: data_dir.join("names"), digests: Mutex::default(), pushed_at: Mutex::default() }
     }
 
     /// Loads the stored names of all networks. Blocks.
@@ -42,6 +48,7 @@ impl PushedNames {
                 Ok((list, digest)) => {
                     network.pushed.replace(roster(&list));
                     digests.insert(network.key.clone(), digest);
+                    self.pushed_at.lock().entry(network.key.clone()).or_insert_with(now);
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
@@ -61,7 +68,17 @@ impl PushedNames {
             network.pushed.replace(roster(list));
             digests.insert(network.key.clone(), digest.clone());
         }
+        self.note_push(network);
         Ok(digest)
+    }
+
+    pub(crate) fn note_push(&self, network: &Network) {
+        self.pushed_at.lock().insert(network.key.clone(), now());
+    }
+
+    /// Whether the network has a list that is too old to show which logins have expired.
+    pub(crate) fn is_stale(&self, network: &Network, now: Instant) -> bool {
+        self.pushed_at.lock().get(&network.key).is_some_and(|at| now > *at + STALE_AFTER)
     }
 
     /// Identifies the stored list; empty if there is none. Blocks.
@@ -90,6 +107,20 @@ fn roster(list: &NameList) -> Roster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_that_nobody_pushes_again_becomes_stale() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let names = PushedNames::new(dir.path());
+        let networks = Networks::default();
+        let network = networks.default_network();
+        let later = now() + 2 * STALE_AFTER;
+        assert!(!names.is_stale(&network, later));
+        names.replace(&network, &NameList::default())?;
+        assert!(!names.is_stale(&network, now()));
+        assert!(names.is_stale(&network, later));
+        Ok(())
+    }
 
     #[test]
     fn the_names_of_each_release_are_loaded() {

@@ -53,7 +53,7 @@ impl Evidence<'_> {
         let message = if has_stopped && !is_followed {
             "No `causeway link` is reporting for its network, so an expiry or a new login may be missing here."
         } else if *self.login == Login::Unknown {
-            "No `causeway link` has reported whether its login has expired."
+            "No `causeway link` has recently reported whether its login has expired."
         } else {
             return None;
         };

@@ -9,7 +9,7 @@ use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 
 use super::NetworksService;
 use crate::admin::usage::LastSeen;
-use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::clock::{now, wall_clock_us};
 use crate::dataplane::networks::{Machine, Network};
 
 fn is_same(typed: &str, name: &str) -> bool {
@@ -109,6 +109,7 @@ impl NetworksService {
     }
 
     fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user, expiry }: &Machine) -> Client {
+        let expiry = if self.pushed.is_stale(network, now()) { None } else { *expiry };
         let key = key.as_bytes().to_vec().into();
         Client {
             machine: Some(networks::Machine {
