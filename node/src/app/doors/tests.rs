@@ -44,7 +44,7 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
     let startup = Startup { file: &file, config: &config, runtimes, tasks, metrics: IngressMetrics::default() };
-    let node = startup.run(listeners, reload).await.expect("started");
+    let node = startup.run(listeners, reload, std::sync::Arc::new(|| None)).await.expect("started");
     (node, pigeons)
 }
 
