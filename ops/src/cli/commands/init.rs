@@ -18,10 +18,16 @@ use crate::operate::tokens::{self, JOIN_USES};
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let admission = admission(args);
     let request = Request { node: options(args.host(), &args.node), admission, wait: args.node.wait };
+    let has_admission = args.headscale.is_some() || args.tailscale || args.open;
+    // As a dry run, so that this mistake creates no directory.
+    if !has_admission && Installation::open(args.node.dir.as_deref(), true).is_ok_and(|found| found.existing.is_none()) {
+        return Err(Failure::Usage(
+            "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
+        ));
+    }
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let origin = origin(args);
     let stop = interrupted()?;
-    let has_admission = args.headscale.is_some() || args.tailscale || args.open;
     let rerun = Rerun {
         args: &args.node,
         node: &request.node,
@@ -32,10 +38,10 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
         return installation.finish(&stop).await;
     }
     if !has_admission {
-        return Err(Failure::Usage(match &installation.existing {
-            None => "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
-            Some(_) if installation.is_changeable() => "nothing was changed: to change the installed node, add --yes".to_owned(),
-            Some(_) => format!("`init` cannot change this node: edit {}, and restart the node", installation.file.display()),
+        return Err(Failure::Usage(if installation.is_changeable() {
+            "nothing was changed: to change the installed node, add --yes".to_owned()
+        } else {
+            format!("`init` cannot change this node: edit {}, and restart the node", installation.file.display())
         }));
     }
     if let Some(config) = installation.existing.clone() {
