@@ -3,8 +3,8 @@
 use causeway_client::probe::reverse_proxy::{CHECK_HEADER, HOST, MISSING_HEADER};
 use causeway_proto::derp::upgrade::RequestHead;
 
+use super::request::without_port;
 use super::response::Response;
-use super::routes::without_port;
 use super::{Port, Site, Visitor};
 
 /// `None` unless the request is such a check, from a trusted proxy. The response repeats nothing that the proxy has added.

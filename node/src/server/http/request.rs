@@ -29,6 +29,13 @@ pub(super) fn path_of(head: &RequestHead) -> Result<String, Response> {
     Err(redirect(307, head, clean.replace('\\', "%5C") + &query))
 }
 
+pub(super) fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
 fn refusal(head: &RequestHead) -> Option<Response> {
     let hosts = head.header_values("Host").count();
     let refused = |status, why| Some(Response::error(status, why).closing());

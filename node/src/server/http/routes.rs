@@ -9,7 +9,7 @@ use causeway_proto::websocket::Handshake;
 use super::config::Home;
 use super::debug::is_loopback;
 use super::reply::{Reply, guarded, page, redirect};
-use super::request::path_of;
+use super::request::{path_of, without_port};
 use super::response::{HTML, Response, TEXT};
 use super::{Port, Site, Visitor, proxy_check};
 use crate::base::telemetry::exporter;
@@ -231,13 +231,6 @@ fn to_https(site: &Site, head: &RequestHead, path: &str) -> Response {
     let query = if head.query.is_empty() { String::new() } else { format!("?{}", head.query) };
     // The parser lets no control character into a request target.
     redirect(302, head, format!("https://{host}{port}{path}{query}"))
-}
-
-pub(super) fn without_port(host: &str) -> &str {
-    match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
-        _ => host,
-    }
 }
 
 fn is_host(host: &str) -> bool {

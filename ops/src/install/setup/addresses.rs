@@ -19,6 +19,10 @@ const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
 
+pub(super) fn published(config: &Config) -> Vec<IpAddr> {
+    [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().filter_map(|family| config.get(family)?.parse().ok()).collect()
+}
+
 pub(super) async fn check_resolves(host: &str) -> Result<(), Failure> {
     if tokio::net::lookup_host((host, 0)).await.is_err() {
         return Err(Failure::Usage(format!(

@@ -81,7 +81,7 @@ impl<'a> Candidate<'a> {
         }
         try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
         if !place.replaces.is_empty() {
-            replace::confirm(self.request, installation, &place).await?;
+            replace::confirm(&self.request.node, self.request.is_dry_run, installation, &place).await?;
             self.wanted.clone_from(&place);
         }
         check_region_id(self.request.node.region_id, &offer)?;

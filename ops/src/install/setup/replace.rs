@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
 use super::installation::Installation;
-use super::join::Request;
+use super::options::Options;
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
 use crate::base::prompt;
@@ -51,18 +51,18 @@ where
 }
 
 /// Fails unless the operator wants this server to take a member's `place`.
-pub(super) async fn confirm(request: &Request, installation: &Installation, place: &Use) -> Result<(), Failure> {
+pub(super) async fn confirm(node: &Options, is_dry_run: bool, installation: &Installation, place: &Use) -> Result<(), Failure> {
     let name = one_line(&place.node);
     let found = format!("node {name} of region {} has this address and port, and is down", one_line(&place.region_code));
-    if let Some(remedy) = contradiction(request, installation, place) {
+    if let Some(remedy) = contradiction(node, installation, place) {
         return Err(Failure::Usage(format!(
             "{found}. To replace it, {remedy}. To join as another node, first run `causeway node evict {name}` on the fleet"
         )));
     }
     let effect = "This server takes its name, its region and its limits in the policy, and the old node is evicted";
-    if request.is_dry_run {
+    if is_dry_run {
         note(&format!("{found}: this server would replace it, once confirmed"));
-    } else if request.node.is_confirmed {
+    } else if node.is_confirmed {
         note(&format!("{found}. {effect}"));
     } else if !prompt::is_interactive() || !prompt::confirm(&format!("{found}. {effect}. Replace it?")).await? {
         return Err(anyhow!("{found}. Nothing was changed. To replace it, with its name, region and limits, add --yes").into());
@@ -71,8 +71,7 @@ pub(super) async fn confirm(request: &Request, installation: &Installation, plac
 }
 
 /// What to change, if the request asks for another name or region than those of `place`.
-fn contradiction(request: &Request, installation: &Installation, place: &Use) -> Option<String> {
-    let node = &request.node;
+fn contradiction(node: &Options, installation: &Installation, place: &Use) -> Option<String> {
     let installed_name = installation.existing.as_ref().and_then(|config| config.get(key::NAME));
     if installed_name.is_some_and(|name| name != place.node) {
         return Some(format!("remove the installed node, which has another name: {}", installation.removal()));

@@ -8,16 +8,9 @@ use causeway_client::probe::{dns, is_own_address};
 use super::reach::Reach;
 use crate::base::failure::Failure;
 use crate::base::output::note;
-use crate::install::config::key::Key;
 use crate::install::config::{Config, key};
-use crate::install::setup::addresses;
+use crate::install::setup::addresses::{self, published};
 use crate::install::setup::options::{Options, PublicPorts, set_host};
-
-const FAMILIES: [Key<String>; 2] = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6];
-
-pub(super) fn published(config: &Config) -> Vec<IpAddr> {
-    FAMILIES.into_iter().filter_map(|family| config.get(family)?.parse().ok()).collect()
-}
 
 /// Whether `--set` gives an address, which is then not tested.
 pub(super) fn is_vouched_for(node: &Options) -> bool {
