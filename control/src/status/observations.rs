@@ -51,7 +51,11 @@ impl Status {
             let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
             let reach = fleet.reach(node);
             let is_running = reach > Reach::Down;
-            let previous = fleet.report_of(node).map(|known| known.condition.previous_entries.clone()).unwrap_or_default();
+            let previous = if node == fleet.own.id() {
+                fleet.reports.previous_entries.lock().clone()
+            } else {
+                fleet.report_of(node).map(|known| known.condition.previous_entries.clone()).unwrap_or_default()
+            };
             Some(ProbeTarget {
                 node,
                 epoch: fleet.epoch_of(node),

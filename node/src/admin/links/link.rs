@@ -84,6 +84,11 @@ impl Link {
         })
     }
 
+    /// Whether the control server has an earlier map that the link cannot identify.
+    pub(crate) fn serves_unknown_map(&self) -> bool {
+        self.served.is_none() && self.record.report.message.delivery() == Delivery::Behind
+    }
+
     /// A machine runs one link for each network, so a later token from the same address ends a silent one.
     pub(super) fn replaces(&self, old: &Self) -> bool {
         self.network.id == old.network.id

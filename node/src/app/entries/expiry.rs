@@ -29,7 +29,7 @@ impl Demand {
         let is_previous = |held: &Node| previous.covers(held) && !current.covers(held);
         let has_previous = |map: &Option<Arc<DerpMap>>| map.as_deref().is_some_and(|map| relays(map).any(is_previous));
         let lists_node = |map: &DerpMap| relays(map).any(|held| held.name == current.entry.name);
-        let holds = |link: &Link| has_previous(&link.served) || has_previous(&link.written);
+        let holds = |link: &Link| has_previous(&link.served) || has_previous(&link.written) || link.serves_unknown_map();
         if links.iter().any(|link| link.is_alive && holds(link)) {
             Self::Held
         } else if is_every_network_linked

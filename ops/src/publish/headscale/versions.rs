@@ -37,7 +37,7 @@ impl Versions {
                 if let Some(entry) = known.find(|known| known.name == shown.name && visible(known) == *shown) {
                     let empty = || Region { nodes: Vec::new(), ..file.regions.get(id).unwrap_or(region).clone() };
                     served.regions.entry(*id).or_insert_with(empty).nodes.push(without_suffix(entry));
-                } else if nodes(file).any(|ours| ours.host_name == shown.host_name && ours.derp_port() == shown.derp_port()) {
+                } else if nodes(file).any(|ours| may_be_version_of(shown, ours)) {
                     is_complete = false;
                 }
             }
@@ -50,6 +50,12 @@ impl Versions {
             });
         if is_current { (Delivery::Current, Some(served)) } else { (Delivery::Behind, is_complete.then_some(served)) }
     }
+}
+
+/// A node keeps its name when its address changes, and a reinstalled server keeps its address.
+fn may_be_version_of(shown: &Node, ours: &Node) -> bool {
+    without_suffix(shown).name == without_suffix(ours).name
+        || (ours.host_name == shown.host_name && ours.derp_port() == shown.derp_port())
 }
 
 /// Names the entries of `map` so that the page can tell them from their earlier versions in `file` and `page`.
@@ -94,6 +100,12 @@ mod tests {
             let found = Versions::default().delivery(&map(file), &map(page));
             assert_eq!((found.0, found.1.as_ref().map(entries)), (delivery, Some(served.to_owned())), "{file}; {page}");
         }
+    }
+
+    #[test]
+    fn a_restarted_link_does_not_take_a_previous_port_for_another_relay() {
+        let file = changed(&map("a"), |node| Node { derp_port: 9443, ..node.clone() });
+        assert_eq!(Versions::default().delivery(&file, &map("a")), (Delivery::Behind, None));
     }
 
     #[test]
