@@ -169,7 +169,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
         if !explains_probes {
             findings.extend_from_slice(&probed.findings);
         }
-        moved::explain(&mut findings, &probed, has_other_address && !evidence.is_leased);
+        moved::explain(&mut findings, &probed, has_other_address && !evidence.is_leased, evidence.is_alone);
     }
 
     let admission = admission(evidence);

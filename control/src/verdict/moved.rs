@@ -22,7 +22,7 @@ pub fn readdress_step(host_name: &str, new: &str) -> String {
 
 /// Lets a node's report of a lost address replace the findings that follow from it. The report takes their severity, so it
 /// changes no verdict. `is_named_by_link`: the finding about its mesh link has both addresses already.
-pub(super) fn explain(findings: &mut Vec<Finding>, probed: &Probed, is_named_by_link: bool) {
+pub(super) fn explain(findings: &mut Vec<Finding>, probed: &Probed, is_named_by_link: bool, is_alone: bool) {
     let Some(mut report) = findings.extract_if(.., |finding| finding.code == Code::AddressChanged).last() else { return };
     let follows = |finding: &mut Finding| match finding.code {
         Code::AddressOutdated | Code::AddressUnreachable | Code::StunUnanswered => true,
@@ -30,8 +30,8 @@ pub(super) fn explain(findings: &mut Vec<Finding>, probed: &Probed, is_named_by_
         _ => !probed.is_verified && probed.findings.contains(finding),
     };
     let worst = findings.extract_if(.., follows).map(|finding| finding.severity).min();
-    // A NAT in front of the node may have the address now.
-    if is_named_by_link || (worst.is_none() && probed.is_verified) {
+    // A NAT in front of the node may have the address now. The only node's last probe may be older than its report.
+    if is_named_by_link || (worst.is_none() && probed.is_verified && !is_alone) {
         return;
     }
     report.severity = worst.unwrap_or(report.severity);

@@ -312,5 +312,7 @@ fn a_lost_address_replaces_the_failed_probes_and_is_not_reported_while_they_pass
     let unreachable = moved(fails(TARGET, Proof::Port, Passed::Here));
     assert_eq!(outcome(&unreachable), (Failing, Service::Doubtful, 1));
     assert_eq!(judge(&unreachable).findings[0].code, Code::AddressChanged);
-    assert_eq!(outcome(&moved(passes(TARGET))), (Verified, Service::Usable, 0));
+    let reached = || moved(passes(TARGET + 1));
+    assert_eq!(outcome(&Evidence { is_alone: false, ..reached() }), (Verified, Service::Usable, 0));
+    assert_eq!(judge(&Evidence { is_alone: true, ..reached() }).findings[0].code, Code::AddressChanged);
 }

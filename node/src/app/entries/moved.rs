@@ -1,15 +1,25 @@
 //! Notices that the machine has lost an address that the node advertises (`addresses.md`).
 
+use std::time::Duration;
+
 use causeway_client::is_private;
 use causeway_client::probe::{dns, udp_socket_to};
 use causeway_control::readdress_step;
 use causeway_proto::checks::{Code, Finding};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::served::Served;
 
-/// The verdict drops this finding if probes still reach the node, as they do through a NAT.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A NAT may have the address now. This checks that with a connection, and the verdict with the probes of other nodes.
 pub(super) async fn finding(current: &Served) -> Option<Finding> {
     let lost = current.lost_address()?;
+    let dialled = timeout(DIAL_TIMEOUT, TcpStream::connect((lost, current.entry.derp_port()?))).await;
+    if matches!(dialled, Ok(Ok(_))) {
+        return None;
+    }
     // Without a route the network is down, which is another fault.
     let source = udp_socket_to((lost, 9).into()).await?.local_addr().ok()?.ip();
     let is_successor = dns::is_publishable(source) && is_private(source) == is_private(lost);

@@ -99,7 +99,7 @@ pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
     // A new address may explain the other failures, and a lost quorum follows from them.
     groups.sort_by_key(|group| {
         let code = Code::named(&group[0].code);
-        (group[0].severity != Severity::Failure.name(), code != Some(Code::AddressChanged), code == Some(Code::NoQuorum))
+        (code != Some(Code::AddressChanged), group[0].severity != Severity::Failure.name(), code == Some(Code::NoQuorum))
     });
     groups.iter().map(|group| merge(group)).collect()
 }
