@@ -220,6 +220,7 @@ impl TokenPort {
         let running = || fleet.nodes.iter().filter(|node| node.heard).filter_map(|node| node.node.as_ref());
         Ok(Offer {
             region: running()
+                .chain(fleet.nodes.iter().filter_map(|node| node.node.as_ref()))
                 .filter_map(|node| node.region.clone())
                 .chain(former_region)
                 .find(|region| region.id == place.region_id),
