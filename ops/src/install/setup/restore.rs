@@ -14,6 +14,7 @@ use causeway_rpc::wire::v1::NodeRecord;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
+use super::change::listener::check_files;
 use super::change::policy::update_admission;
 use super::init::Admission;
 use super::installation::Installation;
@@ -136,6 +137,7 @@ impl<'a> Rebuild<'a> {
             admission.policy()?;
         }
         let mut config = config::rebuild(&self.name, &self.server, node).await?;
+        check_files(&self.server.config.parse().unwrap_or_default(), &config, installation).await?;
         if self.backup.has_policy() || admission.is_some() {
             require_policy(&mut config, true);
         } else if self.server.config.is_empty() || config.get(key::ADMISSION_REQUIRE_POLICY) == Some(true) {

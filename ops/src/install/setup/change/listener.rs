@@ -125,7 +125,7 @@ fn remove_source(config: &mut Config, present: &Certificate) {
 }
 
 /// Checks what `causewayd --check` does not: that the certificate is for the host, and that the service can read its files.
-pub(super) async fn check_files(old: &Config, new: &Config, installation: &Installation) -> Result<(), Failure> {
+pub(crate) async fn check_files(old: &Config, new: &Config, installation: &Installation) -> Result<(), Failure> {
     let Certificate::Files { cert_file, key_file } = source(new) else { return Ok(()) };
     let are_new = source(old) != source(new);
     let host = new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
