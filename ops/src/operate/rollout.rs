@@ -3,6 +3,7 @@
 //! What is done is seen in the fleet itself: each node says which release it runs, and its lease says why it is away. So a rollout that was
 //! killed goes on where it stopped.
 
+mod downgrade;
 mod gate;
 mod lock;
 mod method;
@@ -132,8 +133,11 @@ pub(crate) async fn run_with(
     let names = Names::fetch(&mut operator).await?;
     let only = args.only.iter().map(|node| names.id_of(node));
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
+    let (status, health) = operator.cluster_health().await?;
+    if let Some(warning) = downgrade::warning(&health, &rollout.to) {
+        note(&warning);
+    }
     if args.dry_run {
-        let status = operator.cluster_status().await?;
         rollout.check_names(&status)?;
         return Ok(output.list(&rollout.order(&status), |nodes| {
             Table::of(["NODE", "REGION", "RAFT", "VERSION"], nodes, |node| {
@@ -240,7 +244,10 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
                 // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.
                 Some(next) if status.healthy || !self.replaced.contains(&next.name) => {
                     match gate::turn(&status, &next, &self.rollout.to, tolerates_faults) {
-                        Ok(turn) => return Ok(Some((next, turn))),
+                        Ok(turn) => match downgrade::obstacle(&status, &next.name, &self.rollout.to) {
+                            Some(obstacle) if !self.args.even_if_crowded => obstacle,
+                            _ => return Ok(Some((next, turn))),
+                        },
                         Err(obstacle) => obstacle,
                     }
                 }
