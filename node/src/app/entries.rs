@@ -50,8 +50,8 @@ pub(super) struct Entries {
     current: Served,
     /// The newest first.
     previous: Vec<Previous>,
-    /// `current` has had no certificate since the start.
-    awaits_order: bool,
+    /// `current` has had no certificate, or an untested proxy, since the start.
+    is_pending: bool,
     /// The previous entry that is published meanwhile.
     interim: Option<Served>,
     /// A backup has replaced the keys of `current` with those that clients know.
@@ -77,8 +77,8 @@ impl Entries {
             return None;
         }
         let mut current = configured(config, bound, certificate, derp_map_entry(record)?);
-        let awaits_order = certificate.awaits_order(&current.entry.host_name, wall_clock());
         let (file, stored) = File::open(&config.node.data_dir);
+        let is_pending = is_pending(&current, certificate, &file);
         let mut previous: Vec<Served> = stored.current.into_iter().chain(stored.previous).collect();
         for served in &mut previous {
             served.certificate.preserve();
@@ -93,14 +93,14 @@ impl Entries {
                 newer.stage = Stage::Undone;
             }
         }
-        previous.retain(|served| awaits_order || !current.covers(&served.entry));
+        previous.retain(|served| is_pending || !current.covers(&served.entry));
         previous.truncate(PREVIOUS_MAX);
         let ports = Ports::bind(&mut previous, &current, doors::stun(config), cancel);
         let mut entries = Self {
             file,
             current,
             previous: previous.into_iter().map(Previous::new).collect(),
-            awaits_order,
+            is_pending,
             interim: None,
             is_provisional: false,
             ports,
@@ -148,7 +148,7 @@ impl Entries {
                 // The pin follows the certificate's file.
                 self.current.entry.cert_name.clone_from(&relay.cert_name);
             }
-            self.awaits_order = self.awaits_order && self.certificate.awaits_order(&self.current.entry.host_name, wall_clock());
+            self.is_pending = self.is_pending && is_pending(&self.current, &self.certificate, &self.file);
             if started.elapsed() >= NEW_FOR {
                 self.current.stage = Stage::Established;
             }
@@ -164,7 +164,7 @@ impl Entries {
             status.set_addresses(&self.working_entries(), has_mesh_address);
             let moved = moved::finding(&self.current).await;
             self.findings.send_replace(moved.into_iter().chain(self.entry_findings(&links)).collect());
-            let is_idle = self.previous.is_empty() && !self.awaits_order;
+            let is_idle = self.previous.is_empty() && !self.is_pending;
             tokio::select! {
                 () = status.tick(if is_idle { IDLE_TICK } else { TICK }) => {}
                 Ok(()) = nodes.changed(), if is_idle => {}
@@ -174,7 +174,7 @@ impl Entries {
     }
 
     fn expire(&mut self, links: &Links) {
-        if self.awaits_order {
+        if self.is_pending {
             return;
         }
         let current = &self.current;
@@ -197,7 +197,7 @@ impl Entries {
             previous.obstacle = None;
             match previous.offer(current, &self.ports, &self.certificate) {
                 Ok(Some(offer)) => {
-                    if self.awaits_order && offers.is_empty() {
+                    if self.is_pending && offers.is_empty() {
                         self.interim = Some(previous.served.clone());
                     }
                     offers.push(offer);
@@ -207,7 +207,7 @@ impl Entries {
             }
         }
         if !offers.is_empty()
-            && !self.awaits_order
+            && !self.is_pending
             && let Some(listener) = current.derp
         {
             let host_name = current.entry.host_name.clone();
@@ -219,7 +219,7 @@ impl Entries {
     }
 
     fn save(&mut self) {
-        let current = (!self.awaits_order && !self.is_provisional).then(|| self.current.clone());
+        let current = (!self.is_pending && !self.is_provisional).then(|| self.current.clone());
         self.file.save(current, self.previous.iter().map(|previous| previous.served.clone()).collect());
     }
 
@@ -230,7 +230,7 @@ impl Entries {
     }
 
     fn entry_findings(&self, links: &Links) -> Vec<Finding> {
-        if self.awaits_order {
+        if self.is_pending {
             return Vec::from_iter(self.postponement());
         }
         let finding =
@@ -240,12 +240,20 @@ impl Entries {
 
     fn postponement(&self) -> Option<Finding> {
         let interim = self.interim.as_ref()?;
-        let fault = Fault::Pending { problem: self.certificate.order_problem() };
+        let fault = if self.file.is_proxy_on_trial() {
+            "its proxy has not passed the test yet".to_owned()
+        } else {
+            Fault::Pending { problem: self.certificate.order_problem() }.to_string()
+        };
         Some(Code::EntryPostponed.of_fleet(format!(
             "clients keep using its previous entry ({interim}) instead of the new one ({}), because {fault}",
             self.current
         )))
     }
+}
+
+fn is_pending(current: &Served, certificate: &ServerCertificate, file: &File) -> bool {
+    certificate.awaits_order(&current.entry.host_name, wall_clock()) || (current.has_proxy && file.is_proxy_on_trial())
 }
 
 fn configured(config: &Config, bound: &Bound, certificate: &ServerCertificate, entry: Node) -> Served {

@@ -9,6 +9,8 @@ pub const CHECK_HEADER: &str = "Causeway-Proxy-Check";
 pub const MISSING_HEADER: &str = "Causeway-Proxy-Missing";
 /// The only part that clients can do without.
 pub const HOST: &str = "Host";
+/// In a node's data directory. While a command holds a lock on it, the node keeps its previous entry in the DERP map.
+pub const LOCK_FILE: &str = "proxy-check.lock";
 
 /// What became of a request.
 #[derive(Debug)]

@@ -1,8 +1,10 @@
 //! The file in which the node remembers its entries. A lost or damaged one stops nothing.
 
+use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use causeway_client::probe::reverse_proxy::LOCK_FILE;
 use causeway_control::on_disk;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
@@ -41,6 +43,12 @@ impl File {
         }
         let saved = read.ok();
         (Self { path, saved: saved.clone(), is_failing: false }, saved.unwrap_or_default())
+    }
+
+    /// Whether `init` or `join` is testing the proxy of the configured entry.
+    pub(super) fn is_proxy_on_trial(&self) -> bool {
+        let lock = input::open(self.path.with_file_name(LOCK_FILE), input::SMALL);
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// True once for each deletion.

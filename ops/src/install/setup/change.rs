@@ -9,6 +9,7 @@ pub(super) mod listener;
 mod maintenance;
 mod next_steps;
 pub(super) mod policy;
+mod proxy_trial;
 pub(super) mod reach;
 mod region;
 
@@ -23,6 +24,7 @@ use similar::TextDiff;
 use tokio_util::sync::CancellationToken;
 
 use self::policy::PolicyChange;
+use self::proxy_trial::{ProxyTrial, await_proxy};
 use self::reach::Reach;
 use super::advice;
 use super::check::{apply_overrides, check};
@@ -75,6 +77,8 @@ pub(crate) struct Change<'a> {
     /// Only a new address leads here, so the old configuration is of no use.
     has_moved: bool,
     stage: Stage,
+    /// After a failure, it lasts until the change is undone.
+    proxy_trial: Option<ProxyTrial>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,7 +131,7 @@ impl<'a> Change<'a> {
         } else if request.admission.is_some() && !request.repeats_admission {
             diff += "The policy is compared with the arguments once the node runs and has a quorum.\n";
         }
-        Ok(Self { request, old, new, diff, before, policy, was_reachable, has_moved, stage: Stage::Untouched })
+        Ok(Self { request, old, new, diff, before, policy, was_reachable, has_moved, stage: Stage::Untouched, proxy_trial: None })
     }
 
     /// Whether more than the region's display name changes in the configuration.
@@ -178,11 +182,18 @@ impl<'a> Change<'a> {
             // The file may have an edit that the running node has not applied.
             check(&self.new.to_string(), false)?;
             unless_stopped(stop, self.await_turn(installation)).await?;
+            if listener::is_proxied(&self.new) && !listener::is_proxied(&self.old) {
+                self.proxy_trial = Some(ProxyTrial::begin(installation)?);
+            }
             installation.take_over().await?;
             self.stage = Stage::Restarting;
             note(if self.before.is_some() { "restarting the node" } else { "starting the node" });
             installation.restart().await?;
             self.stage = Stage::Restarted;
+        }
+        if self.proxy_trial.is_some() {
+            unless_stopped(stop, await_proxy(&self.new, self.request.wait)).await?;
+            self.proxy_trial = None;
         }
         let mut operator = installation.start().await?;
         unless_stopped(stop, await_fleet(&mut operator, |_| true)).await?;

@@ -69,7 +69,7 @@ pub(super) async fn faults(client: &ClientBuilder, relay: &RelayEndpoint) -> Opt
 }
 
 /// Dials as clients do. Behind a NAT that may fail, so loopback comes next.
-async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Endpoint> {
+pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Endpoint> {
     // The map pins only the node's own certificate.
     if !relay.cert_name.is_empty() {
         return None;

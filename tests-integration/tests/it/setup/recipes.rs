@@ -84,6 +84,23 @@ async fn the_block_for_caddy_precedes_a_catch_all() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_map_changes_only_once_a_new_proxy_has_passed() -> anyhow::Result<()> {
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let Some(mut fra) = Proxied::new(network, "nginx").await? else { return Ok(()) };
+    fra.serve_without(&["X-Forwarded-For"]).await?;
+    let _direct = fra.shell.start(&format!("{CAUSEWAY} init {} --open --dir node", fra.ip), "foreground").await?;
+    let _change = fra.shell.start(&format!("{} --port 443 --yes", fra.init), "does not send X-Forwarded-For").await?;
+    fra.shell.until("causeway status", 1, "its proxy has not passed").await?;
+    fra.shell.run("causeway derpmap -o json | grep -A 9 sha256-raw", 0, "8443").await?;
+    fra.serve_without(&[]).await?;
+    fra.shell.until("cat log", 0, VERIFIED).await?;
+    fra.shell.run("! causeway derpmap -o json | grep -e ' 8443' -e sha256-raw", 0, "").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_part_that_nginx_lacks_is_named() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
