@@ -69,7 +69,12 @@ impl MapPin {
             return None;
         }
         let marker = config.node.data_dir.join(MARKER);
-        let proxy = may_be_hidden.then(|| Proxy { passes_tls: marker.exists(), marker, listener: bound.derp.ip() });
+        let proxy = may_be_hidden.then(|| Proxy {
+            passes_tls: marker.exists(),
+            marker,
+            listener: bound.derp.ip(),
+            port: advertise.derp_port.unwrap_or_else(|| bound.derp.port()),
+        });
         let mut pin = Self { certificate: Arc::clone(certificate), proxy, published: None };
         pin.published = pin.wanted();
         Some(pin)
@@ -93,6 +98,7 @@ impl MapPin {
         loop {
             let advertised = own_endpoint(&nodes.borrow());
             if let (Some(proxy), Some(advertised)) = (&mut self.proxy, advertised)
+                && advertised.port == proxy.port
                 && self.certificate.pin_if_self_signed().is_some()
             {
                 proxy.observe(advertised, &self.certificate).await;
@@ -123,6 +129,8 @@ struct Proxy {
     marker: PathBuf,
     /// The address of `derp.listen`.
     listener: IpAddr,
+    /// The configured one. The map may still have a previous entry, which bypasses the proxy.
+    port: u16,
 }
 
 impl Proxy {
