@@ -115,10 +115,10 @@ mod tests {
         let networks = Networks::default();
         let network = networks.default_network();
         let later = now() + 2 * STALE_AFTER;
-        assert!(!names.is_stale(&network, later));
-        names.replace(&network, &NameList::default())?;
-        assert!(!names.is_stale(&network, now()));
-        assert!(names.is_stale(&network, later));
+        assert!(!names.is_stale(network, later));
+        names.replace(network, &NameList::default())?;
+        assert!(!names.is_stale(network, now()));
+        assert!(names.is_stale(network, later));
         Ok(())
     }
 

@@ -26,7 +26,7 @@ pub(super) enum Reply {
     Answered,
     /// Clients move on by themselves, or the probe could not be made.
     Refused,
-    /// This includes an error from the node's reverse proxy: a client tries no other entry once a port has accepted it.
+    /// This includes a wrong pin, and an error from the node's reverse proxy: a client tries no other entry once a port has accepted it.
     None,
 }
 
@@ -79,7 +79,12 @@ impl Target {
 
     async fn probe_https(&self) -> Reply {
         let Ok(client) = doctor::client(None) else { return Reply::Refused };
-        let (client, server) = probe::without_verification(&client, &self.server);
+        // Clients may trust a CA that this machine does not, but they all reject a wrong pin.
+        let (client, server) = if probe::needs_trusted_ca(&self.server) {
+            probe::without_verification(&client, &self.server)
+        } else {
+            (client, self.server.clone())
+        };
         match probe::get(&client, &server, "/derp/probe", &server.name).await {
             Ok((..500, _)) => Reply::Answered,
             Err(MapError::Connect { source, .. }) => match probe::classify(&source, &server) {
