@@ -203,6 +203,10 @@ impl Fleet {
         let has_successor =
             nodes.iter().any(|other| other.record.name == node.record.name && self.reach(other.id()) == Reach::Direct);
         let remedy = match self.view.transits(id).first() {
+            _ if has_successor && self.is_majority_down() => {
+                "another node has its name. If it has lost its data and no other voter can be started, run `causeway raft recover \
+                 --accept-loss` on a node that still has its own".to_owned()
+            }
             _ if has_successor => {
                 format!("another node has its name. If its machine was rebuilt, evict the old one (`causeway node evict {id}`)")
             }

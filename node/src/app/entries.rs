@@ -241,7 +241,7 @@ impl Entries {
     fn postponement(&self) -> Option<Finding> {
         let interim = self.interim.as_ref()?;
         let fault = if self.file.is_proxy_on_trial() {
-            "its proxy has not passed the test yet".to_owned()
+            "its proxy has not passed yet: see the output of `causeway init` or `causeway join`".to_owned()
         } else {
             Fault::Pending { problem: self.certificate.order_problem() }.to_string()
         };

@@ -30,7 +30,7 @@ catalogue! {
     // What nodes know of themselves and of each other.
     NoFleet, "no_fleet", Failure,
         "the node is in no fleet",
-        "run `causeway cluster init` once, or give the node reachable seeds of an existing fleet";
+        "give the node reachable seeds, or resolve what its fleet reports; only for a new fleet, run `causeway cluster init` once";
     NoQuorum, "no_quorum", Failure,
         "Raft has no leader, so membership, settings and the DERP map are frozen; nodes keep relaying",
         "start or repair the voters; if they are gone permanently, run `causeway raft recover`";
@@ -260,6 +260,6 @@ catalogue! {
         "a node cannot serve its previous entry, which clients may still hold",
         "let clients get the new map; a link that knows no other node needs a token from `causeway token link`";
     EntryPostponed, "entry_postponed", Failure,
-        "a node's new entry has no ACME certificate yet, so the previous one stays in the map",
+        "a node's new entry has no ACME certificate or tested proxy yet, so the previous one stays in the map",
         "if this lasts, check that the name resolves to the node and that the challenge's port is open, or revert the change";
 }

@@ -11,6 +11,11 @@ pub(super) async fn check_not_isolated(parts: &OperatorParts, node: &str) -> Res
     let is_connected = |id: NodeId| id == parts.status.own() || parts.view.hears(id);
     let Some(id) = parts.admin.find(node).ok().filter(|id| !is_connected(*id)) else { return Ok(()) };
     let (nodes, unusable) = (parts.nodes.borrow().clone(), parts.status.unusable_nodes());
+    let address = nodes.get(id).map(|entry| &entry.record.mesh_addr);
+    if nodes.iter().any(|other| is_connected(other.id()) && Some(&other.record.mesh_addr) == address) {
+        // Its successor runs on its server.
+        return Ok(());
+    }
     let region = nodes.get(id).map(|entry| entry.region_id());
     let (near, far): (Vec<_>, Vec<_>) =
         nodes.iter().filter(|other| is_connected(other.id())).partition(|other| Some(other.region_id()) == region);

@@ -65,6 +65,9 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
         }),
         // Only a lag behind a broken link is a warning.
         Some(Code::RaftFault) => is_warning,
+        Some(Code::PolicyMissing) => {
+            has(all, &finding.node, Code::NodeNotSynced) || all.iter().any(|other| other.code == Code::NoFleet.entry().name)
+        }
         Some(Code::NodeNotSynced) => has(all, "", Code::FleetSplit),
         Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code == Code::LinkDown.entry().name),
         _ => false,
