@@ -6,7 +6,9 @@ use clap::Parser;
 
 use crate::base::{quote, text};
 use crate::cli::args;
+use crate::install::config::{Config, key};
 use crate::install::machine::spec::NodeWanted;
+use crate::install::setup::change::comments;
 use crate::install::{derper, guard, local};
 use crate::operate::{backup, policy};
 use crate::publish::{headscale, tailscale};
@@ -14,6 +16,7 @@ use crate::publish::{headscale, tailscale};
 pub const TARGETS: &[(&str, Target)] = &[
     ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
     ("backup_file", |data| drop(backup::Backup::parse(&String::from_utf8_lossy(data)))),
+    ("config_comments", |data| config_comments(&String::from_utf8_lossy(data))),
     ("derper_command", |data| drop(derper::Flags::parse(&[String::from_utf8_lossy(data).into_owned()]))),
     ("headscale_config", |data| headscale_config(&String::from_utf8_lossy(data))),
     ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),
@@ -22,6 +25,13 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
     ("units", causeway_proto::testing::fuzz::units),
 ];
+
+fn config_comments(text: &str) {
+    let Ok(old) = text.parse::<Config>() else { return };
+    let mut new = old.clone();
+    new.set(key::NAME, "new");
+    assert_eq!(comments::keep(&old, new).get(key::NAME).as_deref(), Some("new"));
+}
 
 fn headscale_config(text: &str) {
     let file = std::path::Path::new("config.yaml");

@@ -4,7 +4,7 @@
 //! touches the data directory: a member must not forget its votes or its log.
 
 mod address;
-mod comments;
+pub(crate) mod comments;
 pub(super) mod listener;
 mod maintenance;
 mod next_steps;

@@ -18,7 +18,7 @@ const GENERATED: [&str; 9] = [
 ];
 
 /// A comment stays behind its key, or else gets a line of its own.
-pub(super) fn keep(old: &Config, new: Config) -> Config {
+pub(crate) fn keep(old: &Config, new: Config) -> Config {
     let old_text = old.to_string();
     let new_text = new.to_string();
     let old_lines: Vec<&str> = old_text.lines().collect();
