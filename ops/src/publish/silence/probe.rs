@@ -95,3 +95,41 @@ impl Target {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use sha2::{Digest, Sha256};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wrong_pin_is_no_reply_unlike_an_unknown_ca() -> anyhow::Result<()> {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], own.signing_key.into())?;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let entry =
+            Node { host_name: "127.0.0.1".to_owned(), derp_port: listener.local_addr()?.port().into(), ..Node::default() };
+        let pin = |der: &[u8]| format!("sha256-raw:{:x}", Sha256::digest(der));
+        for (cert_name, expected) in
+            [(pin(own.cert.der()), Reply::Answered), (pin(b"lost"), Reply::None), (String::new(), Reply::Answered)]
+        {
+            let target = Target::new(&Node { cert_name, ..entry.clone() }).expect("a relay");
+            let serve = async {
+                let mut stream = acceptor.accept(listener.accept().await?.0).await?;
+                stream.read_u8().await?;
+                stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await?;
+                stream.shutdown().await.map(|()| stream)
+            };
+            assert_eq!(tokio::join!(target.probe_https(), serve).0, expected);
+        }
+        Ok(())
+    }
+}
