@@ -78,7 +78,11 @@ async fn entries_outlast_two_changes_a_crash_and_a_revert_until_the_operator_end
     }
     ensure!(entries[0] == entries[4] && entries[0].cert_name != entries[1].cert_name);
     let (node, current) = server.start("").await?;
-    let said = until_status(&node, "previous entry").await?;
+    for entry in &entries {
+        server.check(entry).await?;
+    }
+    until_status(&node, "previous entry (a.test").await?;
+    let said = until_status(&node, "previous entry (b.test").await?;
     ensure!(said.matches("also serves its previous entry").count() == 2, "{said}");
 
     fs::remove_file(said.split(' ').find(|word| word.ends_with("entries.json")).context("no file is named")?)?;

@@ -167,5 +167,5 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port_and_lost_p
     wait_two_rounds(&cluster).await?;
     ensure!(refused().await? < 2.0, "a prober was refused during the rotation");
     // Nodes try the next key on each other before all have it.
-    cluster.finish(&NODES, &Expected::default().line("wrong mesh key")).await
+    cluster.finish(&NODES, &Expected::default().line("wrong mesh key").line("previous_entry_served")).await
 }

@@ -229,9 +229,9 @@ async fn a_bad_rollout_stops_at_the_first_node_which_leaves_the_map_until_it_is_
     cluster.reconfigure(broken[0], &[&published_port(&cluster, broken[0], true)?])?;
     let (succeeded, said) = roll_out(&cluster, &old, "60s").await?;
     ensure!(succeeded && said.matches("installing").count() == 1, "{said}");
-    wait_verdicts(&cluster, &[Verdict::Verified; 3], &[]).await?;
+    wait_verdicts(&cluster, &[Verdict::Verified; 3], &["previous_entry_served"]).await?;
     wait_shown(&cluster, &nodes, "901: a-1 a-2 a-3").await?;
-    cluster.finish(&nodes, &Expected::default()).await
+    cluster.finish(&nodes, &Expected::default().line("previous_entry_served")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,7 +97,7 @@ async fn a_lone_node_that_has_moved_reports_its_dead_link_until_that_is_replaced
     get_map(&link, OLD, Some(&current_report(&link, OLD, 100).await?)).await?;
     fra.stop(node).await?;
 
-    fra.run(&format!("sed -i s/:{OLD}/:{NEW}/ node/causewayd.toml"), 0, "").await?;
+    fra.run(&format!("sed -i s/:{OLD}/:{NEW}/ node/causewayd.toml; rm node/data/entries.json"), 0, "").await?;
     let (node, _) = fra.start(NODE, "serving").await?;
     let status = fra.until("causeway status", 0, "systemctl status causeway-link@default").await?;
     ensure!(status.contains("`causeway token link`") && status.contains("none of them in their map"), "{status}");
