@@ -259,7 +259,7 @@ catalogue! {
     PreviousEntryLost, "previous_entry_lost", Warning,
         "a node cannot serve its previous entry, which clients may still hold",
         "let clients get the new map; a link that knows no other node needs a token from `causeway token link`";
-    EntryPostponed, "entry_postponed", Failure,
+    EntryPostponed, "entry_postponed", Warning,
         "a node's new entry has no ACME certificate or tested proxy yet, so the previous one stays in the map",
         "if this lasts, check that the name resolves to the node and that the challenge's port is open, or revert the change";
 }

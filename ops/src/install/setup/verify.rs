@@ -100,7 +100,9 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
     {
         return Ok(Err(faults.text.clone()));
     }
-    if let Some(finding) = findings().find(|finding| finding.severity != "warning") {
+    if let Some(finding) =
+        findings().find(|finding| finding.severity != "warning" || finding.code == Code::EntryPostponed.entry().name)
+    {
         return Ok(Err(finding.message.clone()));
     }
     let map = operator

@@ -93,7 +93,7 @@ async fn the_map_changes_only_once_a_new_proxy_has_passed() -> anyhow::Result<()
     fra.serve_without(&["X-Forwarded-For"]).await?;
     let _direct = fra.shell.start(&format!("{CAUSEWAY} init {} --open --dir node", fra.ip), "foreground").await?;
     let _change = fra.shell.start(&format!("{} --port 443 --yes", fra.init), "does not send X-Forwarded-For").await?;
-    fra.shell.until("causeway status", 1, "its proxy has not passed").await?;
+    fra.shell.until("causeway status", 0, "its proxy has not passed").await?;
     fra.shell.run("causeway derpmap -o json | grep -A 9 sha256-raw", 0, "8443").await?;
     fra.serve_without(&[]).await?;
     fra.shell.until("cat log", 0, VERIFIED).await?;
