@@ -22,7 +22,7 @@ use rustls::ServerConfig;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::predecessor::{Predecessors, inheritance};
@@ -40,6 +40,8 @@ use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 const REQUESTS_MAX: usize = 8;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+const ELECTION_WAIT: Duration = Duration::from_secs(4);
+const ELECTION_CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The DERP port and the mesh port.
 const PORTS_MAX: usize = 2;
 const NAME_LEN_MAX: usize = 63;
@@ -112,6 +114,9 @@ impl TokenPort {
         {
             return Ok(Answer { is_evicted: self.parts.admin.is_evicted_by_name(NodeId(node)), ..Answer::default() });
         }
+        if matches!(request.kind, Some(Kind::Join(_))) {
+            self.await_election().await;
+        }
         // Without a quorum, its map may be outdated, and the token revoked.
         if !self.parts.site.health.has_quorum() {
             return Err(Status::unavailable(match (&request.kind, self.parts.admin.steps_to_replace_voters()) {
@@ -148,6 +153,14 @@ impl TokenPort {
                 let unanswered = networks.push_names(&caller, list).await?.unanswered;
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
+        }
+    }
+
+    /// A `join` often follows a recovery or the loss of the leader at once.
+    async fn await_election(&self) {
+        let deadline = Instant::now() + ELECTION_WAIT;
+        while !self.parts.site.health.has_quorum() && Instant::now() < deadline {
+            self.parts.status.tick(ELECTION_CHECK_PERIOD).await;
         }
     }
 
