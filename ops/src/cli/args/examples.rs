@@ -33,7 +33,7 @@ causeway join $TOKEN sin.example.com --proxy caddy"
         }
         "link" => "causeway link $TOKEN --manage --public-relays drop",
         "token join" => "causeway token join --uses 1 --ttl 10m",
-        "upgrade" => "causeway upgrade --ssh root@fra causeway_0.4.0_amd64.deb causeway_0.4.0_arm64.deb",
+        "upgrade" => "causeway upgrade --ssh root@fra causeway_amd64.deb causeway_arm64.deb",
         "cluster init" => {
             r"
 # Wait for three nodes, then form the fleet
