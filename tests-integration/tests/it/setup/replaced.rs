@@ -169,9 +169,14 @@ async fn the_policy_survives_a_repeated_init_on_the_only_voter() -> anyhow::Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_remedy_works_for_a_node_that_starts_without_its_data() -> anyhow::Result<()> {
-    for (port, voters, remedy) in [(17772, "fra-1,nyc-1", "raft recover --accept-loss"), (17780, "fra-1", "node evict")] {
-        let (mut fra, mut nyc, _) = two_servers(port).await?;
-        fra.shell.until(&format!("causeway cluster voters {voters}"), 0, "").await?;
+    for (port, voters, remedy) in [(17772, 2, "raft recover --accept-loss"), (17784, 1, "node evict")] {
+        let (mut fra, mut nyc, join) = two_servers(port).await?;
+        if voters == 2 {
+            let mut sin = Server::at(port + 8)?;
+            sin.start(&format!("{join} --region sin")).await?;
+            fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1", 0, "").await?;
+            fra.shell.until("causeway node leave sin-1", 0, "").await?;
+        }
         nyc.wipe("node/data").await?;
         let _empty = nyc.shell.command("exec causewayd --config node/causewayd.toml")?.stdout(Stdio::null()).spawn()?;
         let advised = format!("causeway status | grep 'another node has its name' | grep -o 'causeway {remedy}[^`]*'");
