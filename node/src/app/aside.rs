@@ -118,6 +118,16 @@ pub(super) fn add_rejections(node: &NodeContext, links: Links) {
     let name = node.site.node_name.clone();
     node.health.add_check(Code::CertificateDoubtful, move || {
         let warnings = certificate.warnings();
-        if warnings.is_empty() || links.all_serve_pin_of(&name) { Vec::new() } else { warnings }
+        if warnings.is_empty() {
+            return warnings;
+        }
+        match links.all_serve_pin_of(&name) {
+            None => warnings,
+            Some(true) => Vec::new(),
+            Some(false) => vec![
+                "clients reject the DERP certificate, most likely because their map has an earlier pin. `causeway link` publishes the \
+                 new one; without --manage, restart Headscale afterwards".to_owned()
+            ],
+        }
     });
 }

@@ -165,16 +165,16 @@ impl Links {
         entries
     }
 
-    /// Whether there are links, and the map of each has the pin of this node's certificate or no entry for its port.
-    pub(crate) fn all_serve_pin_of(&self, node: &str) -> bool {
+    /// Whether each link's map has the pin of this node's certificate, or no entry for its port. `None` without a pin or a link.
+    pub(crate) fn all_serve_pin_of(&self, node: &str) -> Option<bool> {
         let fleet_map = self.fleet_map();
-        let Some(own) = relays(&fleet_map).find(|entry| entry.name == node) else { return false };
+        let own = relays(&fleet_map).find(|entry| entry.name == node)?;
         let is_wrong = |held: &Node| {
             held.host_name == own.host_name && held.derp_port() == own.derp_port() && held.cert_name != own.cert_name
         };
         let is_right = |link: &Link| link.served.as_ref().is_some_and(|served| !relays(served).any(is_wrong));
         let links = self.all();
-        own.cert_name.starts_with("sha256-raw:") && !links.is_empty() && links.iter().all(is_right)
+        (own.cert_name.starts_with("sha256-raw:") && !links.is_empty()).then(|| links.iter().all(is_right))
     }
 
     fn fleet_map(&self) -> Arc<DerpMap> {
