@@ -1,8 +1,11 @@
 //! `causeway status`: whether clients can connect, where, and what to do.
 
-use causeway_proto::checks::Subject;
+use std::time::Duration;
+
+use causeway_proto::checks::{Code, Subject};
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, one_line};
@@ -11,6 +14,10 @@ use crate::client::connection::Settings;
 use crate::observe::health::causes::{self, Cause};
 use crate::observe::health::relays::{Relay, relay};
 use crate::observe::health::{State, Summary};
+
+/// A node needs up to this long for its first checks.
+const START_TIME: Duration = Duration::from_secs(4);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct View {
@@ -38,7 +45,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
 
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = open(settings).await?;
-    let health = Summary::of_node(&mut operator).await?;
+    let health = settled_health(&mut operator).await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
     let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings)).collect();
     let view = View {
@@ -51,6 +58,20 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     };
     output.one(&view, || view.text())?;
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
+}
+
+/// Waits briefly for a node that has just started, as after an upgrade.
+async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
+    let uptime = Duration::from_millis(operator.node_status().await?.uptime_ms);
+    let deadline = Instant::now() + START_TIME.saturating_sub(uptime);
+    loop {
+        let health = Summary::of_node(operator).await?;
+        let is_starting = health.findings.iter().any(|finding| finding.code == Code::NodeNotSynced.entry().name);
+        if !is_starting || Instant::now() >= deadline {
+            return Ok(health);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 impl View {
