@@ -42,6 +42,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 
+/// A lease ends once its node has served for 5 s.
+const LEASE_END_WAIT: Duration = Duration::from_secs(10);
+
 /// What the fleet reports of a node in its first seconds needs no remedy, and is not shown.
 const START_TIME: Duration = Duration::from_secs(10);
 
@@ -217,7 +220,19 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
             })?;
             self.replaced.push(next.name);
         }
+        self.await_end_of_lease().await;
         Ok(())
+    }
+
+    /// With a short `--watch`, the last lease is still held, and a failure of its node would pass for maintenance.
+    async fn await_end_of_lease(&mut self) {
+        let deadline = Instant::now() + LEASE_END_WAIT;
+        while Instant::now() < deadline
+            && let Ok(status) = self.operator.cluster_status().await
+            && status.leases.iter().any(|lease| lease.reason().is_rollout())
+        {
+            sleep(LOOK_INTERVAL).await;
+        }
     }
 
     /// The status with its findings, which release 0.2.0 serves separately.

@@ -23,7 +23,7 @@ pub(super) async fn await_turn(operator: &mut Operator, wait: Duration) -> Resul
         let obstacle = one_line(&format!("{node} is in maintenance ({why})"));
         if Instant::now() >= deadline {
             let node = quote::operand(&node);
-            return Err(anyhow!("{obstacle}: wait until that has ended, or end it with `causeway node undrain {node}`").into());
+            return Err(anyhow!("{obstacle}: wait until that has ended, or end it with `causeway node undrain {node}`; if that node is gone, evict it").into());
         }
         news.tell(format!("waiting: {obstacle}"));
         sleep(POLL_INTERVAL).await;
