@@ -20,12 +20,12 @@ impl Takeover {
     pub(super) async fn can_move(&self) -> bool {
         let others = self.all_others();
         let connections = self.clients.real_connections();
-        if connections.is_empty() {
-            return !others.is_empty();
-        }
         let [neighbours, _] = self.fleet.others();
         if self.is_behind_proxy && !self.shares_balancer_with(&neighbours) {
             return false;
+        }
+        if connections.is_empty() {
+            return !others.is_empty();
         }
         if neighbours.is_empty() && connections.iter().any(|connection| connection.is_confined()) {
             return false;
