@@ -72,7 +72,7 @@ catalogue! {
         "follow the advice in the message";
     NodeMaintenance, "node_maintenance", Maintenance,
         "a node is drained, or is restarting under a maintenance lease",
-        "finish the work, then start it or run `causeway node undrain`";
+        "finish the work, then start it or run `causeway node undrain`; if it is gone permanently, evict it";
     VotersFragile, "voters_fragile", Warning,
         "the fleet has one voter, or an even number",
         "add a third node, or let three or five vote (`causeway cluster voters`)";

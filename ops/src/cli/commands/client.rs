@@ -58,6 +58,7 @@ fn describe(connection: &monitor::Client) -> String {
     let traffic = |rate, total| format!("{}, {} in total", byte_rate(rate), bytes(total));
     let rtt = match connection.measurement.as_ref().and_then(|measured| measured.pings) {
         Some(pings) if pings.answered > 0 => microseconds(pings.median_us.into()),
+        Some(pings) => format!("no answer within {}", microseconds(pings.median_us.into())),
         _ if connection.rtt_us == 0 => "not measured yet".to_owned(),
         _ => microseconds(connection.rtt_us.into()),
     };

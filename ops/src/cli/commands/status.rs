@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use causeway_proto::checks::{Code, Subject};
+use causeway_proto::checks::Subject;
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -66,8 +66,7 @@ async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
     let deadline = Instant::now() + START_TIME.saturating_sub(uptime);
     loop {
         let health = Summary::of_node(operator).await?;
-        let is_starting = health.findings.iter().any(|finding| finding.code == Code::NodeNotSynced.entry().name);
-        if !is_starting || Instant::now() >= deadline {
+        if health.state != State::Failing || Instant::now() >= deadline {
             return Ok(health);
         }
         sleep(RETRY_PAUSE).await;

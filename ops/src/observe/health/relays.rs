@@ -40,7 +40,8 @@ pub(crate) fn relay(summary: &NodeSummary, findings: &[Finding]) -> Option<Relay
             Verdict::Unverified | Verdict::Unspecified => "unverified",
         },
         accepts_clients: is_running && !summary.unusable && !has(Code::NodeFull) && summary.verdict() != Verdict::Maintenance,
-        clients: summary.claims,
+        // Without a quorum, nothing removes the claims of a dead node.
+        clients: if is_running { summary.claims } else { 0 },
         is_proven: match summary.verdict() {
             Verdict::Failing => {
                 summary.claims > 0 || (summary.proofs().any(|proof| proof == Proof::Login) && !has(Code::CertificateUntrusted))
