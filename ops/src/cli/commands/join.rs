@@ -13,6 +13,8 @@ use crate::cli::args::JoinArgs;
 use crate::client::token::TokenClient;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
+use crate::install::setup::options::PublicPorts;
+use crate::install::setup::proxy;
 
 pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = Request {
@@ -27,6 +29,10 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
     match stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")?? {
         Some(mut candidate) => {
             print_proxy_block(args.node.proxy, &request.node.host, &candidate.config);
+            if args.node.proxy.is_some() && !args.node.dry_run {
+                let opened = proxy::await_port(&request.node.host, PublicPorts::of(&candidate.config).derp, args.node.wait);
+                stop.run_until_cancelled(opened).await.context("interrupted")?;
+            }
             let text = stop.run_until_cancelled(candidate.check(&mut installation)).await.context("interrupted")??;
             if args.node.dry_run {
                 return print_dry_run(&text, output);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use causeway_client::probe::reverse_proxy::{self, HOST, Outcome};
 use causeway_client::{ClientBuilder, Endpoint};
@@ -12,6 +13,12 @@ use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::base::output::News;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Matches [`PATHS`]. Headscale can keep all others of the same host.
 pub(crate) const PATH_PATTERN: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
@@ -88,4 +95,19 @@ pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) ->
         }
     }
     None
+}
+
+/// Waits for the proxy to open its port, as Caddy does only for its first HTTPS site. The checks that follow report a closed one.
+pub(crate) async fn await_port(host: &str, port: u16, wait: Duration) {
+    let deadline = Instant::now() + wait;
+    let mut news = News::default();
+    while Instant::now() < deadline {
+        for host in ["127.0.0.1", host] {
+            if matches!(timeout(RETRY_PAUSE, TcpStream::connect((host, port))).await, Ok(Ok(_))) {
+                return;
+            }
+        }
+        news.tell(format!("waiting for the proxy to listen on port {port}"));
+        sleep(RETRY_PAUSE).await;
+    }
 }

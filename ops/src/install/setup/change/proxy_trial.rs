@@ -20,8 +20,6 @@ use crate::install::setup::options::PublicPorts;
 use crate::install::setup::proxy;
 use crate::observe::doctor;
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
 /// A node that starts while this value lives keeps publishing its previous entry, until it is dropped.
 pub(super) struct ProxyTrial {
     path: PathBuf,
@@ -75,6 +73,6 @@ pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), F
             return Err(anyhow!(why).into());
         }
         news.tell(format!("waiting: {why}"));
-        sleep(RETRY_PAUSE).await;
+        sleep(proxy::RETRY_PAUSE).await;
     }
 }
