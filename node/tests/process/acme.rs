@@ -262,19 +262,19 @@ async fn a_pinned_entry_is_published_until_issuance_and_each_certificate_outlast
     node.until_log(&["entry_postponed"]).await;
     until_served(&node.ready.listeners.plain_http, "/derpmap", |map| map.contains("sha256-raw:")).await;
     assert_eq!(shown().await, pinned);
-    node.stop().await;
+    node.kill().await;
 
     let node = home.start(&[]).await;
     node.until_log(&["previous_entry_served"]).await;
     until_served(&node.ready.listeners.plain_http, "/derpmap", |map| !map.contains("sha256-raw:")).await;
     let issued = pebble.issued().await;
     let first = served(&node, &issued, 1).await;
-    node.stop().await;
+    node.kill().await;
 
     pebble.dns.set_addresses("other.test.", 0, &[std::net::Ipv4Addr::LOCALHOST.into()]).await;
     for orders in [1, 0] {
         let node = home.start(&["--set", "advertise.host_name=other.test"]).await;
         assert_eq!(served(&node, &issued, orders).await[0], first[0]);
-        node.stop().await;
+        node.kill().await;
     }
 }
