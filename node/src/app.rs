@@ -46,6 +46,7 @@ use causeway_control::{Fatal, Handles};
 use causeway_secret_file::input;
 use futures::FutureExt;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::admin::operator::ReloadHandle;
 use crate::base::config::Files;
@@ -146,10 +147,12 @@ async fn live<H: Host>(
     let listeners = Listeners::bind(if may_have_policy { &closed } else { &config }, &source, mesh_port, host.derp_listener())?;
     let metrics_bound = listeners.bound.get(METRICS);
     let (reload, mut reloads) = ReloadHandle::new();
+    let hurry = CancellationToken::new();
     let for_backups = source.clone();
     let read_config = Arc::new(move || for_backups.text());
-    let mut node =
-        Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload, read_config).await?;
+    let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, hurry: hurry.clone(), metrics }
+        .run(listeners, reload, read_config)
+        .await?;
     // Only now does this process own the data directory.
     if let Some(bound) = metrics_bound {
         metrics_address::remember(&config, bound);
@@ -213,7 +216,7 @@ async fn live<H: Host>(
     };
     // A restart within this process needs every connection closed, because they keep the data directory locked.
     if restart.is_none() && takeover.are_clients_left_waiting().await {
-        tasks.hurry.cancel();
+        hurry.cancel();
         restart::relay_until_exit(&takeover, &node.doors, &handover).await;
     } else {
         // Nobody shall wait for a leader while clients find their way.

@@ -9,10 +9,11 @@ use rustls::server::ClientHello;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::base::lifecycle::runtimes::{adopt, move_to};
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, grace_over};
 use crate::dataplane::mesh::protocols::{ProtocolError, Protocols};
 use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::listener::metrics::IngressMetrics;
@@ -74,7 +75,11 @@ impl MeshPort {
     ///
     /// # Errors
     /// gRPC has a taker already.
-    pub fn open(mut parts: MeshPortParts) -> Result<Arc<Self>, ProtocolError> {
+    pub fn open(parts: MeshPortParts) -> Result<Arc<Self>, ProtocolError> {
+        Self::with_hurry(parts, CancellationToken::new())
+    }
+
+    pub(super) fn with_hurry(mut parts: MeshPortParts, hurry: CancellationToken) -> Result<Arc<Self>, ProtocolError> {
         let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
         let (tasks, control, metrics) = (parts.tasks.clone(), parts.control.clone(), parts.metrics.clone());
         parts.protocols.add_connections(Alpn::GRPC, move |stream, peer| {
@@ -88,7 +93,7 @@ impl MeshPort {
         })?;
         let cancel = parts.tasks.cancel.clone();
         let server = mesh_server::serve(ReceiverStream::new(connections), parts.routes.clone(), Arc::clone(&parts.tls), cancel);
-        let cut = parts.tasks.clone().grace_over();
+        let cut = grace_over(parts.tasks.cancel.clone(), hurry);
         let serve = async move {
             tokio::select! {
                 ended = server => if let Err(error) = ended {

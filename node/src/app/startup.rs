@@ -91,6 +91,8 @@ pub(super) struct Startup<'a> {
     pub(super) file: &'a FileConfig,
     pub(super) runtimes: &'a Runtimes,
     pub(super) tasks: &'a Tasks,
+    /// Fires if clients wait for the next process, so that this one must not wait for the network.
+    pub(super) hurry: CancellationToken,
     pub(super) metrics: IngressMetrics,
 }
 
@@ -452,7 +454,7 @@ impl Startup<'_> {
     async fn operator_server(&self, parts: OperatorParts, control: &Handles) -> anyhow::Result<OperatorPort> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
         let routes = OperatorService::routes(parts).await?;
-        let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.clone());
+        let (server, serve) = OperatorServer::with_hurry(routes, self.metrics.clone(), tasks.cancel.clone(), self.hurry.clone());
         tasks.spawn_on(runtime, serve);
         let (path, cancel) = (self.config.operator.socket.clone(), tasks.cancel.clone());
         let socket = match OperatorSocket::bind(&path) {
@@ -474,16 +476,19 @@ impl Startup<'_> {
 
     fn mesh_port(&self, control: &Handles, routes: Routes, protocols: Protocols) -> anyhow::Result<Arc<MeshPort>> {
         let node = &self.config.node;
-        Ok(MeshPort::open(MeshPortParts {
-            tls: Arc::clone(&control.mesh_tls),
-            enrolment: EnrolmentResponder::new(&node.name, incarnation(&node.data_dir), control.mesh_keys.clone())?,
-            routes,
-            protocols,
-            control: self.runtimes.control().clone(),
-            packet: self.runtimes.packet().clone(),
-            tasks: self.tasks.clone(),
-            metrics: self.metrics.clone(),
-        })?)
+        Ok(MeshPort::with_hurry(
+            MeshPortParts {
+                tls: Arc::clone(&control.mesh_tls),
+                enrolment: EnrolmentResponder::new(&node.name, incarnation(&node.data_dir), control.mesh_keys.clone())?,
+                routes,
+                protocols,
+                control: self.runtimes.control().clone(),
+                packet: self.runtimes.packet().clone(),
+                tasks: self.tasks.clone(),
+                metrics: self.metrics.clone(),
+            },
+            self.hurry.clone(),
+        )?)
     }
 
     fn closed_mesh_port(&self, control: &Handles, port: &Arc<MeshPort>) -> ClosedMeshPort {

@@ -36,7 +36,7 @@ use tower::{Layer, Service};
 
 use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::runtimes::adopt;
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, grace_over};
 use crate::base::telemetry::grpc::TraceLayer;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Refusal;
@@ -250,7 +250,20 @@ impl std::fmt::Debug for OperatorServer {
 
 impl OperatorServer {
     /// What takes connections, and what must be run for it.
-    pub fn new(routes: Routes, metrics: IngressMetrics, tasks: Tasks) -> (Arc<Self>, impl Future<Output = ()> + Send) {
+    pub fn new(
+        routes: Routes,
+        metrics: IngressMetrics,
+        cancel: CancellationToken,
+    ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
+        Self::with_hurry(routes, metrics, cancel, CancellationToken::new())
+    }
+
+    pub(crate) fn with_hurry(
+        routes: Routes,
+        metrics: IngressMetrics,
+        cancel: CancellationToken,
+        hurry: CancellationToken,
+    ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let (connections, incoming) = mpsc::channel(CONNECTIONS_MAX);
         let places = || Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let server = Self { connections, places: places(), handshakes: places(), metrics };
@@ -264,13 +277,13 @@ impl OperatorServer {
             .layer(authorize)
             .layer(TraceLayer::STARTS)
             .add_routes(routes)
-            .serve_with_incoming_shutdown(ReceiverStream::new(incoming), tasks.cancel.clone().cancelled_owned());
+            .serve_with_incoming_shutdown(ReceiverStream::new(incoming), cancel.clone().cancelled_owned());
         let run = async move {
             tokio::select! {
                 ended = serve => if let Err(error) = ended {
                     tracing::error!(%error, "the operator server stopped");
                 },
-                () = tasks.grace_over() => {}
+                () = grace_over(cancel, hurry) => {}
             }
         };
         (Arc::new(server), run)

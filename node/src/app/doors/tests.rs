@@ -43,7 +43,14 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let listeners = Listeners::bind(&config, &source, None, DerpListener::Node).expect("free ports");
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
-    let startup = Startup { file: &file, config: &config, runtimes, tasks, metrics: IngressMetrics::default() };
+    let startup = Startup {
+        file: &file,
+        config: &config,
+        runtimes,
+        tasks,
+        hurry: tokio_util::sync::CancellationToken::new(),
+        metrics: IngressMetrics::default(),
+    };
     let node = startup.run(listeners, reload, std::sync::Arc::new(|| None)).await.expect("started");
     (node, pigeons)
 }

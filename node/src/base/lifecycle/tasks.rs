@@ -19,8 +19,6 @@ pub struct Tasks {
     pub tracker: TaskTracker,
     /// Ends it.
     pub cancel: CancellationToken,
-    /// Fires if clients wait for the next process, so that this one must not wait for the network.
-    pub hurry: CancellationToken,
 }
 
 /// Some tasks did not end in time.
@@ -42,12 +40,6 @@ impl Tasks {
         spawn_boxed(&self.tracker, runtime, Box::pin(task))
     }
 
-    /// Returns when a server that is shutting down must stop waiting for its peers.
-    pub async fn grace_over(self) {
-        self.cancel.cancelled().await;
-        self.hurry.run_until_cancelled(tokio::time::sleep(REQUEST_GRACE)).await;
-    }
-
     /// Tells every task to end and waits for them.
     ///
     /// # Errors
@@ -59,6 +51,12 @@ impl Tasks {
             .await
             .map_err(|_| StillRunning { running: self.tracker.len(), deadline })
     }
+}
+
+/// Returns when a server that is shutting down must stop waiting for its peers. `hurry` ends that wait at once.
+pub(crate) async fn grace_over(cancel: CancellationToken, hurry: CancellationToken) {
+    cancel.cancelled().await;
+    hurry.run_until_cancelled(tokio::time::sleep(REQUEST_GRACE)).await;
 }
 
 /// tokio compiles about 200 functions for each type of task, so all tasks share one type.

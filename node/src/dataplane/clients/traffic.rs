@@ -55,6 +55,9 @@ impl PacketCount {
     }
 }
 
+// Part of the released API. A panic leaves no field half updated.
+impl std::panic::RefUnwindSafe for Traffic {}
+
 impl Traffic {
     /// Bytes of frames that came from the client.
     #[must_use]
