@@ -3,6 +3,7 @@
 mod observations;
 mod problems;
 mod quorum;
+mod relays;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

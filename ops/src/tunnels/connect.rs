@@ -61,11 +61,12 @@ impl Remote for Service<'_> {
             OpenError::Connect(cause) if matches!(**cause, ConnectError::Closed { .. }) => {
                 Failure::Unreachable(format!("{error}: check that `causeway expose` is running"))
             }
+            OpenError::Connect(cause) if matches!(**cause, ConnectError::CutOff { .. }) => {
+                Failure::Unreachable(format!("{error}: if `causeway expose` is running, name another relay with --relay"))
+            }
             OpenError::Connect(cause) => match (failed(cause), &**cause) {
                 (failure, ConnectError::Dial { .. } | ConnectError::Resolve { .. } | ConnectError::Timeout(_)) => {
-                    Failure::Unreachable(format!(
-                        "{failure}: if the fleet's nodes were replaced, name a current one with --relay"
-                    ))
+                    Failure::Unreachable(format!("{failure}: if that relay is down or was replaced, name another with --relay"))
                 }
                 (failure, _) => failure,
             },

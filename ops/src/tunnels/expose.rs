@@ -32,6 +32,9 @@ use crate::client::connection::Settings;
 /// A removed guest's open connections end within this time.
 const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long `--add-guest` waits for the current relays.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Options of `causeway expose`.
 #[derive(Debug, Args)]
 pub(crate) struct ExposeServiceArgs {
@@ -109,6 +112,7 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
         printed.map_err(|error| Failure::from(error).even_if_output_is_closed())
     };
     if let Some(name) = &args.add_guest {
+        refresh_relays(&invitation, &relays).await?;
         let secret = guests.add(name, args.expires)?;
         let flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
         note(&format!(
@@ -156,6 +160,14 @@ async fn serve(mut target: Target, place: String, guests: Guests, interrupted: &
     tasks.close();
     drop(timeout(CLOSE_TIMEOUT, tasks.wait()).await);
     failure.map_or(Ok(()), Err)
+}
+
+/// Asks the fleet which relays work now. Without an answer, the remembered ones remain.
+async fn refresh_relays(invitation: &Ticket, relays: &Arc<tx3::Relays>) -> Result<(), Failure> {
+    let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
+    let peer = peer.with_options(invited(invitation, Arc::clone(relays))?);
+    drop(timeout(REFRESH_TIMEOUT, peer.bind(invitation.address())).await);
+    Ok(())
 }
 
 /// Each service has an identity of its own, so that one address never leads to another service.

@@ -10,6 +10,7 @@ use causeway_secret_file::input;
 use sha2::{Digest, Sha256};
 
 use crate::base::files::write_private;
+use crate::base::output::note;
 use crate::client::connection::Settings;
 
 /// The relays of `ticket`, or those that the user has `typed` instead, with what earlier commands have learned for it.
@@ -26,10 +27,10 @@ pub(crate) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings
         let list = relay_list::encode(&[&[working], &fleet[..]].concat());
         drop(write_private(file, list.as_bytes()));
     };
-    Arc::new(Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store))
+    Arc::new(Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store, note))
 }
 
 /// Relays for a code, which is used once.
 pub(crate) fn transient(given: &[Place]) -> Arc<Relays> {
-    Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}))
+    Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}, note))
 }

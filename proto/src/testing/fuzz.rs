@@ -473,6 +473,7 @@ pub fn tx3_control(data: &[u8]) {
         let in_pieces = decode_pieces(bytes, &cuts, |buf| split.decode(buf));
         assert_eq!((&in_pieces.0, &in_pieces.2), (&records, &error), "a split changes what is decoded");
         assert_eq!(whole.take_relays(), split.take_relays());
+        assert_eq!(whole.status(), split.status());
         let mut again = BytesMut::new();
         for record in &records {
             assert!(dialect.encode(record, &mut again), "{record:?} cannot be written");

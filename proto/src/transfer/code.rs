@@ -114,6 +114,13 @@ impl Code {
         (!relays.is_empty()).then_some(Self { secret, relays })
     }
 
+    /// Returns a code with the same keys for other relays, as in [`Self::new`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_relays(&self, relays: Vec<Relay>) -> Option<Self> {
+        Some(Self { secret: self.secret.clone(), ..Self::new(relays)? })
+    }
+
     /// Parses a code, ignoring case, quotes and whitespace.
     ///
     /// # Errors

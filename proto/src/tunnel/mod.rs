@@ -12,6 +12,9 @@ pub const RESUMABLE_QUERY: &str = "resumable";
 /// The header of the upgrade response that holds the digest of a certificate of the relay.
 pub const RELAY_DIGEST_HEADER: &str = "Tx3-Relay";
 
+/// The header of the upgrade response that holds the relay's [condition](crate::tx3::status::Condition), in decimal.
+pub const CONDITION_HEADER: &str = "Tx3-Condition";
+
 /// The ALPN name of a tx3 control stream on which the target first sends a credential, after its big-endian u16 length.
 pub const CREDENTIAL_ALPN: &[u8] = b"causeway-tx3/2";
 

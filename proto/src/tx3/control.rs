@@ -9,6 +9,7 @@ use super::address::Place;
 pub use super::dialect::Dialect;
 use super::digest::{DIGEST_LEN, Token};
 use super::relay_list;
+use super::status::Status;
 use crate::codec::{ADDRESS_LEN, Reader, UnexpectedEnd, address_bytes};
 use crate::limits::TX3_RECORD_LEN_MAX;
 
@@ -31,6 +32,7 @@ const PONG: u8 = 3;
 const GO_AWAY: u8 = 4;
 const REFUSAL: u8 = 5;
 const RELAYS: u8 = 6;
+const STATUS: u8 = 7;
 
 /// Notifies a target of a waiting initiator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +64,9 @@ impl RefusalCode {
     pub const CREDENTIAL_REQUIRED: Self = Self(7);
     /// Tunnels are disabled. The invitation may work again later.
     pub const DISABLED: Self = Self(8);
+    /// Its network has reached its `connections` limit. On the wire this follows [`Self::FULL`], which earlier releases know.
+    #[doc(hidden)]
+    pub const NETWORK_FULL: Self = Self(9);
 }
 
 impl std::fmt::Display for RefusalCode {
@@ -69,8 +74,9 @@ impl std::fmt::Display for RefusalCode {
         f.write_str(match *self {
             Self::SOURCE => "too many targets are registered from this address",
             Self::FULL => "the relay has too many targets",
+            Self::NETWORK_FULL => "your network has reached its `connections` limit, which the relay's operator can raise",
             Self::NOT_ALLOWED => "this certificate is not allowed to register at the relay",
-            Self::ENDING => "the relay is shutting down",
+            Self::ENDING => "the relay is draining or shutting down",
             Self::REPLACED => "another target has registered with the same certificate",
             Self::CREDENTIAL_REJECTED => "the invitation or token is invalid, expired or revoked",
             Self::DISABLED => "the operator has disabled tunnels",
@@ -116,13 +122,15 @@ impl Dialect {
     }
 }
 
-/// Appends the dialect C record that lists the fleet's relays. [`Record`] is released and exhaustive, so it has no variant for it.
+/// Appends the dialect C records that describe the fleet's relays. [`Record`] is released and exhaustive, so it has no variants for
+/// them.
 #[doc(hidden)]
-pub fn encode_relays(relays: &[Place], out: &mut BytesMut) {
-    let list = relay_list::encode(relays);
-    out.put_u8(RELAYS);
-    out.put_u16(list.len() as u16);
-    out.put_slice(list.as_bytes());
+pub fn encode_relays(status: &Status, relays: &[Place], out: &mut BytesMut) {
+    for (kind, payload) in [(STATUS, status.encode()), (RELAYS, relay_list::encode(relays).into_bytes())] {
+        out.put_u8(kind);
+        out.put_u16(payload.len() as u16);
+        out.put_slice(&payload);
+    }
 }
 
 fn encode_framed(record: &Record, out: &mut BytesMut) -> bool {
@@ -139,6 +147,9 @@ fn encode_framed(record: &Record, out: &mut BytesMut) -> bool {
         Record::Ping(data) => put(PING, &[data]),
         Record::Pong(data) => put(PONG, &[data]),
         Record::GoAway { grace_ms, reason } => put(GO_AWAY, &[&grace_ms.to_be_bytes(), reason.as_bytes()]),
+        Record::Refused(code @ RefusalCode::NETWORK_FULL) => {
+            put(REFUSAL, &[&RefusalCode::FULL.0.to_be_bytes(), &code.0.to_be_bytes()])
+        }
         Record::Refused(RefusalCode(code)) => put(REFUSAL, &[&code.to_be_bytes()]),
     }
 }
@@ -170,19 +181,27 @@ pub struct ControlDecoder {
     /// So many bytes of a record of unknown type are still to come.
     skip: usize,
     relays: Option<Vec<Place>>,
+    status: Option<Status>,
 }
 
 impl ControlDecoder {
     /// Creates a decoder for a stream whose first byte, the all-clear, has been consumed.
     #[must_use]
     pub const fn new(dialect: Dialect) -> Self {
-        Self { dialect, skip: 0, relays: None }
+        Self { dialect, skip: 0, relays: None, status: None }
     }
 
     /// Returns the newest list of relays that [`Self::decode`] has passed since the last call.
     #[doc(hidden)]
     pub const fn take_relays(&mut self) -> Option<Vec<Place>> {
         self.relays.take()
+    }
+
+    /// Returns the newest status that [`Self::decode`] has passed. Relays before 0.4.0 send none.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn status(&self) -> Option<&Status> {
+        self.status.as_ref()
     }
 
     /// Decodes the next record, or returns `None` if more bytes are needed. In that case `buf` retains at most a header and
@@ -215,7 +234,7 @@ impl ControlDecoder {
             self.skip -= skipped;
             let Some(&[kind, high, low]) = buf.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let len = usize::from(u16::from_be_bytes([high, low]));
-            if !(NOTICE..=RELAYS).contains(&kind) {
+            if !(NOTICE..=STATUS).contains(&kind) {
                 self.skip = HEADER_LEN + len;
                 continue;
             }
@@ -227,10 +246,11 @@ impl ControlDecoder {
             }
             buf.advance(HEADER_LEN);
             let payload = buf.split_to(len);
-            if kind != RELAYS {
-                return read_framed(kind, &payload).map(Some);
+            match kind {
+                RELAYS => self.relays = Some(relay_list::decode(&payload)),
+                STATUS => self.status = Some(Status::decode(&payload).map_err(|UnexpectedEnd| ControlError::Short(kind))?),
+                _ => return read_framed(kind, &payload).map(Some),
             }
-            self.relays = Some(relay_list::decode(&payload));
         }
     }
 }
@@ -244,7 +264,9 @@ fn read_framed(kind: u8, payload: &[u8]) -> Result<Record, ControlError> {
             PING => Record::Ping(reader.array()?),
             PONG => Record::Pong(reader.array()?),
             GO_AWAY => Record::GoAway { grace_ms: reader.u32()?, reason: String::new() },
-            _ => Record::Refused(RefusalCode(reader.u16()?)),
+            _ => match (RefusalCode(reader.u16()?), reader.u16().map(RefusalCode)) {
+                (RefusalCode::FULL, Ok(code @ RefusalCode::NETWORK_FULL)) | (code, _) => Record::Refused(code),
+            },
         })
     };
     let record = read().map_err(|UnexpectedEnd| ControlError::Short(kind))?;
@@ -305,6 +327,14 @@ mod tests {
         assert_eq!(decode(&[REFUSAL, 0, 3, 0, 1, 99]), Ok(Some(Record::Refused(RefusalCode::SOURCE))));
         let long = Record::GoAway { grace_ms: 0, reason: "x".repeat(TX3_RECORD_LEN_MAX) };
         assert_eq!(encoded(Dialect::C, &long), None);
+    }
+
+    #[test]
+    fn a_full_network_is_a_full_relay_to_earlier_releases() {
+        let record = Record::Refused(RefusalCode::NETWORK_FULL);
+        let mut bytes = encoded(Dialect::C, &record).expect("a record");
+        assert_eq!(bytes[..], [REFUSAL, 0, 4, 0, 2, 0, 9]);
+        assert_eq!(ControlDecoder::new(Dialect::C).decode(&mut bytes), Ok(Some(record)));
     }
 
     proptest! {

@@ -10,6 +10,8 @@ pub mod opening;
 pub mod relay_file;
 #[doc(hidden)]
 pub mod relay_list;
+#[doc(hidden)]
+pub mod status;
 
 pub use address::{Address, AddressError, Place, Stack};
 pub use control::{ControlDecoder, ControlError, Dialect, Notice, Record, RefusalCode};

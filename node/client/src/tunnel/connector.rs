@@ -162,7 +162,11 @@ impl Dialer {
             };
             *lock(&self.failure) = None;
             let earliest = Instant::now() + REDIAL_INTERVAL;
-            resumes |= carriers.carry(stream, BytesMut::new(), BytesMut::new()).await.was_heard;
+            resumes |= tokio::select! {
+                carried = carriers.carry(stream, BytesMut::new(), BytesMut::new()) => carried.was_heard,
+                // The session keeps this connection until the next one works.
+                () = self.peer.until_faster_relay() => true,
+            };
             sleep_until(earliest).await;
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 use causeway_proto::tunnel::CREDENTIAL_ALPN;
 use causeway_proto::tx3::control::{ALPN, REFUSED};
+use causeway_proto::tx3::status::Condition;
 use causeway_proto::tx3::{Address, ControlDecoder, Dialect, Notice, Record, Stack};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -14,6 +15,7 @@ use tokio_rustls::client::TlsStream;
 use super::dial::{Dialed, Hop, Keepalive, Link, first_success};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake, handshake};
+use super::relays::Relays;
 
 /// How long a relay may take until a target is registered, name look-up included.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,6 +35,8 @@ pub(super) enum Told {
     Notice(Notice),
     /// The relay ends.
     GoAway(String),
+    /// The relay's condition has changed.
+    Condition,
 }
 
 /// A registration that stands.
@@ -41,6 +45,9 @@ pub(super) struct Control {
     tls: TlsStream<Link>,
     /// The way to the relay that has the registration.
     pub(super) hop: Hop,
+    pub(super) condition: Condition,
+    /// Whether the relay reports changes of its condition.
+    pub(super) has_status: bool,
     /// As agreed on.
     dialect: Dialect,
     decoder: ControlDecoder,
@@ -55,24 +62,34 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Registers at the nearest of the peer's relays, or else at the first relay of the address that answers.
-    pub(super) async fn register(peer: &Peer, relay: &Address) -> Result<Self, ConnectError> {
+    /// Registers at the best of the peer's relays, or else at the first relay of the address that answers. With `to_beat`, only a
+    /// relay in a better condition will do.
+    pub(super) async fn register(peer: &Peer, relay: &Address, to_beat: Option<Condition>) -> Result<Self, ConnectError> {
         let places = match peer.relays() {
-            Some(relays) => peer.options.nearest(relays, relays.all()).await,
+            Some(relays) => {
+                let mut places = peer.options.nearest(relays, relays.all()).await;
+                if let Some(current) = to_beat {
+                    places.retain(|place| relays.probed(place).is_none_or(|probed| probed < current));
+                }
+                places
+            }
             None => relay.places().to_vec(),
         };
         let hops = peer.options.hops(places.iter().filter(|place| place.stack == Stack::Relay));
-        let attempts: Vec<_> = hops.into_iter().map(|hop| Self::register_at(peer, relay, hop)).collect();
+        let attempts: Vec<_> = hops.into_iter().map(|hop| Self::register_at(peer, relay, hop, to_beat)).collect();
         timeout(REGISTER_TIMEOUT, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(REGISTER_TIMEOUT)))
     }
 
     /// Without a digest in the address, the relay's HTTPS certificate vouches for the digest in its response.
-    async fn register_at(peer: &Peer, address: &Address, hop: Hop) -> Result<Self, ConnectError> {
+    async fn register_at(peer: &Peer, address: &Address, hop: Hop, to_beat: Option<Condition>) -> Result<Self, ConnectError> {
         if address.digest.is_none() && !hop.is_websocket {
             return Err(ConnectError::NoDigest);
         }
-        let Dialed { link, addr: relay, relay_digest } =
+        let Dialed { link, addr: relay, relay_digest, condition } =
             peer.options.dial(&hop, Keepalive::CONTROL, address.digest.is_none()).await?;
+        if to_beat.is_some_and(|current| condition >= current) {
+            return Err(ConnectError::NoRelay);
+        }
         let digest = address.digest.or(relay_digest).ok_or(ConnectError::NoDigest)?;
         let credential = peer.options.credential.as_deref();
         let config = peer.profile.client(digest, if credential.is_some() { &[CREDENTIAL_ALPN, ALPN] } else { &[ALPN] })?;
@@ -91,27 +108,40 @@ impl Control {
         tls.read_buf(&mut input).await.map_err(failed)?;
         let all_clear = input.try_get_u8().map_err(|_| ConnectError::Closed { addr: relay, hint })?;
         let (hop, decoder, heard_at) = (Hop { pinned: Some(relay), ..hop }, ControlDecoder::new(dialect), Instant::now());
-        let mut control = Self { tls, hop, dialect, decoder, input, output, unsent: false, heard_at, asked: false };
+        let mut control = Self {
+            tls,
+            hop,
+            condition,
+            has_status: false,
+            dialect,
+            decoder,
+            input,
+            output,
+            unsent: false,
+            heard_at,
+            asked: false,
+        };
         if dialect != Dialect::C || all_clear != REFUSED {
             if let Some(relays) = peer.relays() {
                 // The list arrives with the all-clear, and the caller may need it before it polls for notices.
                 let mut lookahead = control.decoder.clone();
                 drop(lookahead.decode(&mut control.input.clone()));
                 relays.set_working(&control.hop.place);
-                relays.set_fleet(lookahead.take_relays().unwrap_or_default());
+                relays.set_status(lookahead.take_relays().unwrap_or_default(), lookahead.status());
+                control.has_status = lookahead.status().is_some();
             }
             return Ok(control);
         }
-        match control.next(peer).await {
+        match control.next(None).await {
             Err(LostReason::Refused(code)) => Err(ConnectError::Refused { addr: relay, code }),
             _ => Err(ConnectError::Closed { addr: relay, hint: NOT_TAKEN }),
         }
     }
 
-    /// Returns the relay's next message. Answers pings and updates the peer's relays meanwhile. Cancel safe.
-    pub(super) async fn next(&mut self, peer: &Peer) -> Result<Told, LostReason> {
+    /// Returns the relay's next message. Answers pings and updates `relays` meanwhile. Cancel safe.
+    pub(super) async fn next(&mut self, relays: Option<&Relays>) -> Result<Told, LostReason> {
         loop {
-            while let Some(record) = self.decode(peer)? {
+            while let Some(record) = self.decode(relays)? {
                 match record {
                     Record::Notice(notice) => return Ok(Told::Notice(notice)),
                     Record::GoAway { reason, .. } => return Ok(Told::GoAway(reason)),
@@ -119,6 +149,12 @@ impl Control {
                     Record::Ping(data) => self.say(&Record::Pong(data)),
                     Record::Pong(_) => {}
                 }
+            }
+            if let Some(status) = self.decoder.status()
+                && status.own != self.condition
+            {
+                self.condition = status.own;
+                return Ok(Told::Condition);
             }
             if self.unsent {
                 let sent = timeout_at(self.heard_at + 2 * QUIET_MAX, send(&mut self.tls, &mut self.output)).await;
@@ -146,10 +182,10 @@ impl Control {
         }
     }
 
-    fn decode(&mut self, peer: &Peer) -> Result<Option<Record>, LostReason> {
+    fn decode(&mut self, relays: Option<&Relays>) -> Result<Option<Record>, LostReason> {
         let record = self.decoder.decode(&mut self.input)?;
-        if let Some((relays, fleet)) = peer.relays().zip(self.decoder.take_relays()) {
-            relays.set_fleet(fleet);
+        if let Some((relays, fleet)) = relays.zip(self.decoder.take_relays()) {
+            relays.set_status(fleet, self.decoder.status());
         }
         Ok(record)
     }

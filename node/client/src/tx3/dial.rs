@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
-use causeway_proto::tunnel::{RELAY_DIGEST_HEADER, RESUMABLE_QUERY, TX3_PATH};
+use causeway_proto::tunnel::{CONDITION_HEADER, RELAY_DIGEST_HEADER, RESUMABLE_QUERY, TX3_PATH};
+use causeway_proto::tx3::status::Condition;
 use causeway_proto::tx3::{CertDigest, Place, Stack};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -79,6 +80,8 @@ pub(super) struct Dialed {
     pub(super) addr: SocketAddr,
     /// The digest that the relay announced in its upgrade response.
     pub(super) relay_digest: Option<CertDigest>,
+    /// The condition of the relay. Only a peer with [`Relays`] heeds it.
+    pub(super) condition: Condition,
 }
 
 impl Options {
@@ -97,10 +100,11 @@ impl Options {
         places.into_iter().flat_map(of_place).collect()
     }
 
-    /// Orders `places`, which are among `relays`, by the time that a handshake takes.
+    /// Orders `places`, which are among `relays`, by their condition and the time that a handshake takes.
     pub(super) async fn nearest(&self, relays: &Relays, places: Vec<Place>) -> Vec<Place> {
         let probe = |place| async move {
-            self.dial(&Hop { place, is_websocket: true, pinned: None }, Keepalive::CONTROL, false).await.is_ok()
+            let hop = Hop { place, is_websocket: true, pinned: None };
+            Some(self.dial(&hop, Keepalive::CONTROL, false).await.ok()?.condition)
         };
         relays.rank(places, probe).await
     }
@@ -121,7 +125,7 @@ impl Options {
         };
         keepalive.apply(tcp).map_err(|source| ConnectError::Dial { addr, source })?;
         if !hop.is_websocket {
-            return Ok(Dialed { link: plain_link(socket), addr, relay_digest: None });
+            return Ok(Dialed { link: plain_link(socket), addr, relay_digest: None, condition: Condition::default() });
         }
         endpoint.insecure_for_tests = !verify;
         let trust =
@@ -134,7 +138,12 @@ impl Options {
             _ => ConnectError::Dial { addr, source },
         })?;
         let relay_digest = head.header(RELAY_DIGEST_HEADER).and_then(|digest| digest.parse().ok());
-        Ok(Dialed { link: Either::Right(Box::new(websocket)), addr, relay_digest })
+        let reported = head.header(CONDITION_HEADER).and_then(|byte| byte.parse().ok()).map(Condition::from_byte);
+        let condition = match &self.relays {
+            Some(relays) => reported.unwrap_or_else(|| relays.presumed_condition(&hop.place)),
+            None => Condition::default(),
+        };
+        Ok(Dialed { link: Either::Right(Box::new(websocket)), addr, relay_digest, condition })
     }
 }
 

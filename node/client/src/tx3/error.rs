@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_proto::tx3::{CertDigest, ControlError, RefusalCode};
+use causeway_proto::tx3::status::Condition;
+use causeway_proto::tx3::{CertDigest, ControlError, Place, RefusalCode};
 
 /// An [`Identity`](super::Identity) could not be generated, loaded or saved.
 #[derive(Debug, thiserror::Error)]
@@ -132,6 +133,15 @@ pub enum ConnectError {
         /// The response.
         source: io::Error,
     },
+    /// The relay does not have the peer, and cannot know whether another one does.
+    #[doc(hidden)]
+    #[error("the peer is not at the relay {relay}, which {condition}")]
+    CutOff {
+        /// The relay's DERP port.
+        relay: Place,
+        /// What it reports about itself.
+        condition: Condition,
+    },
 }
 
 impl ConnectError {
@@ -140,9 +150,10 @@ impl ConnectError {
         match self {
             Self::NoRelay => 0,
             Self::Transport(_) | Self::Tls { .. } => 2,
-            Self::Closed { .. } => 3,
-            Self::NotServed { .. } => 4,
-            Self::WrongPeer(_) | Self::NoService | Self::Refused { .. } => 5,
+            Self::CutOff { .. } => 3,
+            Self::Closed { .. } => 4,
+            Self::NotServed { .. } => 5,
+            Self::WrongPeer(_) | Self::NoService | Self::Refused { .. } => 6,
             _ => 1,
         }
     }

@@ -12,10 +12,10 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tokio_util::either::Either;
 
-use super::control::{Control, Told};
 use super::dial::{Dialed, Hop, Keepalive, Link, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
+use super::registered::Registered;
 use super::stream::Stream;
 use crate::backoff::{STABLE_AFTER, backoff};
 use crate::tls::offers_alpn;
@@ -75,8 +75,8 @@ impl Peer {
     ///
     /// Returns a [`ConnectError`] if the first attempt fails. Later failures are reported as [`Event::Lost`].
     pub async fn bind(&self, relay: &Address) -> Result<Inbound, ConnectError> {
-        let control = Control::register(self, relay).await?;
-        let state = State::Registered { control: Box::new(control), since: Instant::now() };
+        let registered = Box::pin(Registered::new(self.clone(), relay.clone())).await?;
+        let state = State::Registered { registered, since: Instant::now() };
         let source = Source::Relay(Registration { relay: relay.clone(), state, failures: 0 });
         Ok(Inbound { peer: self.clone(), address: relay.with_digest(self.digest()), source })
     }
@@ -138,9 +138,9 @@ struct Registration {
 }
 
 enum State {
-    Registered { control: Box<Control>, since: Instant },
+    Registered { registered: Box<Registered>, since: Instant },
     Waiting(Pin<Box<Sleep>>),
-    Registering(BoxFuture<'static, Result<Control, ConnectError>>),
+    Registering(BoxFuture<'static, Result<Box<Registered>, ConnectError>>),
 }
 
 impl std::fmt::Debug for State {
@@ -157,13 +157,12 @@ impl Registration {
     async fn next(&mut self, peer: &Peer) -> Event {
         loop {
             match &mut self.state {
-                State::Registered { control, since } => {
-                    let why = match control.next(peer).await {
-                        Ok(Told::Notice(notice)) => {
-                            let way = Way::Relay { hop: control.hop.clone(), token: notice.token };
+                State::Registered { registered, since } => {
+                    let why = match registered.next().await {
+                        Ok((hop, notice)) => {
+                            let way = Way::Relay { hop, token: notice.token };
                             return Event::Incoming(Caller { peer: peer.clone(), origin: notice.origin, way });
                         }
-                        Ok(Told::GoAway(reason)) => LostReason::GoAway(reason),
                         Err(why) => why,
                     };
                     if since.elapsed() >= STABLE_AFTER {
@@ -173,12 +172,11 @@ impl Registration {
                 }
                 State::Waiting(pause) => {
                     pause.as_mut().await;
-                    let (peer, relay) = (peer.clone(), self.relay.clone());
-                    self.state = State::Registering(Box::pin(async move { Control::register(&peer, &relay).await }));
+                    self.state = State::Registering(Box::pin(Registered::new(peer.clone(), self.relay.clone())));
                 }
                 State::Registering(attempt) => match attempt.await {
-                    Ok(control) => {
-                        self.state = State::Registered { control: Box::new(control), since: Instant::now() };
+                    Ok(registered) => {
+                        self.state = State::Registered { registered, since: Instant::now() };
                         return Event::Regained;
                     }
                     Err(error) => return self.lost(error.into()),

@@ -33,6 +33,7 @@ mod inbound;
 mod options;
 mod peer;
 mod profile;
+mod registered;
 mod relays;
 mod stream;
 
@@ -46,5 +47,5 @@ pub use options::{Framing, Options};
 pub use peer::{CONNECT_TIMEOUT, Peer};
 pub use profile::{Admitted, SERVER_NAME, TlsProfile};
 #[doc(hidden)]
-pub use relays::{Learned, Relays};
+pub use relays::{Expiry, Learned, Relays};
 pub use stream::Stream;

@@ -1,16 +1,18 @@
 //! Somebody with a certificate, who connects to others.
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::tx3::{Address, CertDigest, Place, Stack};
+use futures::future::Either;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -19,7 +21,7 @@ use super::error::ConnectError;
 use super::identity::Identity;
 use super::options::Options;
 use super::profile::{Admitted, SERVER_NAME, TlsProfile, has_no_service, wrong_peer};
-use super::relays::Relays;
+use super::relays::{Relays, SEARCH_INTERVAL, SETTLE_TIME};
 use super::stream::Stream;
 
 /// The time limit of [`Peer::connect`], for all hosts of an address together.
@@ -110,25 +112,66 @@ impl Peer {
         let digest = address.digest.ok_or(ConnectError::NoDigest)?;
         let config = &self.profile.client(digest, &names.iter().map(|name| name.as_bytes()).collect::<Vec<_>>())?;
         let attempt = |hop: Hop| async move {
-            let (opening, hint) = match hop.place.stack {
-                Stack::Direct => (&[][..], NOT_SPOKEN),
-                Stack::Relay => (&digest.as_bytes()[..], NOT_THERE),
-            };
-            let Dialed { link, addr, .. } = self.options.dial(&hop, Keepalive::DATA, false).await?;
-            let tls = handshake(link, opening, config).await.map_err(|error| failed_handshake(error, addr, hint))?;
-            self.options.relays.iter().for_each(|relays| relays.set_working(&hop.place));
-            Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint })
+            let dialed = self.options.dial(&hop, Keepalive::DATA, false).await?;
+            self.call(hop.place, dialed, digest, config).await
         };
         let try_all = |places: &[Place]| first_success(self.options.hops(places).into_iter().map(attempt).collect::<Vec<_>>());
         let connect = async {
             let Some(relays) = &self.options.relays else { return try_all(address.places()).await };
-            // Measuring takes round trips, so the likeliest relay gets a head start.
-            let mut likeliest = relays.all();
-            let others = likeliest.split_off(likeliest.len().min(1));
             let try_nearest = |places| async move { try_all(&self.options.nearest(relays, places).await).await };
-            first_success([try_nearest(likeliest), try_nearest(others)]).await
+            // Measuring takes round trips, so the likeliest relay gets a head start.
+            let mut places = relays.all().into_iter();
+            let likeliest = Hop { place: places.next().ok_or(ConnectError::NoRelay)?, is_websocket: true, pinned: None };
+            let try_likeliest = async {
+                let dialed = self.options.dial(&likeliest, Keepalive::DATA, false).await?;
+                if dialed.condition.is_throttled {
+                    drop(dialed);
+                    return try_nearest(relays.all()).await;
+                }
+                self.call(likeliest.place.clone(), dialed, digest, config).await
+            };
+            first_success([Either::Left(Box::pin(try_likeliest)), Either::Right(try_nearest(places.collect()))]).await
         };
         timeout(limit, connect).await.unwrap_or(Err(ConnectError::Timeout(limit)))
+    }
+
+    /// Asks for the peer `digest` on a new connection to `place`.
+    async fn call(
+        &self,
+        place: Place,
+        dialed: Dialed,
+        digest: CertDigest,
+        config: &Arc<ClientConfig>,
+    ) -> Result<Stream, ConnectError> {
+        let Dialed { link, addr, condition, .. } = dialed;
+        let (opening, hint) = match place.stack {
+            Stack::Direct => (&[][..], NOT_SPOKEN),
+            Stack::Relay => (&digest.as_bytes()[..], NOT_THERE),
+        };
+        let tls = handshake(link, opening, config).await.map_err(|error| match failed_handshake(error, addr, hint) {
+            ConnectError::Closed { .. } if condition.is_cut_off || condition.lacks_links => {
+                ConnectError::CutOff { relay: place.clone(), condition }
+            }
+            error => error,
+        })?;
+        if let Some(relays) = self.relays() {
+            relays.set_working(&place);
+            relays.report_throttle(&place, condition);
+        }
+        Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint })
+    }
+
+    /// Returns only if the last connection went through a throttled relay, once a relay in full service answers.
+    pub(crate) async fn until_faster_relay(&self) {
+        let Some(relays) = self.relays().filter(|relays| relays.is_throttled()) else { return pending().await };
+        sleep(SETTLE_TIME).await;
+        loop {
+            let places = self.options.nearest(relays, relays.all()).await;
+            if places.first().and_then(|best| relays.probed(best)).is_some_and(|condition| condition.is_good()) {
+                return;
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
     }
 
     /// Sets how relays are reached.

@@ -58,8 +58,14 @@ enum Invitations {
     /// The node does not have the state of a fleet yet.
     Unknown,
     Disabled,
-    /// Their names, by the hash of their secret.
-    Enabled(HashMap<[u8; 32], String>),
+    /// By the hash of their secret.
+    Enabled(HashMap<[u8; 32], Invitation>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Invitation {
+    name: String,
+    expires_at_us: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -82,9 +88,37 @@ impl Policy {
         }
     }
 
+    fn invitation(&self, grant: Grant) -> Option<&Invitation> {
+        match (grant, &self.invitations) {
+            (Grant::Invitation(hash), Invitations::Enabled(valid)) => valid.get(&hash),
+            _ => None,
+        }
+    }
+
+    fn is_on_derp_port(&self) -> bool {
+        self.settings.on_derp_port || self.settings.tokens.is_some() || self.invitations != Invitations::Disabled
+    }
+
     /// A firewall may be what protects an open tx3 listener, so a DERP port that admission protects must not bypass it.
     fn is_anonymous_on_derp_port(&self) -> bool {
         self.settings.on_derp_port && (self.settings.is_admission_open || self.allow != Admitted::Everybody)
+    }
+}
+
+/// The expiry of one invitation, as it changes.
+pub(super) struct ExpiryWatch {
+    policy: watch::Receiver<Policy>,
+    grant: Grant,
+    pub(super) at_us: Option<u64>,
+}
+
+impl ExpiryWatch {
+    /// Waits for another expiry. `None`: the relay has stopped. Cancel safe.
+    pub(super) async fn changed(&mut self) -> Option<()> {
+        let differs = |policy: &Policy| policy.invitation(self.grant).is_some_and(|current| current.expires_at_us != self.at_us);
+        let policy = self.policy.wait_for(differs).await.ok()?;
+        self.at_us = policy.invitation(self.grant)?.expires_at_us;
+        Some(())
     }
 }
 
@@ -122,15 +156,20 @@ impl Access {
     }
 
     pub(super) fn set_tunnels(&self, TunnelSettings { enabled, invitations }: TunnelSettings) {
-        let by_hash = invitations.into_iter().map(|(name, invited)| (invited.hash, name));
+        let by_hash = invitations
+            .into_iter()
+            .map(|(name, invited)| (invited.hash, Invitation { name, expires_at_us: invited.expires_at_us }));
         let new = if enabled { Invitations::Enabled(by_hash.collect()) } else { Invitations::Disabled };
         self.0.send_if_modified(|policy| std::mem::replace(&mut policy.invitations, new) != policy.invitations);
     }
 
     /// Whether anybody could use the relay on the DERP port.
     pub(super) fn is_on_derp_port(&self) -> bool {
-        let policy = self.0.borrow();
-        policy.settings.on_derp_port || policy.settings.tokens.is_some() || policy.invitations != Invitations::Disabled
+        self.0.borrow().is_on_derp_port()
+    }
+
+    pub(super) async fn until_on_derp_port(&self) {
+        self.until(Policy::is_on_derp_port).await;
     }
 
     /// Whether an initiator on the port `initiator` may reach a target that registered on the port `target`.
@@ -166,10 +205,13 @@ impl Access {
 
     /// The name of the invitation behind `grant`.
     pub(super) fn invitation(&self, grant: Grant) -> Option<String> {
-        match (grant, &self.0.borrow().invitations) {
-            (Grant::Invitation(hash), Invitations::Enabled(names)) => names.get(&hash).cloned(),
-            _ => None,
-        }
+        Some(self.0.borrow().invitation(grant)?.name.clone())
+    }
+
+    /// Follows the expiry of the invitation behind `grant`.
+    pub(super) fn expiry(&self, grant: Grant) -> Option<ExpiryWatch> {
+        let at_us = self.0.borrow().invitation(grant)?.expires_at_us;
+        Some(ExpiryWatch { policy: self.0.subscribe(), grant, at_us })
     }
 
     /// The network and the user that the traffic of a registration counts for.

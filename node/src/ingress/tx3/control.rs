@@ -4,14 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use causeway_proto::tx3::control::{ALL_CLEAR, REFUSED, encode_relays};
-use causeway_proto::tx3::{ControlDecoder, Dialect, Notice, Place, Record, RefusalCode};
+use causeway_proto::tx3::control::{ALL_CLEAR, REFUSED};
+use causeway_proto::tx3::{ControlDecoder, Dialect, Notice, Record, RefusalCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::mailbox::{Farewell, MailboxReceiver, Outgoing};
+use super::overview::Updates;
 use crate::dataplane::transport::Transport;
 
 /// A target that takes nothing for so long is given up.
@@ -75,19 +75,19 @@ pub(super) struct Control {
     decoder: ControlDecoder,
     input: BytesMut,
     output: BytesMut,
-    /// The fleet's DERP ports, if the target may learn them.
-    relays: Option<watch::Receiver<Vec<Place>>>,
+    /// Only invited targets get these.
+    updates: Option<Updates>,
 }
 
 impl Control {
-    pub(super) fn new(tls: Box<TlsStream<Transport>>, dialect: Dialect, relays: Option<watch::Receiver<Vec<Place>>>) -> Self {
-        Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new(), relays }
+    pub(super) fn new(tls: Box<TlsStream<Transport>>, dialect: Dialect, updates: Option<Updates>) -> Self {
+        Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new(), updates }
     }
 
     /// Sends the all-clear and the `missed` notices, and then serves the stream until it ends.
     pub(super) async fn run(mut self, missed: Vec<Notice>, mailbox: MailboxReceiver) -> ControlEnd {
         self.output.put_u8(ALL_CLEAR);
-        self.queue_relays();
+        self.queue_update();
         missed.into_iter().for_each(|notice| self.say(&Record::Notice(notice)));
         match self.keep(&mailbox).await {
             Ok(farewell) => {
@@ -120,7 +120,7 @@ impl Control {
                         next = mailbox.try_next();
                     }
                 }
-                Some(()) = async { self.relays.as_mut()?.changed().await.ok() } => self.queue_relays(),
+                Some(()) = async { self.updates.as_mut()?.changed().await } => self.queue_update(),
                 read = self.tls.read_buf(&mut self.input) => {
                     match read {
                         Ok(0) => return Err(ControlEnd::Closed),
@@ -156,9 +156,9 @@ impl Control {
         Ok(())
     }
 
-    fn queue_relays(&mut self) {
-        if let Some(relays) = &mut self.relays {
-            encode_relays(&relays.borrow_and_update(), &mut self.output);
+    fn queue_update(&mut self) {
+        if let Some(updates) = &mut self.updates {
+            updates.encode(&mut self.output);
         }
     }
 

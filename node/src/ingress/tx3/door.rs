@@ -2,16 +2,17 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use causeway_client::tx3::{Address, Identity, Place, Stack};
-use causeway_control::NodeSet;
+use causeway_control::{NodeSet, Status};
 use causeway_proto::checks::Code;
 use causeway_proto::presence::KeySpace;
 use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::tx3::AddressError;
-use causeway_rpc::relays::derp_ports;
 use futures::future::{BoxFuture, join3};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::NAME;
 use super::access::{AccessSettings, Port};
@@ -19,6 +20,7 @@ use super::admin::Tx3Admin;
 use super::config::Tx3;
 use super::fleet::{CLAIM, HANDOVER, LEGACY_HANDOVER, only_port_by};
 use super::identities::{Identities, Missing};
+use super::overview::Overview;
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
 use crate::dataplane::limits::connections::ConnectionLimits;
@@ -27,6 +29,9 @@ use crate::server::listener::addresses::host_of;
 use crate::server::listener::tcp::{BindError, Listener};
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
+
+/// How often the relays' conditions are evaluated.
+const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What the door needs of the configuration.
 #[derive(Debug)]
@@ -108,9 +113,14 @@ impl Door for Tx3Door {
         identities.serve(&[]);
         let (cancel, followed, tunnels) = (node.tasks.cancel.clone(), Arc::clone(&relay), node.tunnels.clone());
         let nodes = node.nodes.clone();
+        let status = node.status.clone();
         node.tasks.spawn_on(&node.control, async move {
             cancel
-                .run_until_cancelled(join3(identities.keep(), followed.access.follow(tunnels), follow_nodes(&followed, nodes)))
+                .run_until_cancelled(join3(
+                    identities.keep(),
+                    followed.access.follow(tunnels),
+                    follow_nodes(&followed, nodes, status),
+                ))
                 .await;
         });
         if let Some(listener) = listener {
@@ -144,12 +154,14 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps the DERP ports that invited targets learn current.
-async fn follow_nodes(relay: &Relay, mut nodes: watch::Receiver<Arc<NodeSet>>) {
-    nodes.mark_changed();
-    while nodes.changed().await.is_ok() {
-        let ports = derp_ports(nodes.borrow().iter().map(|node| &node.record));
-        relay.derp_ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);
+/// Keeps what clients learn about the relays current.
+async fn follow_nodes(relay: &Relay, nodes: watch::Receiver<Arc<NodeSet>>, status: Status) {
+    loop {
+        relay.access.until_on_derp_port().await;
+        let conditions = status.relay_conditions();
+        let overview = Overview::new(status.own(), &nodes.borrow(), &conditions);
+        relay.overview.send_if_modified(|known| std::mem::replace(known, overview) != *known);
+        sleep(OVERVIEW_INTERVAL).await;
     }
 }
 

@@ -38,7 +38,7 @@ impl Farewell {
             Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator disconnected this target".to_owned() },
             Self::GoAway(grace) => Record::GoAway {
                 grace_ms: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),
-                reason: "the relay is shutting down".to_owned(),
+                reason: "the relay is draining or shutting down".to_owned(),
             },
         }
     }

@@ -11,6 +11,7 @@
 //! | `identities` | the relay's certificates |
 //! | `fleet` | targets and callers at other nodes |
 //! | `control`, `mailbox` | one target's control stream, and what it is to say |
+//! | `overview` | what clients learn about the relays and their invitation |
 //! | `splice`, `pipe` | two connections joined, by the kernel where it can, and how fast |
 //! | `metrics` | what is counted |
 
@@ -23,6 +24,7 @@ mod fleet;
 mod identities;
 mod mailbox;
 mod metrics;
+mod overview;
 mod pipe;
 mod relay;
 mod rules;

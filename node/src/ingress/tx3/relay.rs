@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use causeway_control::PeerStream;
 use causeway_proto::id::NodeId;
 use causeway_proto::tx3::mesh::{Answer, Call};
-use causeway_proto::tx3::{CertDigest, Dialect, Notice, Place, Token};
+use causeway_proto::tx3::{CertDigest, Dialect, Notice, Token};
 use causeway_rpc::wire::tunnels::ActiveTunnel;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -24,6 +24,7 @@ use super::config::Live;
 use super::fleet::{HandoverError, OnlyPort, answer, hand_over, key, read_call};
 use super::mailbox::{Farewell, MailboxSender};
 use super::metrics::{Refused, Tx3Metrics, Waited};
+use super::overview::Overview;
 use super::rules::{Refusal, Rules};
 use super::served::Served;
 use super::splice::{Flow, Leg, Parted, splice};
@@ -44,6 +45,9 @@ const FAREWELL_TIME: Duration = Duration::from_millis(500);
 
 /// How long streams outlive their target's access, so that the target can close its sessions in order.
 const WITHDRAWAL_GRACE: Duration = Duration::from_secs(1);
+
+/// How often to check whether a target has registered at another node.
+const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the relay is made of.
 pub(super) struct RelayParts {
@@ -132,8 +136,7 @@ pub(super) struct Relay {
     /// The certificate that invitations pin.
     pub(super) pinned: Mutex<Option<CertDigest>>,
     pub(super) access: Access,
-    /// The fleet's DERP ports, which invited targets learn.
-    pub(super) derp_ports: watch::Sender<Vec<Place>>,
+    pub(super) overview: watch::Sender<Overview>,
     acceptor: Arc<Acceptor>,
     rules: Mutex<Rules<Target, Caller>>,
     live: ArcSwap<Live>,
@@ -169,7 +172,7 @@ impl Relay {
             ephemeral,
             pinned: Mutex::default(),
             access: Access::new(access, live.allow.clone()),
-            derp_ports: watch::Sender::default(),
+            overview: watch::Sender::default(),
             acceptor: Arc::new(acceptor),
             rules: Mutex::new(Rules::new(fleet.view.own(), live.limits)),
             live: ArcSwap::from_pointee(live),
@@ -338,6 +341,7 @@ impl Relay {
                 () = drained.cancelled() => None,
                 () = kicked.cancelled() => None,
                 () = withdrawn => None,
+                () = joined.relay.until_target_leaves_throttle(&joined.target), if is_resumable => None,
             };
             tracing::debug!(target = %joined.target, ?parted, "tx3 stream closed");
             joined.relay.metrics.parted(parted);
@@ -345,13 +349,28 @@ impl Relay {
         Ok(())
     }
 
+    /// Waits until this relay is throttled and `target` has moved to another, where its streams can resume.
+    async fn until_target_leaves_throttle(&self, target: &CertDigest) {
+        let mut overview = self.overview.subscribe();
+        while overview.wait_for(Overview::has_faster_relay).await.is_ok() && self.fleet.elsewhere(&key(target)).is_none() {
+            sleep(TAKEOVER_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Forwards between a client and the target's node, which counts and limits the bytes.
     fn pass_on(&self, stream: PeerStream, Connection { io, permit, is_resumable, .. }: Connection) {
         let (drained, counted) = self.drain_handles(is_resumable);
         let flow = Flow { egress: Some(Arc::clone(self.networks.egress())), ..Flow::default() };
+        let mut overview = self.overview.subscribe();
+        // A client that comes in spite of the throttle has no better relay.
+        let may_move = is_resumable && !overview.borrow().has_faster_relay();
         self.tasks.spawn_on(&self.acceptor.packet, async move {
             let _until_over = (counted, permit);
-            drained.run_until_cancelled(splice(Leg::Layered(Box::new(stream)), io.into(), &flow)).await;
+            tokio::select! {
+                _ = splice(Leg::Layered(Box::new(stream)), io.into(), &flow) => {}
+                () = drained.cancelled() => {}
+                _ = overview.wait_for(Overview::has_faster_relay), if may_move => {}
+            }
         });
     }
 

@@ -104,7 +104,7 @@ impl<'a> Finder<'a> {
         let tried_tcp = CancellationToken::new();
         let over_tcp = pin!(connect_tcp(&self.peer, &self.sender, limits, &tried_tcp));
         if !self.tries_quic {
-            return over_tcp.await.map(Either::Left);
+            return over_tcp.await.map(Either::Left).map_err(|error| not_connected(&error));
         }
         let over_quic = async {
             drop(timeout(QUIC_DELAY, tried_tcp.cancelled()).await);
@@ -120,9 +120,12 @@ impl<'a> Finder<'a> {
             Either::Left((tcp, over_quic)) => (tcp, over_quic.await),
             Either::Right((udp, over_tcp)) => (over_tcp.await, udp),
         };
-        match (tcp, udp) {
+        let is_relay_down = tcp.as_ref().is_err_and(is_unanswered);
+        match (tcp.map_err(|error| not_connected(&error)), udp) {
             (Ok(stream), _) => Ok(Either::Left(stream)),
             (_, Ok(connection)) => Ok(Either::Right(connection)),
+            // QUIC needs the DERP port too, so its own failure adds nothing.
+            (Err(tcp), Err(Failure::Unreachable(_) | Failure::Failed(_))) if is_relay_down && self.quic.end.is_none() => Err(tcp),
             // The relay answered over TCP, so it is not what is missing.
             (Err(absent @ Failure::NotFound(_)), Err(Failure::Unreachable(_))) if self.quic.end.is_none() => Err(absent),
             (Err(Failure::NotFound(absent)), Err(udp)) if self.quic.end.is_none() => {
@@ -137,12 +140,25 @@ impl<'a> Finder<'a> {
 }
 
 /// Cancels `tried` after the first attempt.
-async fn connect_tcp(peer: &Peer, sender: &Address, limits: Limits, tried: &CancellationToken) -> Result<Stream, Failure> {
+async fn connect_tcp(peer: &Peer, sender: &Address, limits: Limits, tried: &CancellationToken) -> Result<Stream, ConnectError> {
     let names = [tcp::OR_QUIC, ""].map(tcp::protocols).concat();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let attempt = || peer.connect_offering(sender, &names, ATTEMPT_TIMEOUT.min(limits.silent)).inspect(|_| tried.cancel());
-    retry(attempt, |error| limits.after(error)).await.map_err(|error| match error {
+    retry(attempt, |error| limits.after(error)).await
+}
+
+const fn is_unanswered(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::Dial { .. } | ConnectError::Resolve { .. } | ConnectError::Timeout(_))
+}
+
+fn not_connected(error: &ConnectError) -> Failure {
+    let remedy = "name another relay of the fleet with `causeway receive --relay HOST[+PORT]`";
+    match error {
         ConnectError::Closed { .. } => no_sender(),
-        error => target::failed(&error),
-    })
+        ConnectError::CutOff { .. } => {
+            Failure::NotFound(format!("no sender found for this code: {error}: if `causeway send` is running, {remedy}"))
+        }
+        _ if is_unanswered(error) => Failure::Unreachable(format!("{}: if the relay is down, {remedy}", target::failed(error))),
+        _ => target::failed(error),
+    }
 }

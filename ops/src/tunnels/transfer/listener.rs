@@ -81,18 +81,16 @@ impl Listener {
         let options = invited(invitation, relays.clone())?;
         let relay =
             |place: &tx3::Place| Relay { host: place.host().to_owned(), port: RELAY_PORT_DEFAULT, derp_port: place.port() };
-        let mut is_first = true;
-        loop {
-            let published = relays.to_publish();
-            let code = new_code(published.iter().map(relay).collect())?;
-            let peer = tcp::peer(&code.proof(), options.clone())?;
-            let target = retry(|| register(&peer, "", invitation.address()), |error| limits.after(error)).await;
-            let target = target.map_err(|error| target::failed(&error))?;
-            // The registration may show that the code's relays are outdated.
-            if !std::mem::take(&mut is_first) || relays.to_publish() == published {
-                return Ok(Self { code, quic: None, tcp: Some(target) });
-            }
-        }
+        let code = new_code(invitation.address().places().iter().map(relay).collect())?;
+        let peer = tcp::peer(&code.proof(), options)?;
+        let target = retry(|| register(&peer, "", invitation.address()), |error| limits.after(error)).await;
+        let target = target.map_err(|error| target::failed(&error))?;
+        // The receiver tries the first relay first, and at the sender's own the data crosses only one node.
+        let working = relays.working();
+        let mut published = relays.to_publish();
+        published.sort_by_key(|place| Some(place) != working.as_ref());
+        let code = code.with_relays(published.iter().map(relay).collect()).unwrap_or(code);
+        Ok(Self { code, quic: None, tcp: Some(target) })
     }
 
     /// Registers for QUIC and for TCP. One of them is enough.

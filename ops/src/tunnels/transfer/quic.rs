@@ -195,8 +195,7 @@ fn not_registered(error: RegisterError) -> Failure {
             distrusted(&text)
         }
         _ => Failure::Unreachable(format!(
-            "{text}: check that quicpipe is enabled on the relay and that UDP is not blocked; `causeway send --relay` \
-             selects the relay"
+            "{text}: check that quicpipe is enabled on the relay and that UDP is not blocked; --relay selects the relay"
         )),
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use causeway_control::PeerStream;
-use causeway_proto::tunnel::{RELAY_DIGEST_HEADER, RESUMABLE_QUERY};
+use causeway_proto::tunnel::{CONDITION_HEADER, RELAY_DIGEST_HEADER, RESUMABLE_QUERY};
 use causeway_proto::tx3::mesh::Call;
 use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Opening, Token};
@@ -94,7 +94,8 @@ impl WebSocketService for Relay {
         let (relay, metrics) = (Arc::clone(&self), self.metrics.clone());
         let serve = move |permit| async move {
             let is_resumable = upgrade.head.query == RESUMABLE_QUERY;
-            let header = format!("{RELAY_DIGEST_HEADER}: {}\r\n", relay.ephemeral.digest);
+            let condition = relay.overview.borrow().own.to_byte();
+            let header = format!("{RELAY_DIGEST_HEADER}: {}\r\n{CONDITION_HEADER}: {condition}\r\n", relay.ephemeral.digest);
             let accepted = timeout(OPENING_DEADLINE, upgrade.accept(&header)).await;
             let websocket = accepted.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
             let io = Transport::WebSocket(Box::new(websocket.with_half_close()));

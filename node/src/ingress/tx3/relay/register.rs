@@ -26,8 +26,9 @@ use super::super::control::{Control, refuse};
 use super::super::fleet::key;
 use super::super::mailbox::{Farewell, MailboxReceiver, MailboxSender};
 use super::super::metrics::{Refused, Waited};
+use super::super::overview::Updates;
 use super::super::rules::Refusal;
-use super::{Connection, Relay, Target};
+use super::{Connection, Relay, TAKEOVER_CHECK_INTERVAL, Target};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::{Client, Membership};
@@ -39,9 +40,6 @@ const KEEPALIVE_PROBES: u32 = 3;
 
 /// Between attempts to claim a target while the fleet takes no such claims yet.
 const CLAIM_PAUSE: Duration = Duration::from_millis(500);
-
-/// How often to check whether a target has registered at another node.
-const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a target has presented.
 struct Applicant {
@@ -71,9 +69,10 @@ impl Relay {
         match grant.and_then(|(grant, holder)| self.register(target, grant, holder, remote, port, &mut permit)) {
             Ok((mut registered, missed, receiver)) => {
                 tracing::debug!(%target, %remote, ?dialect, "tx3 target registered");
-                let relays = matches!(registered.grant, Grant::Invitation(_)).then(|| self.derp_ports.subscribe());
+                let expiry = self.access.expiry(registered.grant);
+                let updates = expiry.map(|expiry| Updates { overview: self.overview.subscribe(), expiry });
                 let end = tokio::select! {
-                    end = Control::new(tls, dialect, relays).run(missed, receiver) => end,
+                    end = Control::new(tls, dialect, updates).run(missed, receiver) => end,
                     never = registered.maintain() => match never {},
                 };
                 drop(registered);
@@ -153,6 +152,7 @@ const fn refusal_code(why: Refused) -> RefusalCode {
         Refused::Credential => RefusalCode::CREDENTIAL_REJECTED,
         Refused::NoCredential => RefusalCode::CREDENTIAL_REQUIRED,
         Refused::Disabled => RefusalCode::DISABLED,
+        Refused::NetworkFull => RefusalCode::NETWORK_FULL,
         Refused::Ending => RefusalCode::ENDING,
         Refused::Rule(Refusal::TargetsOfSource) => RefusalCode::SOURCE,
         _ => RefusalCode::FULL,

@@ -1,0 +1,109 @@
+//! A target that is registered, and moves to a better relay when its own reports a fault (`tunnels.md` section 4.1).
+
+use std::time::Duration;
+
+use causeway_proto::tx3::{Address, Notice};
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::time::{sleep, timeout};
+
+use super::control::{Control, Told};
+use super::dial::Hop;
+use super::error::{ConnectError, LostReason};
+use super::peer::Peer;
+use super::relays::{Relays, SEARCH_INTERVAL, SETTLE_TIME};
+
+/// How long a new registration waits for a better relay.
+const FIRST_MOVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Registered {
+    peer: Peer,
+    relay: Address,
+    control: Control,
+    /// The registration before the last move, which its relay ends on learning of the new one. A relay that is cut off cannot,
+    /// and so keeps serving the addresses that name no other.
+    former: Option<Control>,
+    /// The next attempt to move.
+    search: Option<BoxFuture<'static, Result<Control, ConnectError>>>,
+}
+
+impl Registered {
+    pub(super) async fn new(peer: Peer, relay: Address) -> Result<Box<Self>, ConnectError> {
+        let known = peer.relays().map(Relays::all).unwrap_or_default();
+        let mut control = Control::register(&peer, &relay, None).await?;
+        let mut former = None;
+        if let Some(relays) = peer.relays() {
+            // The caller may be about to publish the relay in use, so those that it has only just learned get their turn now.
+            if !control.condition.is_good()
+                && relays.all().iter().any(|place| !known.contains(place))
+                && let Ok(Ok(better)) =
+                    timeout(FIRST_MOVE_TIMEOUT, Control::register(&peer, &relay, Some(control.condition))).await
+            {
+                former = Some(std::mem::replace(&mut control, better));
+            }
+            relays.report_throttle(&control.hop.place, control.condition);
+        }
+        let mut registered = Box::new(Self { peer, relay, control, former, search: None });
+        registered.plan_search(SETTLE_TIME);
+        Ok(registered)
+    }
+
+    /// Waits for an initiator, and returns the way to its relay. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<(Hop, Notice), LostReason> {
+        loop {
+            tokio::select! {
+                // A move makes the relay in use end its registration, which must not count as a loss.
+                biased;
+                Some(found) = OptionFuture::from(self.search.as_mut()) => match found {
+                    Ok(better) => self.move_to(better),
+                    Err(_) => self.stay(),
+                },
+                told = self.control.next(self.peer.relays()) => match told? {
+                    Told::Notice(notice) => return Ok((self.control.hop.clone(), notice)),
+                    Told::GoAway(reason) => return Err(LostReason::GoAway(reason)),
+                    Told::Condition if self.control.condition.is_good() => self.stay(),
+                    // Links are also missing for a while when another node starts or stops.
+                    Told::Condition if self.control.condition.lacks_links => self.plan_search(SEARCH_INTERVAL),
+                    Told::Condition => self.plan_search(SETTLE_TIME),
+                },
+                Some(told) = OptionFuture::from(self.former.as_mut().map(|former| former.next(None))) => match (told, &self.former) {
+                    (Ok(Told::Notice(notice)), Some(former)) => return Ok((former.hop.clone(), notice)),
+                    (Ok(Told::Condition), _) => {}
+                    _ => self.former = None,
+                },
+            }
+        }
+    }
+
+    fn move_to(&mut self, better: Control) {
+        let former = std::mem::replace(&mut self.control, better);
+        if let Some(relays) = self.peer.relays() {
+            relays.report_move(&former.hop.place, former.condition, &self.control.hop.place);
+        }
+        if self.former.is_none() || former.condition.is_cut_off {
+            self.former = Some(former);
+        }
+        self.plan_search(SEARCH_INTERVAL);
+    }
+
+    fn stay(&mut self) {
+        if let Some(relays) = self.peer.relays() {
+            relays.report(&self.control.hop.place, self.control.condition);
+        }
+        self.plan_search(SEARCH_INTERVAL);
+    }
+
+    fn plan_search(&mut self, delay: Duration) {
+        let condition = self.control.condition;
+        if condition.is_good() || !self.control.has_status {
+            self.search = None;
+            return;
+        }
+        let peer = self.peer.clone();
+        let relay = self.relay.clone();
+        let pause = sleep(delay.mul_f64(rand::random_range(1.0..1.5)));
+        self.search = Some(Box::pin(async move {
+            pause.await;
+            Control::register(&peer, &relay, Some(condition)).await
+        }));
+    }
+}
