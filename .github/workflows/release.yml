@@ -20,7 +20,7 @@ jobs:
       # Building images and running the artifacts need namespaces.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The version names the last commit that changed the sources.
@@ -34,7 +34,7 @@ jobs:
           packages: all
       - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" make release-check STAGES="arm64 windows dist"
         shell: bash
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: target/artifacts
@@ -44,7 +44,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The version names the last commit that changed the sources.
@@ -52,7 +52,7 @@ jobs:
       - run: ops/package/cli aarch64-apple-darwin macos-arm64 target/artifacts
       - run: ops/package/cli x86_64-apple-darwin macos-amd64 target/artifacts
       - run: target/aarch64-apple-darwin/dist/causeway version
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: macos
           path: target/artifacts
@@ -68,10 +68,10 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: artifacts
           merge-multiple: true
