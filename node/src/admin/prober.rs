@@ -1,4 +1,4 @@
-//! Checks this node and others as a client would. The results are evidence for each node's verdict (`prober.md`).
+//! Checks this node and others as a client would. The results are evidence for each node's verdict (`health.md`).
 
 mod addresses;
 mod baseline;

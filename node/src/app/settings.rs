@@ -85,7 +85,7 @@ sections! {
         /// File with the next mesh key during a rotation (docs/operations/rotation.md). Empty:
         /// mesh_key_file with `.next` appended, if that file exists.
         mesh_key_next_file: String, live: true;
-        /// Form a single-node fleet automatically; it can grow later (docs/operations/start.md).
+        /// Form a single-node fleet automatically; it can grow later (docs/operations/membership.md).
         /// Otherwise run `causeway cluster init` once to form the fleet.
         standalone: bool = false;
     }

@@ -7,7 +7,7 @@ use causeway_client::Trust;
 use crate::base::config::{Check, Section, optional_path, section};
 
 section! {
-    /// Checks of this node and others, made as a client would make them (docs/operations/prober.md).
+    /// Checks of this node and others, made as a client would make them (docs/operations/health.md).
     pub struct ProberSection {
         /// Whether this node makes probes. It answers other nodes' probes either way.
         enabled: bool = true;

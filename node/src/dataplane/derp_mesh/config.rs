@@ -66,7 +66,7 @@ pub struct Derper {
 impl std::str::FromStr for Derper {
     type Err = &'static str;
 
-    /// Parses `HOST[:PORT][/DIAL_HOST]`, as upstream derpers do (`docs/operations/mixing-derpers.md`).
+    /// Parses `HOST[:PORT][/DIAL_HOST]`, as upstream derpers do (`docs/operations/from-derper.md`).
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WANTED: &str =
             "expected HOST, HOST:PORT or HOST/DIAL_HOST, such as derp1.example.com or derp1.example.com/10.0.0.1";

@@ -10,7 +10,7 @@ use crate::base::config::{Check, Section, optional_path, section};
 section! {
     /// How a new node gets into a fleet without an operator.
     pub struct EnrolmentSection {
-        /// Receive the mesh key through enrolment instead of mesh_key_file (docs/operations/enrolment.md).
+        /// Receive the mesh key through enrolment instead of mesh_key_file (docs/operations/discovery.md).
         /// File with this machine's single-use nonce: 64 hex digits, mode 600 or a systemd credential. It
         /// is removed once the machine has the mesh key.
         nonce_file: String;

@@ -1,4 +1,4 @@
-//! Changes the installed node when `init` or `join` is run with other arguments (`change-a-server.md`).
+//! Changes the installed node when `init` or `join` is run with other arguments (`addresses.md`).
 //!
 //! The arguments are compared with the configuration and the policy, so a rerun completes an interrupted change. Undoing one never
 //! touches the data directory: a member must not forget its votes or its log.

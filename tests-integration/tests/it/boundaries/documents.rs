@@ -70,6 +70,18 @@ fn the_index_links_every_page_of_the_manual() {
 }
 
 #[test]
+fn the_guide_has_at_most_eight_pages_and_each_starts_with_a_command() {
+    let Some(files) = files() else { return };
+    let pages: Vec<_> = files.iter().filter(|file| file.starts_with("docs/guide/")).collect();
+    assert!((1..=8).contains(&pages.len()), "{pages:?}");
+    for page in pages {
+        let text = std::fs::read_to_string(repository().join(page)).expect("a page");
+        assert_eq!(text.lines().nth(2), Some("```console"), "{page} must start with a command and its output");
+        assert!(text.contains("causeway status"), "{page} does not use `causeway status`");
+    }
+}
+
+#[test]
 fn alert_rules_use_documented_metrics() {
     let read = |file: &str| std::fs::read_to_string(repository().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let (page, rules) = (read("docs/operations/metrics.md"), read("ops/prometheus/alerts.yml"));

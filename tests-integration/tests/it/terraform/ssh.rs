@@ -149,7 +149,7 @@ async fn follow_the_page(site: Site) -> anyhow::Result<()> {
     let release: Value = serde_json::from_str(&fleet.root.variables["TF_VAR_release"])?;
     // What the page has its reader write.
     fleet.root.variables.retain(|name, _| ["TF_VAR_cli", "TF_VAR_ssh_key_file"].contains(&name.as_str()));
-    let page = std::fs::read_to_string(repository().join("docs/operations/first-fleet.md"))?;
+    let page = std::fs::read_to_string(repository().join("docs/operations/terraform.md"))?;
     let mut printed = String::new();
     for block in blocks(&page, &[&servers[..], &["laptop"]].concat())? {
         let (host, command, shown) = match block {
