@@ -21,7 +21,8 @@ pub struct Documented;
 #[test] #[ignore = "too long"] fn ignored() {}
 "#;
 
-const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 8] = [
+    ("examples/echo.rs", "fn main() {}"),
     ("examples/embed.rs", "fn main() {}"),
     ("examples/released-echo.rs", "fn main() {}"),
     ("tests/light.rs", "#[test] fn aborts() { std::process::abort(); }"),

@@ -1,6 +1,7 @@
 //! `terraform apply` of `terraform/fleets/local`, for real: apply, an empty second plan, packets, destroy without a trace.
 
 mod day_two;
+mod readme;
 pub(crate) mod root;
 mod ssh;
 

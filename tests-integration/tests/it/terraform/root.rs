@@ -79,8 +79,8 @@ impl Root {
         command
     }
 
-    /// Types a command beside the root's files, as somebody does who says yes to what Terraform asks.
-    pub(crate) fn shell(&self, typed: &str) -> anyhow::Result<String> {
+    /// A shell command in the root's directory, in which Terraform asks for no approval.
+    pub(crate) fn shell_command(&self, typed: &str) -> anyhow::Result<Command> {
         let programs = Programs::get()?.causeway();
         let mut path = programs.parent().map(|dir| dir.display().to_string()).unwrap_or_default();
         path += &format!(":{}", std::env::var("PATH")?);
@@ -89,7 +89,7 @@ impl Root {
         for action in ["apply", "destroy"] {
             command.env(format!("TF_CLI_ARGS_{action}"), "-auto-approve");
         }
-        let output = command
+        command
             .args(["-c", &typed])
             .current_dir(self.path())
             .envs(PROBES)
@@ -98,8 +98,13 @@ impl Root {
             .env("TF_CLI_ARGS", "-no-color")
             .env("CHECKPOINT_DISABLE", "1")
             .env("TF_CLI_CONFIG_FILE", "/dev/null")
-            .stdin(Stdio::null())
-            .output()?;
+            .stdin(Stdio::null());
+        Ok(command)
+    }
+
+    /// Runs [`Self::shell_command`], which must succeed, and returns its output.
+    pub(crate) fn shell(&self, typed: &str) -> anyhow::Result<String> {
+        let output = self.shell_command(typed)?.output()?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace("OpenTofu", "Terraform");
         ensure!(output.status.success(), "{typed}: {said}");
         Ok(said)
