@@ -412,7 +412,7 @@ mod tests {
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
         let folders = ["guide", "operations"].map(|folder| std::fs::read_dir(format!("{docs}/{folder}")).expect("pages"));
         let pages = folders.into_iter().flatten().map(|page| page.expect("a page").path());
-        let pages = pages.chain([std::path::Path::new(docs).join("reference/cheat-sheet.md")]);
+        let pages = pages.chain([Path::new(docs).join("reference/cheat-sheet.md")]);
         let mut texts = vec![("help".to_owned(), help_of(&mut definition())), ("example".to_owned(), EXAMPLE.to_owned())];
         texts.extend(pages.map(|page| (page.display().to_string(), std::fs::read_to_string(&page).expect("text"))));
         let (mut seen, mut unknown) = (0, Vec::new());
