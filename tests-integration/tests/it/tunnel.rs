@@ -12,6 +12,7 @@ macro_rules! faults {
 
 mod access;
 mod credentials;
+mod destinations;
 mod ends;
 mod faults;
 mod limits;

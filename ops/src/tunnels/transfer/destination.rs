@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use causeway_proto::transfer::Offer;
-use causeway_proto::transfer::manifest::Manifest;
+use causeway_proto::transfer::manifest::{Content, Manifest};
+use causeway_secret_file::atomic_file;
 use sha2::{Digest, Sha256};
 
 use super::hash::{Hash, Hasher};
 use super::notice::{Notice, Notices, Stored};
-use super::placement::{Target, check_free};
+use super::obstacle::{Cause, Obstacle};
+use super::plan::{Target, step};
 use super::progress::{Progress, show_offer};
 use super::staging::Staging;
 use super::wire::{Stopped, Wire};
-use super::{STDIO, and_more, file_failure};
+use super::{STDIO, and_more, file_failure, shown};
 use crate::base::failure::Failure;
 use crate::base::output::one_line;
 
@@ -57,7 +59,7 @@ impl Destination {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
             }
-            check_free(path, overwrite)?;
+            step(&Content::File(0), &followed(path), overwrite).map_err(Obstacle::refusal)?;
         }
         Ok(destination)
     }
@@ -120,14 +122,18 @@ impl Destination {
             return Err(Failure::Failed(anyhow::anyhow!(one_line(&why))).into());
         }
         let target = match &self.to {
-            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(path.clone()),
+            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(followed(path)),
+            Some(path) if path.is_file() => {
+                let why = format!("--to {} is a file, but the sender offers several entries: name a directory", shown(path));
+                return Err(Failure::Usage(why).into());
+            }
             directory => {
                 let directory = directory.clone().unwrap_or_default();
-                std::fs::create_dir_all(&directory).map_err(|error| file_failure(&directory, error))?;
+                std::fs::create_dir_all(&directory).map_err(|error| Cause::Unwritable(error).at(&directory).refusal())?;
                 Target::Directory(directory)
             }
         };
-        let staging = Staging::open(manifest, target, self.overwrite, wire, progress)?.check_space(offer.bytes)?;
+        let staging = Staging::open(manifest, offer.bytes, target, self.to.as_deref(), self.overwrite, wire, progress)?;
         progress.report(&staging.notices);
         let targets = staging.targets();
         let mut incoming = incoming(and_more(&targets), Sink::Files(Box::new(staging)));
@@ -157,11 +163,11 @@ impl Destination {
     }
 
     /// Puts the content in its place if it has the hash of what was `sent`, and discards it otherwise.
-    pub(super) fn complete(&mut self, mut sent: Stored) -> Result<&Stored, Failure> {
+    pub(super) fn complete(&mut self, mut sent: Stored, progress: &Progress) -> Result<&Stored, Failure> {
         let content = self.content.as_mut().ok_or_else(|| anyhow::anyhow!("no transfer has begun"))?;
         let is_intact = content.hash() == sent.hash;
         match std::mem::replace(&mut content.sink, Sink::Complete) {
-            Sink::Files(staging) if is_intact => sent.notices.append(&mut staging.commit()?),
+            Sink::Files(staging) if is_intact => sent.notices.append(&mut staging.commit(progress)?),
             Sink::Files(staging) => staging.discard(),
             Sink::Pipe(_) | Sink::Complete => {}
         }
@@ -171,6 +177,14 @@ impl Destination {
             return Err(Failure::Failed(anyhow::anyhow!(why)));
         }
         Ok(&self.received.get_or_init(|| (content.name.clone(), sent)).1)
+    }
+}
+
+/// The file that `--to` means. A link that is dangling or another user's is not followed, and so is refused.
+fn followed(to: &Path) -> PathBuf {
+    match atomic_file::replaceable(to) {
+        Ok(real) if real.is_file() => real,
+        _ => to.to_owned(),
     }
 }
 

@@ -18,6 +18,8 @@ use crate::base::platform;
 
 /// Ends the name of a staging directory.
 pub(super) const SUFFIX: &str = ".causeway-part";
+/// The directory in it that holds the entries.
+pub(super) const DATA: &str = "data";
 /// The longest extension that a changed name keeps.
 const EXTENSION_LEN_MAX: usize = 16;
 

@@ -1,9 +1,10 @@
 //! The lock of a staging directory. A receiver holds it only while connected, so that one with a new code can take over.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use super::access::{self, Protection};
 use crate::base::platform;
 
 pub(super) struct Lock {
@@ -21,12 +22,19 @@ impl Lock {
         if dir.is_symlink() || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("its staging directory is or holds a link"));
         }
+        if access::protection(dir, &dir.metadata()?) == Some(Protection::Sticky) {
+            return Err(io::Error::other("its staging directory belongs to another user"));
+        }
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
         let mut lock = Self { file, path, owner: rand::random() };
         if !lock.try_lock() {
             return Ok(None);
         }
-        lock.file.write_all(&lock.owner)?;
+        if let Err(error) = lock.file.write_all(&lock.owner) {
+            // Leaves no empty directory on a full disk.
+            drop(fs::remove_file(&lock.path).and_then(|()| fs::remove_dir(dir)));
+            return Err(error);
+        }
         Ok(Some(lock))
     }
 

@@ -9,10 +9,13 @@
 //! | `link`, `wire` | one connection, and the blocking stream that the protocol sees of it |
 //! | `protocol` | the messages of a transfer |
 //! | `source`, `tree`, `exclude`, `replay` | what is sent: files, or standard input |
-//! | `destination`, `staging`, `lock` | where it goes, and where it waits until it is complete |
+//! | `destination`, `staging`, `location`, `lock` | where it goes, and where it waits until it is complete |
+//! | `salvage` | what an earlier attempt has left elsewhere |
+//! | `plan`, `access`, `obstacle` | whether each entry can be placed, and why not |
 //! | `layout`, `placement` | the local name of each entry, and its move to the destination |
 //! | `notice`, `progress`, `meter` | what the user is shown |
 
+mod access;
 mod destination;
 mod exclude;
 mod finder;
@@ -20,16 +23,20 @@ mod hash;
 mod layout;
 mod link;
 mod listener;
+mod location;
 mod lock;
 mod meter;
 mod notice;
+mod obstacle;
 pub(crate) mod options;
 mod placement;
+mod plan;
 mod progress;
 mod protocol;
 mod quic;
 mod receive;
 mod replay;
+mod salvage;
 mod send;
 mod source;
 mod staging;

@@ -31,6 +31,12 @@ pub(super) enum Notice {
         file: String,
         to: String,
     },
+    /// The sender's link has replaced one that pointed `to` another path. Never sent either.
+    #[serde(skip_deserializing)]
+    ReplacedLink {
+        file: String,
+        to: String,
+    },
     /// It has arrived as it was when the transfer began.
     Changed {
         file: String,
@@ -62,6 +68,7 @@ impl fmt::Display for Notice {
             Self::Renamed { file, to, why } => write!(f, "renamed {file} to {to}: {why}"),
             Self::Skipped { file, why } => write!(f, "skipped {file}: {why}"),
             Self::OutsideLink { file, to } => write!(f, "{file}: the symbolic link to {to} may point outside the directory"),
+            Self::ReplacedLink { file, to } => write!(f, "replaced the symbolic link {file}, which pointed to {to}"),
             Self::Changed { file } => write!(f, "{file}: the file has changed since the transfer began"),
         }
     }

@@ -1,128 +1,87 @@
 //! Moves staged entries to their targets, and sets their attributes.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
+use causeway_proto::transfer::manifest::{Content, Entry};
 
-use super::layout::Slot;
-use super::notice::{Notice, Notices};
-use super::{file_failure, shown};
-use crate::base::failure::Failure;
+use super::access;
+use super::notice::Notice;
+use super::obstacle::{Cause, Obstacle};
+use super::plan::{Plan, Step, step};
+use super::progress::Progress;
 use crate::base::platform;
 
-/// Where the roots of a transfer go.
-pub(super) enum Target {
-    /// The only root gets this path.
-    Path(PathBuf),
-    Directory(PathBuf),
-}
-
-impl Target {
-    /// The final path of what is staged at the relative path `staged`.
-    pub(super) fn of(&self, staged: &Path) -> PathBuf {
-        match self {
-            Self::Path(path) => path.iter().chain(staged.iter().skip(1)).collect(),
-            Self::Directory(dir) => dir.join(staged),
+/// Moves everything, and stops at the first entry that cannot be placed.
+pub(super) fn place_all(plan: &Plan<'_>, progress: &Progress) -> Result<(), Obstacle> {
+    let mut merged = HashSet::new();
+    for (index, entry, staged) in plan.entries() {
+        if plan.manifest.parent(entry).is_some_and(|parent| !merged.contains(&parent)) {
+            continue;
         }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Placed {
-    /// With everything in it.
-    Moved,
-    /// A directory existed there, and its entries are placed one by one.
-    Merged,
-    Skipped,
-}
-
-/// Moves everything from `data`. Fails if a root cannot be placed; other entries are then skipped.
-pub(super) fn place_all(
-    data: &Path,
-    manifest: &Manifest,
-    slots: &[Slot],
-    target: &Target,
-    notices: &mut Notices,
-) -> Result<(), Failure> {
-    let (mut placed, mut directories) = (Vec::with_capacity(slots.len()), Vec::new());
-    for (entry, slot) in manifest.entries().iter().zip(slots) {
-        let outcome = match (&slot.path, manifest.parent(entry).map(|parent| placed[parent])) {
-            (None, _) => Placed::Skipped,
-            (_, Some(with_parent @ (Placed::Moved | Placed::Skipped))) => with_parent,
-            (Some(path), parent) => match place(entry, &data.join(path), &target.of(path)) {
-                Ok(outcome) => outcome,
-                Err(error) if parent.is_none() => {
-                    return Err(file_failure(&target.of(path), format!("{error}; the received copy is in {}", shown(data))));
-                }
-                Err(error) => {
-                    notices
-                        .insert(Notice::skipped(&entry.path, format!("it cannot replace what is at the destination: {error}")));
-                    Placed::Skipped
-                }
-            },
-        };
-        placed.push(outcome);
-        if entry.content == Content::Directory && outcome != Placed::Skipped {
-            directories.extend(slot.path.as_ref().map(|path| (entry, target.of(path))));
+        let target = plan.target.of(staged);
+        let step = step(&entry.content, &target, plan.overwrite)?;
+        place(entry, &step, &plan.data.join(staged), &target).map_err(|error| Cause::Unwritable(error).at(&target))?;
+        if let Step::ReplaceLink(old) = &step {
+            progress.report(&[Notice::ReplacedLink { file: entry.path.clone(), to: old.display().to_string() }].into());
         }
-    }
-    // Last, and children first: a directory may be read-only, and each change in it sets its time.
-    for (entry, path) in directories.into_iter().rev() {
-        let set = platform::open_dir(&path).and_then(|dir| dir.map_or(Ok(()), |dir| set_attributes(&dir, entry)));
-        ignore(io::ErrorKind::PermissionDenied, set).map_err(|error| file_failure(&path, error))?;
+        if matches!(step, Step::Merge(_)) {
+            merged.insert(index);
+        }
     }
     Ok(())
 }
 
-fn place(entry: &Entry, staged: &Path, target: &Path) -> io::Result<Placed> {
-    match (&entry.content, target.symlink_metadata()) {
-        (_, Ok(existing)) if is_special(&existing) => return Err(io::Error::other("that is a special file")),
-        (Content::Directory, Ok(existing)) if existing.is_dir() => {
-            platform::make_writable(target, &existing);
-            return Ok(Placed::Merged);
+fn place(entry: &Entry, step: &Step, staged: &Path, target: &Path) -> io::Result<()> {
+    match (step, &entry.content) {
+        (Step::Keep, _) => return Ok(()),
+        (Step::Merge(existing), _) => {
+            platform::make_writable(target, existing);
+            return Ok(());
         }
-        // Also a symbolic link, which must not be followed.
-        (Content::Directory, Ok(_)) => fs::remove_file(target)?,
+        (Step::ReplaceFile(_), Content::Directory) => fs::remove_file(target)?,
         // A private file stays private if the sender has no mode for it.
-        (Content::File(_), Ok(existing)) if existing.is_file() && entry.mode.is_none() => {
+        (Step::ReplaceFile(existing), Content::File(_)) if entry.mode.is_none() => {
             fs::set_permissions(staged, existing.permissions())?;
         }
         _ => {}
     }
-    fs::rename(staged, target).map(|()| Placed::Moved)
+    fs::rename(staged, target)
 }
 
-fn is_special(found: &fs::Metadata) -> bool {
-    !(found.is_file() || found.is_dir() || found.is_symlink())
+/// The directories with their targets, children first: a directory may get a mode that denies access to them.
+pub(super) fn directories(plan: &Plan<'_>) -> Vec<(Entry, PathBuf)> {
+    let directories = plan.entries().filter(|(_, entry, _)| entry.content == Content::Directory);
+    directories.rev().map(|(_, entry, staged)| (entry.clone(), plan.target.of(staged))).collect()
+}
+
+/// Sets the attributes of a directory, after the last change in it. A sticky directory is shared, and keeps its own.
+pub(super) fn finish_directory(entry: &Entry, path: &Path) -> io::Result<()> {
+    let set = platform::open_dir(path).and_then(|dir| match dir {
+        Some(dir) if !access::is_sticky(&dir.metadata()?) => set_attributes(&dir, entry),
+        _ => Ok(()),
+    });
+    ignore(io::ErrorKind::PermissionDenied, ignore(io::ErrorKind::ReadOnlyFilesystem, set))
+}
+
+pub(super) fn modified(entry: &Entry) -> Option<SystemTime> {
+    let ns = entry.modified_ns?;
+    let span = Duration::from_nanos(ns.unsigned_abs());
+    if ns < 0 { UNIX_EPOCH.checked_sub(span) } else { UNIX_EPOCH.checked_add(span) }
 }
 
 pub(super) fn set_attributes(file: &File, entry: &Entry) -> io::Result<()> {
-    let time = |ns: i64| {
-        let span = Duration::from_nanos(ns.unsigned_abs());
-        if ns < 0 { UNIX_EPOCH.checked_sub(span) } else { UNIX_EPOCH.checked_add(span) }
-    };
     let set = || {
-        entry.modified_ns.and_then(time).map_or(Ok(()), |time| file.set_modified(time))?;
+        modified(entry).map_or(Ok(()), |time| file.set_modified(time))?;
         entry.mode.and_then(platform::permissions).map_or(Ok(()), |permissions| file.set_permissions(permissions))
     };
     // FAT and some network file systems have no modes.
     ignore(io::ErrorKind::PermissionDenied, ignore(io::ErrorKind::Unsupported, set()))
 }
 
-fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
-}
-
-/// Fails if something is at `path` that may not be replaced.
-pub(super) fn check_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
-    let advice = match path.symlink_metadata() {
-        Err(_) => return Ok(()),
-        Ok(found) if is_special(&found) => " as a special file: choose another path with --to",
-        Ok(_) if overwrite => return Ok(()),
-        Ok(_) => ": choose another path with --to, or replace it with --overwrite",
-    };
-    Err(Failure::Usage(format!("{} already exists{advice}", shown(path))))
 }

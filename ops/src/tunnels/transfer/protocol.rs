@@ -159,7 +159,7 @@ pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Pr
 
     let sent = Stored { notices: read_notices(wire)?, hash: wire.read()? };
     progress.set_activity("writing everything to the disk");
-    let stored = destination.complete(sent)?;
+    let stored = destination.complete(sent, progress)?;
     write_notices(wire, &stored.notices)?;
     if let Some(notice) = stored.notices.iter().find(|notice| notice.is_failure() && wire.version < Version::Three) {
         // An older sender would take the confirmation for success.

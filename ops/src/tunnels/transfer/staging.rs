@@ -1,4 +1,4 @@
-//! Received files wait in a private directory beside their target until all of them are complete, so that a part is never taken for
+//! Received files wait in a private directory near their target until all of them are complete, so that a part is never taken for
 //! the whole, and a later process can resume.
 
 use std::fs::{self, File, OpenOptions};
@@ -8,16 +8,20 @@ use std::time::{Duration, Instant};
 
 use causeway_client::session::CLOSE_TIMEOUT;
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
-use causeway_proto::transfer::offer::NAME_LEN_MAX;
 use causeway_secret_file::atomic_file;
 use tokio::time::sleep;
 
 use super::hash::{Hash, Hasher};
-use super::layout::{self, SUFFIX, Slot, portable_name, root_name};
+use super::layout::{self, DATA, Slot, root_name};
+use super::location::Location;
 use super::lock::Lock;
+use super::meter::note;
 use super::notice::{Notice, Notices};
-use super::placement::{Target, check_free, place_all, set_attributes};
+use super::obstacle::{Cause, Obstacle};
+use super::placement::{directories, finish_directory, ignore, place_all, set_attributes};
+use super::plan::{Plan, Target, step};
 use super::progress::Progress;
+use super::salvage::{Earlier, copy_placed};
 use super::wire::{Stopped, Wire};
 use super::{CHUNK_LEN, file_failure, quic};
 use crate::base::failure::Failure;
@@ -30,6 +34,9 @@ const SYNCED_SINGLY_MAX: usize = 8;
 /// A receiver whose sender has died releases the lock within this time.
 const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// An empty file in the staging directory: entries may have been moved to their targets.
+const PLACING: &str = "placing";
 
 const TAMPERED: &str = "another program has removed or truncated it: run the same command to get it again";
 
@@ -50,80 +57,126 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Opens the staging directory, and checks the manifest against the destination.
+    /// Opens the staging directory, unless the entries, of `offered` bytes, cannot be placed. `to` is the value of `--to`.
     pub(super) fn open(
         manifest: Manifest,
+        offered: u64,
         target: Target,
+        to: Option<&Path>,
         overwrite: bool,
         wire: &Wire,
         progress: &Progress,
     ) -> Result<Self, Stopped> {
-        let roots: Vec<_> = manifest.roots().map(|root| target.of(Path::new(&root_name(&root.path)))).collect();
-        roots.iter().try_for_each(|root| check_free(root, overwrite))?;
-        let (first, deadline) = (roots.into_iter().next().unwrap_or_default(), Instant::now() + LOCK_TIMEOUT);
+        check_roots(&manifest, &target, overwrite)?;
+        let name = manifest.roots().next().map(|root| root_name(&root.path)).unwrap_or_default();
+        let first = target.of(Path::new(&name));
+        let location = Location::choose(&manifest, &first, to);
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         progress.set_activity("waiting for another `causeway receive` that is writing the same file");
         let (dir, lock) = loop {
-            match lock_beside(&first).map_err(|error| file_failure(&first, format!("{error}; choose another path with --to")))? {
+            match location.lock().map_err(Obstacle::refusal)? {
                 Some(locked) => break locked,
                 None if Instant::now() < deadline => wire.wait_for(async { sleep(LOCK_INTERVAL).await })?,
                 None => return Err(file_failure(&first, "another `causeway receive` is writing this file").into()),
             }
         };
         progress.set_activity("preparing the destination");
-        let (data, slots, notices) = (dir.join("data"), Vec::new(), Notices::new());
-        let mut staging = Self { dir, data, lock, manifest, slots, target, overwrite, notices, next: 0, written: 0, open: None };
-        staging.rewind()?;
-        staging.check_targets()?;
+        let data = dir.join(DATA);
+        let earlier = location.earlier.iter().find_map(|dir| Earlier::open(dir, &name)).and_then(|earlier| earlier.rename(&data));
+        let is_new = !data.exists();
+        let mut staging = Self {
+            dir,
+            data,
+            lock,
+            manifest,
+            slots: Vec::new(),
+            target,
+            overwrite,
+            notices: Notices::new(),
+            next: 0,
+            written: 0,
+            open: None,
+        };
+        if let Err(failure) = staging.prepare(offered) {
+            if is_new {
+                staging.discard();
+            }
+            return Err(failure.into());
+        }
+        staging.salvage(earlier)?;
         Ok(staging)
+    }
+
+    fn prepare(&mut self, offered: u64) -> Result<(), Failure> {
+        self.rewind()?;
+        self.check_plan().map_err(Obstacle::refusal)?;
+        self.check_space(offered)
+    }
+
+    fn salvage(&mut self, earlier: Option<Earlier>) -> Result<(), Failure> {
+        if let Some(earlier) = earlier {
+            earlier.copy(&self.plan()).map_err(|error| self.unwritable(error))?;
+            self.rewind()?;
+        }
+        if self.dir.join(PLACING).exists() {
+            copy_placed(&self.plan()).map_err(|error| self.unwritable(error))?;
+            self.rewind()?;
+        }
+        Ok(())
+    }
+
+    fn unwritable(&self, error: io::Error) -> Failure {
+        Cause::Unwritable(error).at(atomic_file::parent(&self.dir)).refusal()
     }
 
     /// Starts again at the first entry. What has arrived stays, until it is overwritten.
     pub(super) fn rewind(&mut self) -> Result<(), Failure> {
         (self.next, self.written, self.open, self.notices) = (0, 0, None, Notices::new());
-        self.slots =
-            layout::prepare(&self.data, &self.manifest, &mut self.notices).map_err(|error| file_failure(&self.dir, error))?;
+        self.slots = layout::prepare(&self.data, &self.manifest, &mut self.notices).map_err(|error| self.unwritable(error))?;
         let is_named_by_user = |entry: &Entry| matches!(self.target, Target::Path(_)) && !entry.path.contains('/');
         let renamed: Vec<_> = self
-            .staged()
-            .filter(|(entry, _)| !is_named_by_user(entry))
-            .filter_map(|(entry, path)| layout::renamed(entry, path))
+            .plan()
+            .entries()
+            .filter(|(_, entry, _)| !is_named_by_user(entry))
+            .filter_map(|(_, entry, path)| layout::renamed(entry, path))
             .collect();
         self.notices.extend(renamed);
         Ok(())
     }
 
-    fn staged(&self) -> impl Iterator<Item = (&Entry, &Path)> {
-        self.manifest.entries().iter().zip(&self.slots).filter_map(|(entry, slot)| Some((entry, slot.path.as_deref()?)))
+    fn plan(&self) -> Plan<'_> {
+        Plan { data: &self.data, manifest: &self.manifest, slots: &self.slots, target: &self.target, overwrite: self.overwrite }
     }
 
     /// The final path of each root.
     pub(super) fn targets(&self) -> Vec<PathBuf> {
-        self.staged().filter(|(entry, _)| !entry.path.contains('/')).map(|(_, path)| self.target.of(path)).collect()
+        self.plan().entries().filter(|(_, entry, _)| !entry.path.contains('/')).map(|(_, _, path)| self.target.of(path)).collect()
     }
 
-    fn check_targets(&self) -> Result<(), Failure> {
-        self.targets().iter().try_for_each(|target| check_free(target, self.overwrite))
-    }
-
-    /// Fails if `offered` bytes do not fit. The staging directory is then removed if it holds no content.
-    pub(super) fn check_space(self, offered: u64) -> Result<Self, Failure> {
-        let kept: u64 = self.slots.iter().map(|slot| slot.kept).sum();
-        let missing = offered.saturating_sub(kept);
-        let Some(free) = platform::free_space(&self.dir).filter(|free| *free < missing) else { return Ok(self) };
-        let (needed, free) = (bytes(missing), bytes(free));
-        let failure = file_failure(
-            &self.dir,
-            format!("not enough disk space: {needed} needed, {free} free; choose another path with --to"),
-        );
-        if kept == 0 {
-            self.discard();
+    /// Returns the last obstacle, and prints the others.
+    fn check_plan(&self) -> Result<(), Obstacle> {
+        let mut obstacles = self.plan().obstacles();
+        let Some(last) = obstacles.pop() else { return Ok(()) };
+        for obstacle in obstacles {
+            note(&obstacle.to_string());
         }
-        Err(failure)
+        Err(last)
+    }
+
+    fn check_space(&self, offered: u64) -> Result<(), Failure> {
+        let missing = offered.saturating_sub(self.slots.iter().map(|slot| slot.kept).sum());
+        match platform::free_space(&self.dir) {
+            Some(free) if free < missing => {
+                let why = format!("not enough disk space: {} needed, {} free", bytes(missing), bytes(free));
+                Err(self.unwritable(io::Error::new(io::ErrorKind::StorageFull, why)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Continues after what an earlier attempt has left in the next file. Adds that to `hash`, and returns its length.
     pub(super) fn keep(&mut self, hash: &mut Hasher, wire: &Wire) -> Result<u64, Stopped> {
-        if self.advance().map_err(|error| self.failure(&error))? == 0 || self.written > 0 {
+        if self.advance().map_err(|error| self.failure(error))? == 0 || self.written > 0 {
             return Ok(0);
         }
         *hash = self.hash_kept(self.next, hash.clone(), wire)?;
@@ -152,12 +205,12 @@ impl Staging {
 
     /// Drops the current file, which the sender cannot send. Returns how many of its bytes were missing.
     pub(super) fn skip(&mut self, why: &str) -> Result<u64, Failure> {
-        let missing = self.advance().map_err(|error| self.failure(&error))?;
+        let missing = self.advance().map_err(|error| self.failure(error))?;
         if let Some(entry) = self.manifest.entries().get(self.next) {
             (self.open, self.written) = (None, entry.bytes());
             self.notices.insert(Notice::skipped(&entry.path, why));
             let path = self.slots[self.next].path.take();
-            path.map_or(Ok(()), |path| fs::remove_file(self.data.join(path))).map_err(|error| self.failure(&error))?;
+            path.map_or(Ok(()), |path| fs::remove_file(self.data.join(path))).map_err(|error| self.failure(error))?;
         }
         Ok(missing)
     }
@@ -165,7 +218,7 @@ impl Staging {
     /// Appends content, which may span several files.
     pub(super) fn write(&mut self, mut content: &[u8]) -> Result<(), Failure> {
         while !content.is_empty() {
-            self.write_some(&mut content).map_err(|error| self.failure(&error))?;
+            self.write_some(&mut content).map_err(|error| self.failure(error))?;
         }
         Ok(())
     }
@@ -232,33 +285,53 @@ impl Staging {
         cfg!(target_os = "linux") && self.manifest.entries().len() > SYNCED_SINGLY_MAX
     }
 
-    fn failure(&self, error: &io::Error) -> Failure {
+    fn failure(&self, error: io::Error) -> Failure {
+        use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        if matches!(error.kind(), PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull) {
+            return Cause::Unwritable(error).at(atomic_file::parent(&self.dir)).interruption(&self.data, false);
+        }
         let path = self.slots.get(self.next).and_then(|slot| slot.path.as_ref());
         file_failure(&path.map_or_else(|| self.dir.clone(), |path| self.data.join(path)), error)
     }
 
-    /// Makes everything durable, and moves it to its targets.
-    pub(super) fn commit(mut self) -> Result<Notices, Failure> {
+    /// Makes everything durable, and moves it to its targets. What cannot be moved stays staged.
+    pub(super) fn commit(mut self, progress: &Progress) -> Result<Notices, Failure> {
         // A stream ends before the length that its entry has.
         let (last, last_len) = (self.next, self.written);
         let finished = (self.next..self.slots.len()).try_for_each(|_| self.finish());
-        finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(&error))?;
+        finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(error))?;
         self.check_staged(|index, len| if index == last { last_len } else { len })?;
-        self.check_targets()?;
-        let mut notices = std::mem::take(&mut self.notices);
-        place_all(&self.data, &self.manifest, &self.slots, &self.target, &mut notices)?;
+        self.check_plan().map_err(|obstacle| obstacle.interruption(&self.data, false))?;
+        // Without the marker, an interrupted placement only costs sending the placed files again.
+        drop(File::create_new(self.dir.join(PLACING)));
+        let needs_overwrite = !self.overwrite && self.targets().len() > 1;
+        place_all(&self.plan(), progress).map_err(|obstacle| obstacle.interruption(&self.data, needs_overwrite))?;
+        self.close()
+    }
+
+    /// Finishes the placed directories, and removes the staging directory, which may be inside one of them.
+    fn close(mut self) -> Result<Notices, Failure> {
         let parent = atomic_file::parent(&self.dir).to_owned();
-        let synced = self.sync_many().and_then(|()| atomic_file::sync_dir(&parent));
+        let (enclosing, others): (Vec<_>, Vec<_>) = directories(&self.plan()).into_iter().partition(|(_, path)| *path == parent);
+        let finish = |(entry, path): &(Entry, PathBuf)| finish_directory(entry, path).map_err(|error| file_failure(path, error));
+        others.iter().try_for_each(finish)?;
+        // A drop box can be written, but not opened.
+        let synced = self.sync_many().and_then(|()| ignore(io::ErrorKind::PermissionDenied, atomic_file::sync_dir(&parent)));
+        synced.map_err(|error| file_failure(&parent, error))?;
+        let notices = std::mem::take(&mut self.notices);
         self.discard();
-        synced.map(|()| notices).map_err(|error| file_failure(&parent, error))
+        enclosing.iter().try_for_each(finish)?;
+        Ok(notices)
     }
 
     /// The hash covers what was written. A virus scanner, or a user who frees space, may have taken files away since.
     fn check_staged(&self, written: impl Fn(usize, u64) -> u64) -> Result<(), Failure> {
         for (index, (entry, slot)) in self.manifest.entries().iter().zip(&self.slots).enumerate() {
             let Some(path) = slot.path.as_ref().map(|path| self.data.join(path)) else { continue };
-            if !path.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() == written(index, entry.bytes())) {
-                return Err(file_failure(&path, TAMPERED));
+            match path.symlink_metadata() {
+                Ok(found) if !found.is_file() || found.len() == written(index, entry.bytes()) => {}
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(self.failure(error)),
+                _ => return Err(file_failure(&path, TAMPERED)),
             }
         }
         Ok(())
@@ -280,13 +353,13 @@ impl Staging {
     }
 }
 
-/// Locks the staging directory of `target`, and returns its path.
-fn lock_beside(target: &Path) -> io::Result<Option<(PathBuf, Lock)>> {
-    atomic_file::parent(target).metadata()?;
-    let lock = |name: &str| {
-        let dir = target.with_file_name(format!("{name}{SUFFIX}"));
-        Ok(Lock::acquire(&dir)?.map(|lock| (dir, lock)))
-    };
-    let name = target.file_name().unwrap_or_default().to_string_lossy();
-    lock(&name[..name.floor_char_boundary(NAME_LEN_MAX)]).or_else(|_: io::Error| lock(&portable_name(&name)))
+/// Comes before anything is created, because the staging directory may be inside a root.
+fn check_roots(manifest: &Manifest, target: &Target, overwrite: bool) -> Result<(), Failure> {
+    for root in manifest.roots() {
+        if let Err(obstacle) = step(&root.content, &target.of(Path::new(&root_name(&root.path))), overwrite) {
+            let is_only = manifest.roots().count() == 1;
+            return Err(if is_only { obstacle.refusal_of_root(root.content == Content::Directory) } else { obstacle.refusal() });
+        }
+    }
+    Ok(())
 }

@@ -190,6 +190,10 @@ fn overwrite_merges_directories_and_never_follows_a_link() {
     fs::write(out.join("tree/mine"), "kept").expect("written");
     symlink(&outside, out.join("tree/sub")).and_then(|()| symlink(outside.join("key"), out.join("tree/key"))).expect("linked");
     assert!(message(transfer(&paths, &out, false).1).contains("already exists"));
+    for link in ["tree/sub", "tree/key"] {
+        assert!(message(transfer(&paths, &out, true).1).contains(&format!("{link} already exists as a symbolic link")));
+        fs::remove_file(out.join(link)).expect("still a link");
+    }
     transfer(&paths, &out, true).1.expect("received");
     assert_eq!(fs::read_dir(&outside).expect("listed").count(), 0);
     fs::remove_file(out.join("tree/mine")).expect("still there");

@@ -1,0 +1,114 @@
+//! What keeps an entry from its target, and what the user can do about it.
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::mem::discriminant;
+use std::path::{Path, PathBuf};
+
+use causeway_secret_file::atomic_file;
+
+use super::access::Protection;
+use super::shown;
+use crate::base::failure::Failure;
+use crate::base::quote;
+
+pub(super) struct Obstacle {
+    path: PathBuf,
+    cause: Cause,
+}
+
+pub(super) enum Cause {
+    /// Only `--overwrite` is missing.
+    Exists,
+    /// A symbolic link with this target.
+    Link(PathBuf),
+    Directory,
+    Special,
+    Protected(Protection),
+    /// The directory that has this path in the transfer is on another mount than the staging directory.
+    OtherMount(String),
+    Unwritable(io::Error),
+}
+
+impl Cause {
+    pub(super) fn at(self, path: &Path) -> Obstacle {
+        Obstacle { path: path.to_owned(), cause: self }
+    }
+}
+
+impl Obstacle {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.path == other.path && discriminant(&self.cause) == discriminant(&other.cause)
+    }
+
+    /// The failure before the first byte.
+    pub(super) fn refusal(self) -> Failure {
+        let Cause::OtherMount(entry) = &self.cause else { return self.failure(", or choose another path with --to") };
+        let pattern = quote::shell(&format!("./{}", glob::Pattern::escape(entry)));
+        let how = if entry.contains('/') { format!("with `--exclude {pattern}`") } else { "first".to_owned() };
+        let parent = quote::path(atomic_file::parent(&self.path));
+        self.failure(&format!(
+            ", choose another path with --to, or use two transfers: send the rest {how}, then send that \
+             directory alone and receive it with `--to {parent} --overwrite`"
+        ))
+    }
+
+    /// As [`Self::refusal`], for the only root of a transfer, which `--to` can direct to where a link points.
+    pub(super) fn refusal_of_root(self, is_directory: bool) -> Failure {
+        let (Cause::Link(_), Ok(real)) = (&self.cause, self.path.canonicalize()) else { return self.refusal() };
+        let (verb, to) = if real.is_file() && !is_directory {
+            ("replace that file", real.as_path())
+        } else if !real.is_dir() {
+            return self.refusal();
+        } else if is_directory && real.file_name() == self.path.file_name() {
+            ("merge into that directory", atomic_file::parent(&real))
+        } else {
+            ("receive it as an entry of that directory", real.as_path())
+        };
+        self.failure(&format!(", or {verb} with `--to {} --overwrite`", quote::path(to)))
+    }
+
+    /// The failure once content has arrived in `data`. Another `--to` would not find it there.
+    pub(super) fn interruption(self, data: &Path, needs_overwrite: bool) -> Failure {
+        let flag = if needs_overwrite { " with --overwrite" } else { "" };
+        self.failure(&format!(", and run the command again{flag}; the received data is kept in {}", shown(data)))
+    }
+
+    fn failure(&self, advice: &str) -> Failure {
+        let text = format!("{self}{advice}");
+        match self.cause {
+            Cause::OtherMount(_) | Cause::Unwritable(_) => Failure::Failed(anyhow::anyhow!(text)),
+            _ => Failure::Usage(text),
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = if self.path == Path::new(".") { "the current directory".to_owned() } else { shown(&self.path) };
+        match &self.cause {
+            Cause::Exists => write!(f, "{path} already exists: add --overwrite"),
+            Cause::Link(to) => write!(f, "{path} already exists as a symbolic link to {}: move the link away", shown(to)),
+            Cause::Directory => write!(f, "{path} already exists as a directory, but the sender's is not one: move it away"),
+            Cause::Special => write!(f, "{path} already exists as a special file: move it away"),
+            Cause::Protected(Protection::Mounted) => write!(f, "{path} already exists as a mount point: unmount it"),
+            Cause::Protected(Protection::Immutable) => {
+                write!(f, "{path} already exists, and is immutable or append-only: clear that with `chattr -ia`")
+            }
+            Cause::Protected(Protection::Sticky) => {
+                write!(f, "{path} already exists as another user's file in a sticky directory: have its owner remove it")
+            }
+            Cause::OtherMount(_) => write!(f, "{path} is on another mount than the rest of the transfer: unmount it"),
+            Cause::Unwritable(error) => {
+                let remedy = match error.kind() {
+                    ErrorKind::PermissionDenied => "get write access",
+                    ErrorKind::ReadOnlyFilesystem => "mount it read-write",
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space",
+                    ErrorKind::NotFound => "create the directory",
+                    _ => "fix that",
+                };
+                write!(f, "cannot write to {path}: {error}: {remedy}")
+            }
+        }
+    }
+}
