@@ -27,6 +27,8 @@ pub(super) enum Cause {
     Protected(Protection),
     /// The directory that has this path in the transfer is on another mount than the staging directory.
     OtherMount(String),
+    /// The only root has become a mount point. The next attempt stages inside it.
+    NewMount,
     Unwritable(io::Error),
 }
 
@@ -77,7 +79,7 @@ impl Obstacle {
     fn failure(&self, advice: &str) -> Failure {
         let text = format!("{self}{advice}");
         match self.cause {
-            Cause::OtherMount(_) | Cause::Unwritable(_) => Failure::Failed(anyhow::anyhow!(text)),
+            Cause::OtherMount(_) | Cause::NewMount | Cause::Unwritable(_) => Failure::Failed(anyhow::anyhow!(text)),
             _ => Failure::Usage(text),
         }
     }
@@ -99,6 +101,7 @@ impl fmt::Display for Obstacle {
                 write!(f, "{path} already exists as another user's file in a sticky directory: have its owner remove it")
             }
             Cause::OtherMount(_) => write!(f, "{path} is on another mount than the rest of the transfer: unmount it"),
+            Cause::NewMount => write!(f, "{path} has become a mount point: check that the files belong there"),
             Cause::Unwritable(error) => {
                 let remedy = match error.kind() {
                     ErrorKind::PermissionDenied => "get write access",

@@ -95,6 +95,7 @@ impl Plan<'_> {
         let mut obstacles = Vec::new();
         // By the index of each existing directory: the outermost directory around it that is on another mount. `None` holds the roots.
         let mut merged: HashMap<Option<usize>, Option<(&Entry, &Path)>> = HashMap::from([(None, None)]);
+        let has_one_root = self.manifest.roots().count() == 1;
         let mut checked = HashSet::new();
         for (index, entry, staged) in self.entries() {
             let parent = self.manifest.parent(entry);
@@ -114,7 +115,9 @@ impl Plan<'_> {
                         add(&mut obstacles, Cause::Unwritable(error).at(dir));
                     }
                     if let Some((top, staged)) = other_mount {
-                        add(&mut obstacles, Cause::OtherMount(top.path.clone()).at(&self.target.of(staged)));
+                        let is_everything = has_one_root && !top.path.contains('/');
+                        let cause = if is_everything { Cause::NewMount } else { Cause::OtherMount(top.path.clone()) };
+                        add(&mut obstacles, cause.at(&self.target.of(staged)));
                     }
                 }
                 Err(obstacle) => add(&mut obstacles, obstacle),
