@@ -15,7 +15,7 @@ use super::notice::{Notice, Notices, Stored};
 use super::obstacle::{Cause, Obstacle};
 use super::plan::{Target, step};
 use super::progress::{Progress, show_offer};
-use super::staging::Staging;
+use super::staging::{Request, Staging};
 use super::wire::{Stopped, Wire};
 use super::{STDIO, and_more, file_failure, shown};
 use crate::base::failure::Failure;
@@ -133,7 +133,8 @@ impl Destination {
                 Target::Directory(directory)
             }
         };
-        let staging = Staging::open(manifest, offer.bytes, target, self.to.as_deref(), self.overwrite, wire, progress)?;
+        let request = Request { target, to: self.to.as_deref(), overwrite: self.overwrite };
+        let staging = Staging::open(manifest, offer.bytes, request, wire, progress)?;
         progress.report(&staging.notices);
         let targets = staging.targets();
         let mut incoming = incoming(and_more(&targets), Sink::Files(Box::new(staging)));

@@ -40,6 +40,14 @@ const PLACING: &str = "placing";
 
 const TAMPERED: &str = "another program has removed or truncated it: run the same command to get it again";
 
+/// Where the user wants a transfer.
+pub(super) struct Request<'a> {
+    pub(super) target: Target,
+    /// The value of `--to`.
+    pub(super) to: Option<&'a Path>,
+    pub(super) overwrite: bool,
+}
+
 pub(super) struct Staging {
     dir: PathBuf,
     /// In `dir`.
@@ -57,16 +65,15 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Opens the staging directory, unless the entries, of `offered` bytes, cannot be placed. `to` is the value of `--to`.
+    /// Opens the staging directory, unless the entries, of `offered` bytes, cannot be placed.
     pub(super) fn open(
         manifest: Manifest,
         offered: u64,
-        target: Target,
-        to: Option<&Path>,
-        overwrite: bool,
+        request: Request<'_>,
         wire: &Wire,
         progress: &Progress,
     ) -> Result<Self, Stopped> {
+        let Request { target, to, overwrite } = request;
         check_roots(&manifest, &target, overwrite)?;
         let name = manifest.roots().next().map(|root| root_name(&root.path)).unwrap_or_default();
         let first = target.of(Path::new(&name));
