@@ -73,8 +73,8 @@ section! {
         client_rate_bytes_per_second: u64 = 0, range: 0..=125_000_000_000, live: true;
         #[serde(deserialize_with = "units::bytes")]
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
-        /// Queueing delay that an upload may cause between its sender and this node. Beyond it, the node
-        /// drops an occasional full-size packet, so that the upload slows down. 0: never. See
+        /// Queueing delay that a transfer may cause between a client and this node, in each direction. Beyond it,
+        /// the node drops an occasional full-size packet, so that the transfer slows down. 0: never. See
         /// docs/operations/throughput.md.
         sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
         /// Maximum STUN responses per second.

@@ -66,6 +66,11 @@ impl QueueLimits {
 /// needs no copy. Further packets wait longer, so small ones are copied to avoid pinning whole chunks.
 const UNCOPIED_MAX: usize = 32;
 
+/// WireGuard data of about a full MTU. Keystrokes, acknowledgements and audio are smaller.
+pub(crate) fn is_bulk(payload: &[u8]) -> bool {
+    (1_200..=9_000).contains(&payload.len()) && payload.starts_with(&[4, 0, 0, 0])
+}
+
 /// The state that the queues of all connections share.
 #[derive(Clone, Debug)]
 pub struct PumpShared {
@@ -118,6 +123,7 @@ struct Queues<C, P> {
     writer_sleeps: bool,
     /// The pacer is holding packets back, and the writer has set a timer for them.
     paces: bool,
+    drops_next_bulk: bool,
     /// Packets are held, but control frames are still written.
     paused: bool,
     finishing: bool,
@@ -153,7 +159,7 @@ impl<C, P: Parcel> Queues<C, P> {
         taken
     }
 
-    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that CoDel drops to `dropped`.
+    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that it drops to `dropped`.
     fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Tally) {
         if self.data.is_empty() || budget == 0 {
             return;
@@ -167,7 +173,8 @@ impl<C, P: Parcel> Queues<C, P> {
             && let Some((waiting, drops)) = self.data.pop(round_trip, now)
         {
             self.left(&waiting);
-            if drops {
+            if drops || (self.drops_next_bulk && is_bulk(waiting.packet.payload())) {
+                self.drops_next_bulk = false;
                 dropped.add(waiting.packet.payload());
                 continue;
             }
@@ -275,6 +282,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             control_max: limits.control,
             writer_sleeps: false,
             paces: false,
+            drops_next_bulk: false,
             paused: false,
             finishing: false,
             closed: false,
@@ -360,6 +368,11 @@ impl<C, P: Parcel> Outbox<C, P> {
             return;
         }
         self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
+    }
+
+    /// Drops the next bulk packet, so that its sender slows down. This is for a queue beyond the socket, which CoDel cannot see.
+    pub(crate) fn drop_next_bulk(&self) {
+        self.queues.lock().drops_next_bulk = true;
     }
 
     pub(crate) fn queue(&self) -> Queue {

@@ -13,7 +13,8 @@ use causeway_proto::packet::{ClientPacket, Payload};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::backlog::{Backlog, is_bulk};
+use super::backlog::{Backlog, STANDING_MIN};
+use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
 use crate::dataplane::clients::peer_gone::TrackedPeers;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
@@ -22,6 +23,7 @@ use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::Direction;
 use crate::dataplane::pump::distance::NEAR;
+use crate::dataplane::pump::queues::is_bulk;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
@@ -74,12 +76,15 @@ pub(super) fn start(
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
     let connection = Arc::clone(registration.connection());
     let (reading, mut writing) = io.into_halves_at(connection.facts().round_trip);
+    let downlink = server.controls_backlog(&connection).then(Arc::default);
     let mut encode = DerpEncode {
         server: Arc::clone(server),
         connection: Arc::clone(&connection),
         tracked: TrackedPeers::new(Arc::clone(server.parts.registry.peer_gone()), Arc::clone(&connection)),
         mesh_updates: MeshUpdates::default(),
         unmetered: 0,
+        downlink: downlink.clone(),
+        bulk_packets: 0,
     };
     let keep_alive = server.parts.keep_alive + KEEP_ALIVE_JITTER.mul_f64(rand::random());
     let limits = match (connection.facts().is_derper, is_tunnelled) {
@@ -89,7 +94,7 @@ pub(super) fn start(
     };
     // The tasks own the state and lend it out: a future holds each argument of an `async fn` twice.
     server.parts.spawner.spawn(async move { write(&mut writing, &mut encode, &limits).await });
-    let mut handler = ConnectionHandler::new(Arc::clone(server), decoder, registration);
+    let mut handler = ConnectionHandler::new(Arc::clone(server), decoder, registration, downlink);
     server.parts.spawner.spawn(async move {
         // However this task ends, the writer ends with it.
         let _ends_writer = connection.cancel().drop_guard_ref();
@@ -127,6 +132,14 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
 }
 
 impl DerpServer {
+    /// Whether backlog control applies. A derper carries too many flows for single drops to matter.
+    fn controls_backlog(&self, connection: &ClientConnection) -> bool {
+        let facts = connection.facts();
+        // Behind a proxy, the RTT of the socket is not that of the client.
+        let may_be_distant = facts.round_trip >= NEAR || self.is_proxied;
+        may_be_distant && facts.can_ack_pings && !facts.is_derper
+    }
+
     fn ended(&self, connection: &ClientConnection, reason: &'static str) {
         self.metrics.ended(reason);
         connection.meter.close(reason);
@@ -142,6 +155,9 @@ struct DerpEncode {
     mesh_updates: MeshUpdates,
     /// Payload bytes of the current batch.
     unmetered: u64,
+    downlink: Option<Arc<Downlink>>,
+    /// Of the current batch.
+    bulk_packets: usize,
 }
 
 impl Encode for DerpEncode {
@@ -175,6 +191,7 @@ impl Encode for DerpEncode {
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
         self.connection.traffic().packets_sent.add(1, packet.payload.len());
+        self.bulk_packets += usize::from(self.downlink.is_some() && is_bulk(&packet.payload));
         self.unmetered += packet.payload.len() as u64;
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
@@ -189,6 +206,12 @@ impl Encode for DerpEncode {
     fn batch_ends(&mut self) {
         self.connection.meter.count(Direction::Received, std::mem::take(&mut self.unmetered));
         self.mesh_updates.batch_ends(&self.server.metrics);
+        if let Some(downlink) = &self.downlink
+            && let packets @ 1.. = std::mem::take(&mut self.bulk_packets)
+            && self.server.parts.registry.sender_backlog_ms() > 0
+        {
+            downlink.count(packets, &self.connection);
+        }
     }
 
     fn idle(&mut self) {
@@ -235,6 +258,7 @@ struct ConnectionHandler {
     paused_until: Option<Instant>,
     /// Allocated at the first bulk packet.
     backlog: Option<Box<Backlog>>,
+    downlink: Option<Arc<Downlink>>,
 }
 
 impl FrameHandler for ConnectionHandler {
@@ -274,9 +298,17 @@ impl FrameHandler for ConnectionHandler {
 }
 
 impl ConnectionHandler {
-    fn new(server: Arc<DerpServer>, decoder: Decoder, registration: Registration) -> Self {
+    fn new(server: Arc<DerpServer>, decoder: Decoder, registration: Registration, downlink: Option<Arc<Downlink>>) -> Self {
         let now = tokio::time::Instant::now().into_std();
-        Self { server, decoder, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None, backlog: None }
+        Self {
+            server,
+            decoder,
+            registration,
+            pongs: TokenBucket::new(PONG_RATE, now),
+            paused_until: None,
+            backlog: None,
+            downlink,
+        }
     }
 
     const fn connection(&self) -> &Arc<ClientConnection> {
@@ -315,6 +347,9 @@ impl ConnectionHandler {
                 self.connection().traffic().note_pong(data, now);
                 if let Some((target, backlog)) = self.backlog_target().zip(self.backlog.as_mut()) {
                     backlog.pong(data, target, now);
+                }
+                if let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) {
+                    downlink.pong(data, target, now);
                 }
                 Ok(())
             }
@@ -364,7 +399,7 @@ impl ConnectionHandler {
             return Ok(());
         }
         let is_bulk = is_bulk(&packet.payload) && self.backlog_target().is_some();
-        if is_bulk && self.backlog.as_mut().is_some_and(|backlog| !backlog.is_stale(now) && backlog.takes_drop()) {
+        if is_bulk && self.backlog.as_mut().is_some_and(|backlog| !backlog.is_stale(now) && backlog.takes_drop(now)) {
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
@@ -387,19 +422,16 @@ impl ConnectionHandler {
         }
     }
 
-    /// The queueing delay to allow this sender, if it is limited. A derper carries too many flows for single drops to matter.
+    /// The queueing delay to allow this client, if it is limited.
     fn backlog_target(&self) -> Option<Duration> {
-        let facts = self.connection().facts();
-        // Behind a proxy, the RTT of the socket is not that of the client.
-        let may_be_distant = facts.round_trip >= NEAR || self.server.is_proxied;
-        let applies = may_be_distant && facts.can_ack_pings && !facts.is_derper;
+        let applies = self.server.controls_backlog(self.connection());
         let target_ms = if applies { self.server.parts.registry.sender_backlog_ms() } else { 0 };
         (target_ms > 0).then(|| Duration::from_millis(target_ms.into()))
     }
 
     fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
         self.backlog.take_if(|backlog| backlog.is_stale(now));
-        let ping = self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now))).count(packets, now);
+        let ping = self.backlog.get_or_insert_with(|| Box::new(Backlog::new(STANDING_MIN, now))).count(packets, now);
         ping.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
     }
 

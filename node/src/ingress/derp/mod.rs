@@ -7,6 +7,7 @@ pub(crate) mod config;
 mod connection;
 mod doctor_session;
 mod door;
+mod downlink;
 pub(crate) mod frontend;
 mod metrics;
 mod outside_logins;

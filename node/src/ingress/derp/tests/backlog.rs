@@ -1,38 +1,61 @@
-//! A sender whose pongs come late loses an occasional bulk packet, and nothing else.
+//! A transfer from or to a client whose pongs come late loses an occasional bulk packet, and nothing else.
+
+use std::collections::VecDeque;
 
 use super::*;
 
-/// Sends bulk and small packets, and answers all pings but the first 300 ms late. Returns how many bulk packets are lost.
+#[derive(Clone, Copy, PartialEq)]
+enum Slow {
+    Sender,
+    Receiver,
+}
+
+/// Sends bulk and small packets every 50 ms. The `slow` client answers all pings but the first 300 ms late. Returns how many bulk
+/// packets are lost.
 #[expect(deprecated, reason = "also checks `books`")]
-async fn lost(sender_backlog_ms: u32) -> u64 {
+async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
     let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
     node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
     node.server = DerpServer::with(node.server.parts.clone(), None, None, true);
-    let login = async || {
-        let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
+    let login = async |can_ack_pings| {
+        let info = ClientInfo { can_ack_pings, ..ClientInfo::current() };
         node.login_over(Box::new(node.dial_in_memory(None)), NodePrivate::generate(), info).await.expect("logged in")
     };
-    let (mut from, mut to, mut lost) = (login().await, login().await, 0);
-    for round in 0..14 {
+    let (mut from, mut to, mut lost) = (login(slow == Slow::Sender).await, login(slow == Slow::Receiver).await, 0);
+    let mut pings = VecDeque::new();
+    for round in 0..30 {
         for len in [1_312, 1_312, 1_312, 1_312, 1_312, 100] {
             from.send_packet(to.key, [4].into_iter().chain(vec![0; len - 1]).collect::<Vec<u8>>()).await;
         }
         lost += 5;
-        while matches!(to.next().await, Some(Frame::RecvPacket { payload, .. }) if payload.len() > 100) {
-            lost -= 1;
+        let mut has_small = false;
+        for client in [&mut from, &mut to] {
+            while let Ok(Some(frame)) = timeout(Duration::from_millis(25), client.next()).await {
+                match frame {
+                    Frame::RecvPacket { payload, .. } if payload.len() > 100 => lost -= 1,
+                    Frame::RecvPacket { .. } => has_small = true,
+                    Frame::Ping { data } => pings.push_back((if round == 0 { 0 } else { round + 6 }, data)),
+                    _ => {}
+                }
+            }
         }
-        if let Ok(Some(Frame::Ping { data })) = timeout(Duration::from_millis(50), from.next()).await {
-            tokio::time::advance(Duration::from_millis(if round == 0 { 50 } else { 300 })).await;
-            from.send(&Frame::Pong { data }).await;
+        assert!(has_small);
+        let client = if slow == Slow::Sender { &mut from } else { &mut to };
+        while let Some((_, data)) = pings.pop_front_if(|(due, _)| *due <= round) {
+            client.send(&Frame::Pong { data }).await;
         }
     }
-    assert_eq!(node.totals_at_rest().await.dropped_for_backlog.packets(), lost);
+    let totals = node.totals_at_rest().await;
+    let counted = if slow == Slow::Sender { totals.dropped_for_backlog } else { totals.dropped[DropReason::QueueHead as usize] };
+    assert_eq!(counted.packets(), lost);
     assert_eq!(node.pump.accounting.books().imbalance(), 0, "the totals of 0.2.0 count them too");
     lost
 }
 
 #[tokio::test(start_paused = true)]
 async fn drops_are_counted_and_follow_the_setting() {
-    assert!((1..=7).contains(&lost(30).await));
-    assert_eq!([lost(1_000).await, lost(0).await], [0, 0]);
+    for slow in [Slow::Sender, Slow::Receiver] {
+        assert!((1..=7).contains(&lost(slow, 30).await));
+        assert_eq!([lost(slow, 1_000).await, lost(slow, 0).await], [0, 0]);
+    }
 }

@@ -1,0 +1,165 @@
+use super::*;
+use crate::dataplane::pump::queues::is_bulk;
+
+const TARGET: Duration = Duration::from_millis(30);
+
+/// Sends a bulk packet every millisecond for a minute, at a base RTT of 50 ms. `queue` gives the delay at a time, after the drops so
+/// far. Returns the times of the drops.
+fn drops(queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
+    let start = Instant::now();
+    let (mut backlog, mut pongs, mut drops) = (Backlog::new(STANDING_MIN, start), VecDeque::new(), Vec::new());
+    for ms in 0..60_000 {
+        let now = start + Duration::from_millis(ms);
+        while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
+            backlog.pong(payload, TARGET, now);
+        }
+        drops.extend(backlog.takes_drop(now).then_some(ms));
+        pongs.extend(backlog.count(1, now).map(|payload| (payload, ms + 50 + queue(ms, &drops))));
+    }
+    drops
+}
+
+#[test]
+fn a_short_queue_or_a_stall_costs_no_packet() {
+    assert_eq!(drops(|ms, _| ms.min(30)), [0; 0]);
+    assert_eq!(drops(|ms, _| 120_u64.saturating_sub((ms + 500) % 1_000)), [0; 0]);
+}
+
+#[test]
+fn a_flow_that_responds_loses_one_packet_each_time_its_queue_has_grown() {
+    let drops = drops(|ms, drops| (ms - drops.iter().rfind(|at| **at + 200 < ms).unwrap_or(&0)) / 100);
+    assert!(drops.len() > 15 && drops.windows(2).all(|pair| (3_000..3_500).contains(&(pair[1] - pair[0]))), "{drops:?}");
+}
+
+#[test]
+fn drops_stop_if_they_do_not_help() {
+    // A constant queue, and a socket that drains in steps.
+    for drops in [drops(|ms, _| ms.min(200)), drops(|ms, _| ms.min(400 - ms % 170))] {
+        assert!(drops.len() == 4 * 21 && drops[63] - drops[62] > 20_000, "{drops:?}");
+    }
+}
+
+#[test]
+fn only_large_wireguard_data_is_bulk() {
+    let packet = |start: &[u8], len| [start, &vec![0; len - start.len()]].concat();
+    assert!(is_bulk(&packet(&[4], 1_312)));
+    for other in [packet(&[4], 1_184), packet(&[1], 1_348), packet("TS💬".as_bytes(), 1_400), packet(&[4], 65_536)] {
+        assert!(!is_bulk(&other));
+    }
+}
+
+/// A TCP flow that grows by one packet per RTT, and backs off like CUBIC.
+#[derive(Clone, Default)]
+struct Flow {
+    window: f64,
+    in_flight: f64,
+    reduced_at: u64,
+}
+
+enum Queued {
+    Packet { flow: usize, sent_at: u64 },
+    Pong([u8; 8]),
+}
+
+/// The link during one millisecond.
+#[derive(Clone, Copy)]
+struct Link {
+    packets: usize,
+    base_ms: u64,
+}
+
+const LINK: Link = Link { packets: 2, base_ms: 50 };
+
+#[derive(Debug)]
+struct Outcome {
+    /// The tunnel's share of the link's capacity.
+    share: f64,
+    median_queue_ms: u64,
+    drops: Vec<u64>,
+}
+
+/// Simulates two minutes of an uplink that buffers 400 packets, for `tunnelled` flows to a peer 50 ms beyond the node, and `others`.
+fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outcome {
+    let start = Instant::now();
+    let mut backlog = Backlog::new(STANDING_MIN, start);
+    let mut flows = vec![Flow { window: 10.0, ..Flow::default() }; tunnelled + others];
+    let (mut queue, mut pings, mut acks) = (VecDeque::new(), VecDeque::new(), VecDeque::<(u64, usize, u64, bool)>::new());
+    let (mut capacity, mut delays, mut drops) = (0, Vec::new(), Vec::new());
+    for ms in 0..120_000 {
+        let now = start + Duration::from_millis(ms);
+        let link = link(ms);
+        while let Some((_, flow, sent_at, is_lost)) = acks.pop_front_if(|(due, ..)| *due <= ms) {
+            let flow = &mut flows[flow];
+            flow.in_flight -= 1.0;
+            flow.window += 1.0 / flow.window;
+            if is_lost && sent_at > flow.reduced_at {
+                flow.window *= 0.7;
+                flow.reduced_at = ms;
+            }
+        }
+        for (number, flow) in flows.iter_mut().enumerate() {
+            for _ in 0..(flow.window - flow.in_flight) as usize {
+                flow.in_flight += 1.0;
+                queue.push_back(Queued::Packet { flow: number, sent_at: ms });
+            }
+        }
+        queue.extend(pings.pop_front_if(|(due, _)| *due <= ms).map(|(_, payload)| Queued::Pong(payload)));
+        capacity += link.packets;
+        for _ in 0..link.packets {
+            match queue.pop_front() {
+                Some(Queued::Pong(payload)) => backlog.pong(payload, TARGET, now),
+                Some(Queued::Packet { flow, sent_at }) => {
+                    let mut is_lost = queue.len() > 400;
+                    if flow < tunnelled && backlog.takes_drop(now) {
+                        is_lost = true;
+                        drops.push(ms);
+                    } else if flow < tunnelled {
+                        delays.push(ms - sent_at);
+                        pings.extend(backlog.count(1, now).map(|payload| (ms + link.base_ms, payload)));
+                    }
+                    acks.push_back((ms + link.base_ms + 50, flow, sent_at, is_lost));
+                }
+                None => {}
+            }
+        }
+    }
+    delays.sort_unstable();
+    Outcome { share: delays.len() as f64 / capacity as f64, median_queue_ms: delays[delays.len() / 2], drops }
+}
+
+#[test]
+fn one_flow_or_several_fill_the_link_but_not_its_buffer() {
+    for flows in [1, 2, 4, 8] {
+        let outcome = simulate(flows, 0, |_| LINK);
+        assert!(outcome.share > 0.9 && outcome.median_queue_ms < 50, "{flows}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_link_that_recovers_from_a_retransmission_costs_no_packet() {
+    // A stall of one RTT, and then three quarters of the rate. The flow does not fill the healthy link yet.
+    let outcome = simulate(1, 0, |ms| match ms {
+        18_000..18_050 => Link { packets: 0, ..LINK },
+        18_050..18_500 if ms.is_multiple_of(2) => Link { packets: 1, ..LINK },
+        _ => LINK,
+    });
+    assert!(outcome.drops[0] > 20_000, "{outcome:?}");
+}
+
+#[test]
+fn a_link_that_stays_slower_gets_a_short_queue_again() {
+    let outcome = simulate(1, 0, |ms| if ms < 20_000 { LINK } else { Link { packets: 1, ..LINK } });
+    assert!(outcome.share > 0.8 && outcome.median_queue_ms < 50, "{outcome:?}");
+}
+
+#[test]
+fn a_flow_outside_the_tunnel_does_not_starve_it() {
+    let outcome = simulate(1, 1, |_| LINK);
+    assert!(outcome.share > 1.0 / 6.0, "{outcome:?}");
+}
+
+#[test]
+fn a_path_that_becomes_longer_stays_in_use() {
+    let outcome = simulate(4, 0, |ms| if ms < 20_000 { LINK } else { Link { base_ms: 120, ..LINK } });
+    assert!(outcome.share > 0.7, "{outcome:?}");
+}

@@ -1,0 +1,38 @@
+//! Applies backlog control to the packets for a client. Its writer sends the pings, and its reader gets the pongs.
+
+use std::time::{Duration, Instant};
+
+use causeway_proto::derp::frame::Frame;
+use parking_lot::Mutex;
+
+use super::backlog::Backlog;
+use crate::dataplane::clients::ClientConnection;
+
+/// Longer than the 200 ms for which BBR holds the node's own socket back to measure the RTT.
+const STANDING_MIN: Duration = Duration::from_millis(250);
+
+/// The backlog is allocated at the first bulk packet.
+#[derive(Default)]
+pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
+
+impl Downlink {
+    /// Counts the bulk packets of one write.
+    pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
+        let now = tokio::time::Instant::now().into_std();
+        let mut slot = self.0.lock();
+        slot.take_if(|backlog| backlog.is_stale(now));
+        let backlog = slot.get_or_insert_with(|| Box::new(Backlog::new(STANDING_MIN, now)));
+        if backlog.takes_drop(now) {
+            connection.outbox().drop_next_bulk();
+        }
+        if let Some(data) = backlog.count(packets, now) {
+            let _closed = connection.send(Frame::Ping { data });
+        }
+    }
+
+    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, now: Instant) {
+        if let Some(backlog) = self.0.lock().as_mut() {
+            backlog.pong(payload, target, now);
+        }
+    }
+}
