@@ -116,12 +116,12 @@ sim-test: ## Replays the simulation's schedules for rare faults; `make slow-test
 	@$(SCRIPTS)/test 'test(rare_schedules_)' --run-ignored only
 
 .PHONY: chaos
-chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 ROUNDS=30, MINUTES=20 or CASES=known|soak; needs root)
+chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 ROUNDS=30, MINUTES=20 or CASES=known|soak|plateau; needs root)
 	@[ -n "$(CAUSEWAY_BIN_DIR)" ] || $(CARGO) $(BINARIES)
 	chaos=$$($(SCRIPTS)/fixtures chaos)/chaos
 	[ ! -e "$$chaos.skip" ] || { cat "$$chaos.skip" >&2; exit 2; }
 	"$$chaos" -bin "$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug)" -out "$(TARGET_DIR)/chaos" \
-		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(DYNAMIC:%=-dynamic %) $(CASES)
+		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(KEYS:%=-keys %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(DYNAMIC:%=-dynamic %) $(CASES)
 
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)

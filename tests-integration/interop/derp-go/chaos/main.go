@@ -36,6 +36,7 @@ var (
 	firstSeed = flag.Uint64("seed", 1, "seed of the first round")
 	rounds    = flag.Uint64("rounds", 30, "number of seeded rounds")
 	minutes   = flag.Uint("minutes", 0, "start seeded rounds for this long, instead of -rounds; or the length of the soak (default 60)")
+	keyCount  = flag.Uint("keys", 500_000, "distinct client keys of the plateau case")
 	jobs      = flag.Uint("jobs", 10, "rounds that run at once")
 	list      = flag.Bool("list", false, "print the schedules without running them")
 	inside    = flag.Bool("inside", false, "internal: run one round in the new namespaces")
@@ -43,12 +44,13 @@ var (
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: chaos [FLAGS] [SEED | CASE | sample | known]...\n       chaos [FLAGS] soak")
+		fmt.Fprintln(os.Stderr, "usage: chaos [FLAGS] [SEED | CASE | sample | known]...\n       chaos [FLAGS] soak | plateau")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if slices.Equal(flag.Args(), []string{soakSchedule.name}) && !*list {
-		if !runSoak() {
+	soakCases := map[string]func() bool{soakSchedule.name: runSoak, plateauSchedule.name: runPlateau}
+	if runCase, ok := soakCases[flag.Arg(0)]; ok && flag.NArg() == 1 && !*list {
+		if !runCase() {
 			os.Exit(1)
 		}
 		return
@@ -181,7 +183,7 @@ func spawnRound(s schedule, timeout time.Duration, output io.Writer) error {
 	if *dynamic != "" && s.setsClocks() {
 		programs = *dynamic
 	}
-	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", programs, "-alerts", *rulesFile, "-out", dir, "-minutes", fmt.Sprint(*minutes), s.name)
+	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", programs, "-alerts", *rulesFile, "-out", dir, "-minutes", fmt.Sprint(*minutes), "-keys", fmt.Sprint(*keyCount), s.name)
 	cmd.Stdout = io.MultiWriter(timeline, output)
 	cmd.Stderr = cmd.Stdout
 	// The round exits when this pipe closes, so it cannot outlive this process.

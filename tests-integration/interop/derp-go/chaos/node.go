@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	meshKeyFile  = workDir + "/mesh.key"
-	startTimeout = time.Minute
+	meshKeyFile     = workDir + "/mesh.key"
+	defaultDiskSize = "128m"
+	startTimeout    = time.Minute
 	// As in the systemd unit.
 	stopTimeout    = 30 * time.Second
 	commandTimeout = 6 * time.Minute
@@ -49,11 +50,11 @@ func (n *node) meshName() string        { return n.name + ".mesh.test" }
 func (n *node) path(file string) string { return filepath.Join(workDir, n.name, file) }
 func (n *node) dataDir() string         { return n.path("disk/data") }
 
-func newNode(s *site, index, region int) *node {
+func newNode(s *site, index, region int, diskSize string) *node {
 	n := &node{name: fmt.Sprint("n", index+1), host: byte(index + 1), region: region, program: installedProgram(), fileSizeLimit: "unlimited"}
 	n.log = must(os.Create(filepath.Join(*outDir, n.name+".log")))
 	check(os.MkdirAll(n.path("disk"), 0o700))
-	check(syscall.Mount("tmpfs", n.path("disk"), "tmpfs", 0, "size=128m,mode=700"))
+	check(syscall.Mount("tmpfs", n.path("disk"), "tmpfs", 0, "mode=700,size="+diskSize))
 	run("ip netns add %v", n)
 	// Without segmentation offload, the firewall sees packets of their size on the wire.
 	run("ip link add %v up gso_max_segs 1 master switch type veth peer name eth0 gso_max_segs 1 netns %[1]v", n)
@@ -102,7 +103,7 @@ prober.check_addresses = false
 		r.site.ca.issue(n, certificateLifetime)
 		config += fmt.Sprintf("tls = { cert_file = %q, key_file = %q }\n", n.path("tls.crt"), n.path("tls.key"))
 	}
-	writeFile(n.path("node.toml"), config)
+	writeFile(n.path("node.toml"), config+r.extraConfig)
 	if r.tls == publicCA {
 		n.env = append(n.env, "SSL_CERT_FILE="+os.Getenv("SSL_CERT_FILE"))
 	}

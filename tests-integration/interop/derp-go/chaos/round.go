@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -92,7 +93,7 @@ func runRound(s schedule) bool {
 
 func (r *round) form() bool {
 	for i := range r.size {
-		r.nodes = append(r.nodes, newNode(r.site, i, 901+i%r.regions))
+		r.nodes = append(r.nodes, newNode(r.site, i, 901+i%r.regions, cmp.Or(r.diskSize, defaultDiskSize)))
 	}
 	first := r.nodes[0]
 	must(first.cli("mesh-key new %s", meshKeyFile))

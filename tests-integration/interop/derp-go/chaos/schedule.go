@@ -36,6 +36,10 @@ type schedule struct {
 	// `make slow-test` runs it.
 	inSample bool
 	random   bool
+	// Further lines for each node.toml.
+	extraConfig string
+	// Replaces defaultDiskSize.
+	diskSize string
 }
 
 type stage []step

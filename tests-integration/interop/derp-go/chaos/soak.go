@@ -26,9 +26,20 @@ type soak struct {
 // runSoak reports whether the soak passed.
 func runSoak() bool {
 	length := time.Duration(cmp.Or(*minutes, 60)) * time.Minute
+	return runSoakCase(soakSchedule, length, func(s *soak) string { return s.run(length) })
+}
+
+// runSoakCase runs a workload, which returns a summary, on a new fleet. It reports whether that passed.
+func runSoakCase(c schedule, length time.Duration, workload func(*soak) string) bool {
 	if *inside {
-		summary := (&soak{round: newRound(soakSchedule)}).run(length)
-		fmt.Printf("soak %s: %s\n", map[bool]string{false: "passed", true: "FAILED"}[violated.Load()], summary)
+		s, summary := &soak{round: newRound(c)}, "no fleet"
+		if s.form() {
+			for _, n := range s.nodes {
+				s.subjects = append(s.subjects, &subject{name: n.name, pid: n.process.Pid, node: n})
+			}
+			summary = workload(s)
+		}
+		fmt.Printf("%s %s: %s\n", c.name, map[bool]string{false: "passed", true: "FAILED"}[violated.Load()], summary)
 		return !violated.Load()
 	}
 	if err := checkFleetPrerequisites(); err != nil {
@@ -36,21 +47,15 @@ func runSoak() bool {
 		return true
 	}
 	var timeline strings.Builder
-	err := spawnRound(soakSchedule, length+roundTimeout, io.MultiWriter(os.Stdout, &timeline))
-	if err != nil && !strings.HasPrefix(lastLine(timeline.String()), "soak ") {
-		fmt.Println("soak FAILED: aborted with", err)
+	err := spawnRound(c, length+roundTimeout, io.MultiWriter(os.Stdout, &timeline))
+	if err != nil && !strings.HasPrefix(lastLine(timeline.String()), c.name+" ") {
+		fmt.Println(c.name, "FAILED: aborted with", err)
 	}
 	return err == nil
 }
 
 // run returns a summary.
 func (s *soak) run(length time.Duration) string {
-	if !s.form() {
-		return "no fleet"
-	}
-	for _, n := range s.nodes {
-		s.subjects = append(s.subjects, &subject{name: n.name, pid: n.process.Pid, node: n})
-	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	s.clients.start(ctx, s.nodes)
@@ -64,11 +69,9 @@ func (s *soak) run(length time.Duration) string {
 	defer samples.Close()
 	for end, ticks, i := time.Now().Add(length), time.Tick(sampleInterval), 1; time.Now().Before(end); i++ {
 		<-ticks
-		for _, p := range s.subjects {
-			if err := p.sample(s.site, samples); err != nil {
-				violate(survival, "%v: see %s/%s.log", err, *outDir, p.name)
-				return err.Error()
-			}
+		if err := s.sampleAll(samples); err != nil {
+			violate(survival, "%v", err)
+			return err.Error()
 		}
 		if i%int(time.Minute/sampleInterval) == 0 {
 			note("%s; %s", join(s.activities), join(s.subjects))
@@ -82,6 +85,15 @@ func (s *soak) run(length time.Duration) string {
 	s.checkAccounting()
 	s.checkOutput()
 	return fmt.Sprintf("%.0f min, %s; %s", length.Minutes(), join(s.activities), checkGrowth(s.subjects))
+}
+
+func (s *soak) sampleAll(file io.Writer) error {
+	for _, p := range s.subjects {
+		if err := p.sample(s.site, file); err != nil {
+			return fmt.Errorf("%w: see %s/%s.log", err, *outDir, p.name)
+		}
+	}
+	return nil
 }
 
 // checkWorkload requires that the workload has worked and still does, with room for a busy machine.

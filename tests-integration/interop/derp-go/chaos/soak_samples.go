@@ -22,6 +22,8 @@ const (
 	memory      column = "memory_bytes"
 	descriptors column = "descriptors"
 	threads     column = "threads"
+	// The most that was ever resident, with the program's file.
+	peakMemory column = "peak_memory_bytes"
 
 	// Only nodes have the rest.
 	raftDisk      column = "raft_bytes"
@@ -34,7 +36,7 @@ const (
 	raftTail      column = "entries_since_snapshot"
 )
 
-var columns = []column{seconds, memory, descriptors, threads, raftDisk, usageDisk, approvalsDisk, otherDisk, fleetKeys, logins, raftIndex, raftTail}
+var columns = []column{seconds, memory, descriptors, threads, raftDisk, usageDisk, approvalsDisk, otherDisk, fleetKeys, logins, raftIndex, raftTail, peakMemory}
 
 type sample map[column]int64
 
@@ -63,7 +65,7 @@ func newSampleFile() *os.File {
 	return file
 }
 
-var processStatus = regexp.MustCompile(`(?s)RssAnon:\s+(\d+).*VmSwap:\s+(\d+).*Threads:\s+(\d+)`)
+var processStatus = regexp.MustCompile(`(?s)VmHWM:\s+(\d+).*RssAnon:\s+(\d+).*VmSwap:\s+(\d+).*Threads:\s+(\d+)`)
 
 // sample fails if the process has exited. It skips a node that is too slow to answer.
 func (p *subject) sample(site *site, file io.Writer) error {
@@ -74,7 +76,7 @@ func (p *subject) sample(site *site, file io.Writer) error {
 		return fmt.Errorf("%s has exited", p.name)
 	}
 	field := func(i int) int64 { return must(strconv.ParseInt(match[i], 10, 64)) }
-	s := sample{seconds: int64(time.Since(roundStart).Seconds()), memory: (field(1) + field(2)) << 10, threads: field(3), descriptors: int64(len(open))}
+	s := sample{seconds: int64(time.Since(roundStart).Seconds()), peakMemory: field(1) << 10, memory: (field(2) + field(3)) << 10, threads: field(4), descriptors: int64(len(open))}
 	if p.node != nil {
 		metrics := p.node.scrape()
 		if metrics.sum("up") == 0 {

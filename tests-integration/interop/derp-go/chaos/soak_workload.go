@@ -62,14 +62,19 @@ func oneOf[T any](values []T) T { return values[mathrand.N(len(values))] }
 
 // visits are clients with new keys. Each exchanges a packet with a permanent client of any node, and leaves within seconds.
 func (s *soak) visits(ctx context.Context) []*activity {
-	var residents []key.NodePublic
+	residents := s.startResidents(ctx)
+	visit := func(ctx context.Context) error { return s.visit(ctx, oneOf(s.nodes), oneOf(residents)) }
+	return []*activity{{name: "visits", workers: 60, interval: visitInterval, attempt: visit}}
+}
+
+// startResidents connects a permanent client, which echoes packets, to each node.
+func (s *soak) startResidents(ctx context.Context) (residents []key.NodePublic) {
 	for _, n := range s.nodes {
 		private := s.site.newKey()
 		residents = append(residents, private.Public())
 		go repeat(ctx, time.Second, func() { s.echoPackets(ctx, n, private) })
 	}
-	visit := func(ctx context.Context) error { return s.visit(ctx, oneOf(s.nodes), oneOf(residents)) }
-	return []*activity{{name: "visits", workers: 60, interval: visitInterval, attempt: visit}}
+	return residents
 }
 
 // echoPackets serves one connection until it fails.
