@@ -29,12 +29,12 @@ use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// Appends wait so long for company before a sync; nearly zero would mean one sync per append.
 const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(150);
-/// Disk is freed in whole chunks.
-const CHUNK_SIZE_MAX: usize = 64 << 20;
+/// Disk and memory are freed in whole chunks.
+const CHUNK_SIZE_MAX: usize = 4 << 20;
 /// Entries and commit markers per chunk. The open chunk's entries stay in memory, even once purged, and each chunk is an open file.
-const CHUNK_RECORDS_MAX: usize = 65_536;
+const CHUNK_RECORDS_MAX: usize = 32_768;
 /// Entries kept in memory for followers.
-const LOG_CACHE_BYTES: usize = 64 << 20;
+const LOG_CACHE_BYTES: usize = 8 << 20;
 /// For reading a chunk at start.
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// Bytes of entries per read for replication; one entry is always returned.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use causeway_control::Status;
 use causeway_rpc::wire::policy::StoredAnswers;
 use causeway_secret_file::atomic_file::{self, Mode};
@@ -21,6 +22,8 @@ use crate::server::admission::approvals::{Approvals, Unsaved};
 
 const VERSION: u32 = 1;
 const HASH_LEN: usize = 32;
+/// Enough for most files. A buffer that has to grow takes twice the memory.
+const BYTES_PER_KEY: usize = 80;
 /// How long renewals stay unsaved. Losing one only makes an approval expire sooner.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// New approvals are written no faster than this, on average.
@@ -37,7 +40,7 @@ impl ApprovalFile {
     pub(super) fn load(data_dir: &Path, approvals: Arc<Approvals>) -> Self {
         let path = data_dir.join("approvals");
         match input::read(&path, input::STORED)
-            .and_then(|bytes| decode(&bytes).ok_or_else(|| io::Error::other("the file is damaged")))
+            .and_then(|bytes| decode(&bytes.into()).ok_or_else(|| io::Error::other("the file is damaged")))
         {
             Ok(stored) => {
                 // A clock that was set back must not make them younger.
@@ -82,10 +85,11 @@ impl ApprovalFile {
     /// Returns the length of the file. Blocks.
     fn save(&self, unsaved: Unsaved) -> Option<u64> {
         let mut bytes = vec![0; HASH_LEN];
+        bytes.reserve(self.approvals.key_count() * BYTES_PER_KEY);
         bytes.extend(StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: Vec::new() }.encode_to_vec());
         // Concatenated messages decode as one. All answers at once would take several times the size of the file.
-        for answer in self.approvals.changes(0).1 {
-            bytes.extend(StoredAnswers { answers: vec![answer], ..StoredAnswers::default() }.encode_to_vec());
+        for answers in self.approvals.pages() {
+            bytes.extend(StoredAnswers { answers, ..StoredAnswers::default() }.encode_to_vec());
         }
         let (hash, body) = bytes.split_at_mut(HASH_LEN);
         hash.copy_from_slice(&Sha256::digest(body));
@@ -99,7 +103,8 @@ impl ApprovalFile {
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<StoredAnswers> {
+fn decode(bytes: &Bytes) -> Option<StoredAnswers> {
     let (_, body) = bytes.split_first_chunk::<HASH_LEN>().filter(|(hash, body)| Sha256::digest(body)[..] == hash[..])?;
-    StoredAnswers::decode(body).ok().filter(|stored| stored.version == VERSION)
+    // The answers refer to the buffer, instead of copying it.
+    StoredAnswers::decode(bytes.slice_ref(body)).ok().filter(|stored| stored.version == VERSION)
 }

@@ -13,7 +13,7 @@ use causeway_rpc::policy::MESSAGE_LEN_MAX;
 use causeway_rpc::wire::policy::policy_sync_client::PolicySyncClient;
 use causeway_rpc::wire::policy::policy_sync_server::{PolicySync, PolicySyncServer};
 use causeway_rpc::wire::policy::{
-    AdmissionState, AwaitRevisionRequest, AwaitRevisionResponse, Content, Effect, PullAdmissionRequest, RuleSummary,
+    AdmissionState, AnswerCursor, AwaitRevisionRequest, AwaitRevisionResponse, Content, Effect, PullAdmissionRequest, RuleSummary,
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -27,6 +27,8 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 /// A difference is reported once it has lasted this long, which is more than a change takes to spread.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
 const STATE_LEN_MAX: usize = 128 << 20;
+/// Enough for 32 full sources.
+const PAGES_MAX: usize = 1_024;
 /// Nodes that are asked at a time.
 const PULLS_MAX: usize = 16;
 
@@ -43,12 +45,31 @@ impl Enforcer {
 
     /// Imports the approvals that `node` has added since `after`. Returns its sequence number and rules.
     async fn pull(&self, node: NodeId, after: u64) -> Option<(u64, RuleSummary)> {
-        let (mut client, started) = (sync_client(self.others.peers.channel(node, BULK.0).ok()?), Instant::now());
-        let state = answer_within(BULK.1, client.pull_admission(PullAdmissionRequest { after })).await.ok()?;
-        let (AdmissionState { sequence, answers, rules }, approvals) =
-            (state.into_inner(), Arc::clone(&self.admission.approvals));
-        spawn_blocking(move || approvals.import(&answers, Duration::ZERO..started.elapsed())).await.ok()?;
+        let mut client = sync_client(self.others.peers.channel(node, BULK.0).ok()?);
+        // What changes behind the cursor comes after the first page's sequence number, and so with the next pull.
+        let AdmissionState { sequence, rules, mut next_page, .. } =
+            self.pull_page(&mut client, after, AnswerCursor::default()).await?;
+        for _ in 0..PAGES_MAX {
+            let Some(page) = next_page else { break };
+            next_page = self.pull_page(&mut client, 0, page).await?.next_page;
+        }
         Some((sequence, rules?))
+    }
+
+    /// Imports the answers of one reply, and returns the rest of it.
+    async fn pull_page(
+        &self,
+        client: &mut PolicySyncClient<PeerChannel>,
+        after: u64,
+        page: AnswerCursor,
+    ) -> Option<AdmissionState> {
+        let started = Instant::now();
+        let request = PullAdmissionRequest { after, page: Some(page) };
+        let mut state = answer_within(BULK.1, client.pull_admission(request)).await.ok()?.into_inner();
+        let answers = std::mem::take(&mut state.answers);
+        let approvals = Arc::clone(&self.admission.approvals);
+        spawn_blocking(move || approvals.import(&answers, Duration::ZERO..started.elapsed())).await.ok()?;
+        Some(state)
     }
 }
 
@@ -143,10 +164,11 @@ impl PolicySync for PolicySyncService {
 
     async fn pull_admission(&self, request: Request<PullAdmissionRequest>) -> Result<Response<AdmissionState>, Status> {
         self.0.others.member_behind(&request)?;
-        let (enforcer, after) = (Arc::clone(&self.0), request.get_ref().after);
+        let enforcer = Arc::clone(&self.0);
+        let PullAdmissionRequest { after, page } = request.into_inner();
         let state = spawn_blocking(move || {
-            let (sequence, answers) = enforcer.admission.approvals.export(after);
-            AdmissionState { sequence, answers, rules: Some(enforcer.summary()) }
+            let exported = enforcer.admission.approvals.export(after, page.as_ref());
+            AdmissionState { rules: Some(enforcer.summary()), ..exported }
         });
         state.await.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }

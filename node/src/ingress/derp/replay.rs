@@ -1,51 +1,48 @@
 //! Logins seen before: a captured login frame is taken once (`threat-model.md` section 4.2).
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 use causeway_proto::key::NodePublic;
 use parking_lot::Mutex;
 
-/// Logins remembered; the oldest is forgotten first. Memory is taken as logins come.
-const REMEMBERED_MAX: usize = 1 << 20;
+/// At least this many logins are remembered. Memory is taken as logins come.
+const REMEMBERED_MIN: usize = 1 << 20;
+/// Just fits a hash table of 131,072 slots, which doubles beyond 7/8.
+const GENERATION_LEN: usize = 114_688;
 
 /// The last logins of this process, as keyed hashes of (key, nonce).
 #[derive(Debug)]
 pub(super) struct ReplayCache {
     hasher: RandomState,
-    seen: Mutex<Seen>,
-    max: usize,
-}
-
-#[derive(Debug, Default)]
-struct Seen {
-    hashes: HashSet<u64>,
-    by_age: VecDeque<u64>,
+    /// The newest first. Forgetting a generation at a time needs no record of each login's age.
+    generations: Mutex<Vec<HashSet<u64>>>,
+    generation_len: usize,
 }
 
 impl Default for ReplayCache {
     fn default() -> Self {
-        Self::with_max(REMEMBERED_MAX)
+        Self::new(REMEMBERED_MIN, GENERATION_LEN)
     }
 }
 
 impl ReplayCache {
-    fn with_max(max: usize) -> Self {
-        Self { hasher: RandomState::new(), seen: Mutex::default(), max }
+    fn new(remembered_min: usize, generation_len: usize) -> Self {
+        let generations = vec![HashSet::new(); remembered_min.div_ceil(generation_len) + 1];
+        Self { hasher: RandomState::new(), generations: Mutex::new(generations), generation_len }
     }
 
     /// Notes a login; false if it was seen before.
     pub(super) fn is_fresh(&self, key: &NodePublic, nonce: &[u8]) -> bool {
         let hash = self.hasher.hash_one((key, nonce));
-        let mut seen = self.seen.lock();
-        if !seen.hashes.insert(hash) {
+        let mut generations = self.generations.lock();
+        if generations.iter().any(|generation| generation.contains(&hash)) {
             return false;
         }
-        seen.by_age.push_back(hash);
-        if seen.by_age.len() > self.max
-            && let Some(oldest) = seen.by_age.pop_front()
-        {
-            seen.hashes.remove(&oldest);
+        generations[0].insert(hash);
+        if generations[0].len() == self.generation_len {
+            generations.rotate_right(1);
+            generations[0].clear();
         }
         true
     }
@@ -57,13 +54,24 @@ mod tests {
 
     #[test]
     fn a_login_is_taken_once_while_it_is_remembered() {
-        let cache = ReplayCache::with_max(2);
+        let cache = ReplayCache::new(2, 1);
         let key = NodePublic::from_bytes([1; 32]);
         assert!(cache.is_fresh(&key, &[1]));
         assert!(!cache.is_fresh(&key, &[1]));
         assert!(cache.is_fresh(&NodePublic::from_bytes([2; 32]), &[1]));
         assert!(cache.is_fresh(&key, &[2]), "the third forgets the first");
         assert!(cache.is_fresh(&key, &[1]));
-        assert_eq!(cache.seen.lock().hashes.len(), 2);
+        assert_eq!(cache.generations.lock().iter().flatten().count(), 2);
+    }
+
+    #[test]
+    fn a_change_of_generation_keeps_the_minimum() {
+        let cache = ReplayCache::new(10, 4);
+        let key = NodePublic::from_bytes([1; 32]);
+        for login in 0..100_u8 {
+            assert!(cache.is_fresh(&key, &[login]));
+            assert!(!cache.is_fresh(&key, &[login.saturating_sub(9)]));
+            assert!(cache.generations.lock().iter().flatten().count() < 16);
+        }
     }
 }

@@ -3,14 +3,14 @@
 //! An approval holds for one key at one address, and a later denial of the key ends it. Nodes store the answers and exchange them,
 //! each with its age, so that clocks need not agree.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::policy::Answer;
+use causeway_rpc::wire::policy::{AdmissionState, Answer, AnswerCursor};
 use parking_lot::Mutex;
 
 use super::generations::{Generations, REMEMBERED_MAX};
@@ -24,6 +24,8 @@ const ADDRESSES_MAX: usize = 4;
 const SOURCES_MAX: usize = 2_048;
 /// A node that has missed more changes gets everything again.
 const JOURNAL_LEN: usize = 65_536;
+/// Answers per page. All at once would take more memory than the tables.
+const PAGE_LEN: usize = 8_192;
 /// For a source that this node does not use, or not yet.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
@@ -48,14 +50,41 @@ pub(crate) enum Unsaved {
 struct Entry {
     /// The newest first. None is older than the denial.
     approvals: Vec<(IpAddr, Time)>,
-    denied_at: Option<Time>,
+    /// Boxed, because few keys have one.
+    denied: Option<Box<Denied>>,
+}
+
+struct Denied {
+    at: Time,
     /// The first denial after an approval. A refused client's retries do not renew it.
     withdrawn_at: Time,
 }
 
 impl Entry {
+    fn denied_at(&self) -> Option<Time> {
+        self.denied.as_ref().map(|denied| denied.at)
+    }
+
+    fn answers(&self, source: u64, key: &NodePublic, now: Time) -> impl Iterator<Item = Answer> {
+        let denial = self.denied_at().map(|at| (Bytes::new(), at));
+        let approvals = self.approvals.iter().map(|(address, at)| {
+            let address = match address {
+                IpAddr::V4(address) => address.to_ipv6_mapped(),
+                IpAddr::V6(address) => *address,
+            };
+            (Bytes::copy_from_slice(&address.octets()), *at)
+        });
+        let answer = move |(address, at)| Answer {
+            source,
+            key: Bytes::copy_from_slice(key.as_bytes()),
+            address,
+            age_ms: now.abs_diff(at),
+        };
+        denial.into_iter().chain(approvals).map(answer)
+    }
+
     fn latest(&self) -> Option<Time> {
-        self.approvals.first().map(|(_, at)| *at).max(self.denied_at)
+        self.approvals.first().map(|(_, at)| *at).max(self.denied_at())
     }
 
     fn approve(&mut self, address: IpAddr, at: Time) -> Unsaved {
@@ -69,17 +98,20 @@ impl Entry {
 
     fn deny(&mut self, at: Time) -> Unsaved {
         let ended = self.approvals.extract_if(.., |(_, approved_at)| *approved_at <= at).count();
-        if ended > 0 || self.denied_at.is_none() {
-            self.withdrawn_at = at;
+        let denied = self.denied.get_or_insert_with(|| Box::new(Denied { at, withdrawn_at: at }));
+        if ended > 0 {
+            denied.withdrawn_at = at;
         }
-        self.denied_at = self.denied_at.max(Some(at));
+        denied.at = denied.at.max(at);
         if ended > 0 { Unsaved::Denials } else { Unsaved::Nothing }
     }
 }
 
 struct State {
     /// By source. Only keys that were once approved have an entry, so strangers cannot displace members.
-    tables: HashMap<u64, HashMap<NodePublic, Entry>>,
+    ///
+    /// A hash table would grow to several times the size as keys are replaced, and never shrink.
+    tables: BTreeMap<u64, BTreeMap<NodePublic, Entry>>,
     /// Denials of other keys, whose approval may still be on its way from another node.
     strangers: Generations<(u64, NodePublic), Time>,
     retention: HashMap<u64, Duration>,
@@ -94,6 +126,13 @@ impl State {
         self.tables.get(&source)?.get(key)
     }
 
+    fn entries_from(&self, cursor: &AnswerCursor) -> impl Iterator<Item = (u64, &NodePublic, &Entry)> {
+        self.tables.range(cursor.source..).flat_map(|(&source, table)| {
+            let first = if source == cursor.source { cursor.key[..].try_into().unwrap_or_default() } else { [0; 32] };
+            table.range(NodePublic::from_bytes(first)..).map(move |(key, entry)| (source, key, entry))
+        })
+    }
+
     fn update(&mut self, source: u64, key: NodePublic, change: impl FnOnce(&mut Entry) -> Unsaved) -> Unsaved {
         if !self.retention.contains_key(&source) && self.tables.len() >= SOURCES_MAX {
             return Unsaved::Nothing;
@@ -102,7 +141,7 @@ impl State {
         if table.len() >= KEYS_MAX {
             let mut times: Vec<_> = table.values().map(Entry::latest).collect();
             let oldest = *times.select_nth_unstable(KEYS_MAX / 4).1;
-            table.extract_if(|_, entry| entry.latest() <= oldest).take(KEYS_MAX / 4).for_each(drop);
+            table.extract_if(.., |_, entry| entry.latest() <= oldest).take(KEYS_MAX / 4).for_each(drop);
         }
         let changed = change(table.entry(key).or_default());
         self.unsaved = self.unsaved.max(changed);
@@ -127,7 +166,7 @@ impl State {
 
     /// Takes an approval from elsewhere. If it was overruled here, the denial is published instead.
     fn import_approval(&mut self, source: u64, key: NodePublic, address: IpAddr, at: Time) {
-        let denied_at = self.get(source, &key).and_then(|entry| entry.denied_at).max(self.strangers.find(&(source, key)));
+        let denied_at = self.get(source, &key).and_then(Entry::denied_at).max(self.strangers.find(&(source, key)));
         if let Some(denied_at) = denied_at.filter(|denied_at| *denied_at >= at) {
             self.update(source, key, |entry| entry.deny(denied_at).max(Unsaved::Denials));
             self.publish(Some((source, key)));
@@ -179,37 +218,44 @@ impl Approvals {
         self.state.lock().publish(None);
     }
 
-    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all that it knows.
-    pub(crate) fn export(&self, after: u64) -> (u64, Vec<Answer>) {
-        let (sequence, answers) = self.changes(after);
-        (sequence, answers.collect())
-    }
-
-    /// As [`Self::export`], but creates one message at a time.
-    pub(crate) fn changes(&self, after: u64) -> (u64, impl Iterator<Item = Answer>) {
-        let (state, now, mut found) = (self.state.lock(), self.now(), Vec::new());
-        let mut add = |source: u64, key: NodePublic, entry: &Entry| {
-            found.extend(entry.denied_at.map(|at| (source, key, None, at)));
-            found.extend(entry.approvals.iter().map(|(address, at)| (source, key, Some(*address), *at)));
-        };
-        let (sequence, missed) = (state.sequence, usize::try_from(state.sequence.wrapping_sub(after)).unwrap_or(usize::MAX));
+    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all that it knows, or one
+    /// `page` of that.
+    pub(crate) fn export(&self, after: u64, page: Option<&AnswerCursor>) -> AdmissionState {
+        let state = self.state.lock();
+        let now = self.now();
+        let mut found = AdmissionState { sequence: state.sequence, ..AdmissionState::default() };
+        let missed = usize::try_from(state.sequence.wrapping_sub(after)).unwrap_or(usize::MAX);
         if missed <= state.journal.len() {
             for (source, key) in state.journal.iter().rev().take(missed).flatten() {
-                state.get(*source, key).into_iter().for_each(|entry| add(*source, *key, entry));
+                if let Some(entry) = state.get(*source, key) {
+                    found.answers.extend(entry.answers(*source, key, now));
+                }
             }
-        } else {
-            state.tables.iter().for_each(|(source, table)| table.iter().for_each(|(key, entry)| add(*source, *key, entry)));
+            return found;
         }
-        drop(state);
-        let answer = move |(source, key, address, at): (u64, NodePublic, Option<IpAddr>, Time)| {
-            let address = match address {
-                Some(IpAddr::V4(address)) => address.to_ipv6_mapped().octets().to_vec().into(),
-                Some(IpAddr::V6(address)) => address.octets().to_vec().into(),
-                None => Bytes::new(),
-            };
-            Answer { source, key: key.as_bytes().to_vec().into(), address, age_ms: now.abs_diff(at) }
-        };
-        (sequence, found.into_iter().map(answer))
+        for (source, key, entry) in state.entries_from(page.unwrap_or(&AnswerCursor::default())) {
+            if page.is_some() && found.answers.len() >= PAGE_LEN {
+                found.next_page = Some(AnswerCursor { source, key: Bytes::copy_from_slice(key.as_bytes()) });
+                break;
+            }
+            found.answers.extend(entry.answers(source, key, now));
+        }
+        found
+    }
+
+    /// All answers. Logins proceed between pages.
+    pub(crate) fn pages(&self) -> impl Iterator<Item = Vec<Answer>> {
+        let mut cursor = Some(AnswerCursor::default());
+        std::iter::from_fn(move || {
+            let page = self.export(0, Some(&cursor.take()?));
+            cursor = page.next_page;
+            Some(page.answers)
+        })
+    }
+
+    /// The number of keys, of all sources.
+    pub(crate) fn key_count(&self) -> usize {
+        self.state.lock().tables.values().map(BTreeMap::len).sum()
     }
 
     /// Takes answers that were exported between `delay.start` and `delay.end` ago. In doubt, a denial is the newer one.
@@ -312,8 +358,9 @@ impl SourceAnswers {
                 }
                 continue;
             }
-            let is_recent = entry.withdrawn_at > oldest;
-            let is_in_a_row = Some(entry.withdrawn_at) > last_approval;
+            let Some(denied) = &entry.denied else { continue };
+            let is_recent = denied.withdrawn_at > oldest;
+            let is_in_a_row = Some(denied.withdrawn_at) > last_approval;
             tally.withdrawn += usize::from(is_recent);
             tally.withdrawn_in_a_row += usize::from(is_in_a_row);
             if (is_recent || is_in_a_row) && tally.sample.len() < withdrawal::SAMPLE_LEN {
@@ -326,7 +373,7 @@ impl SourceAnswers {
     /// Whether any approval still counts.
     pub(super) fn has_approvals(&self) -> bool {
         let (state, oldest) = (self.all.state.lock(), self.all.now() - millis(self.lifetime));
-        let entries = state.tables.get(&self.source).into_iter().flat_map(HashMap::values);
+        let entries = state.tables.get(&self.source).into_iter().flat_map(BTreeMap::values);
         entries.flat_map(|entry| &entry.approvals).any(|(_, at)| *at > oldest)
     }
 }
@@ -348,7 +395,7 @@ mod tests {
     }
 
     fn pull(to: &SourceAnswers, from: &SourceAnswers, after: u64) -> u64 {
-        let (sequence, answers) = from.all.export(after);
+        let AdmissionState { sequence, answers, .. } = from.all.export(after, None);
         to.all.import(&answers, Duration::ZERO..Duration::ZERO);
         sequence
     }
@@ -367,7 +414,21 @@ mod tests {
         assert!(holder.approval(client(1)).is_none() && !holder.has_approvals());
         advance(MINUTE).await;
         holder.all.prune();
-        assert_eq!(holder.all.export(0).1, []);
+        assert_eq!(holder.all.export(0, None).answers, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pages_hold_every_answer_of_every_source_once() {
+        let all = Arc::<Approvals>::default();
+        for name in ["a", "b"] {
+            let source = all.of(&[name], MINUTE);
+            for _ in 0..PAGE_LEN + 10 {
+                source.approve(Applicant { key: NodePublic::from_bytes(rand::random()), ..client(1) });
+            }
+        }
+        let pages: Vec<_> = all.pages().collect();
+        assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [PAGE_LEN, PAGE_LEN, 20]);
+        assert_eq!(pages.concat(), all.export(0, None).answers);
     }
 
     #[tokio::test(start_paused = true)]
@@ -378,11 +439,11 @@ mod tests {
         first.approve(client(2));
         advance(MINUTE).await;
         (1..=3).for_each(|number| second.deny(client(number).key));
-        assert_eq!(first.all.export(cursor).1.len(), 1);
+        assert_eq!(first.all.export(cursor, None).answers.len(), 1);
         pull(&second, &first, cursor);
         pull(&first, &second, 1);
         assert!(!first.has_approvals() && !second.has_approvals());
-        assert_eq!(second.all.export(0).1.len(), 2, "a stranger is not passed on");
+        assert_eq!(second.all.export(0, None).answers.len(), 2, "a stranger is not passed on");
         advance(MINUTE).await;
         first.approve(client(1));
         pull(&first, &second, 0);

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// Decisions remembered of each kind.
-pub(super) const REMEMBERED_MAX: usize = 131_072;
+/// Decisions remembered of each kind. A generation just fits a hash table of 65,536 slots, which doubles beyond 7/8.
+pub(super) const REMEMBERED_MAX: usize = 114_688;
 
 /// A bounded map that forgets what was not looked for lately: two generations, the older one dropped whole.
 #[derive(Debug)]
@@ -32,7 +32,8 @@ impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
         self.older.remove(&key);
         self.recent.insert(key, value);
         if self.recent.len() >= self.max.div_ceil(2) {
-            self.older = std::mem::take(&mut self.recent);
+            std::mem::swap(&mut self.older, &mut self.recent);
+            self.recent.clear();
         }
     }
 
