@@ -53,6 +53,7 @@ use crate::base::config::Files;
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
 use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::collector;
 use crate::base::telemetry::logs::{self, LogFilter};
 use crate::base::telemetry::process;
 use crate::base::telemetry::traces::Traces;
@@ -96,6 +97,9 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
     let log_filter = logs::init(&config.log.filter, config.log.format, traces.as_ref())?;
     process::count_panics();
     tracing::info!(version = crate::VERSION, node = %config.node.name, config = %options.effective, "starting");
+    for warning in collector::warnings(config.otlp.as_ref()) {
+        tracing::warn!("{warning}");
+    }
 
     let process = Process::new(options, &config.node.data_dir, &config.node.name)?;
     let ended = run_in(process, config, (source, Some(log_filter)), runtimes).await;

@@ -4,6 +4,7 @@ use causeway_client::Proxy;
 use causeway_control::presence::{Command, Table};
 use causeway_proto::testing::fuzz::Target;
 
+use crate::base::telemetry;
 use crate::dataplane::{forward, mesh};
 use crate::server::{admission, http};
 
@@ -14,6 +15,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("history_file", causeway_control::testing::fuzz_history_file),
     ("http_target", http::request::fuzz),
     ("key_list", admission::list::fuzz),
+    ("otlp_headers", telemetry::headers::fuzz),
     ("presence_log", presence_log),
     ("record_splitter", mesh::large_reads::fuzz),
     ("urls", urls),

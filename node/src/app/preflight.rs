@@ -16,6 +16,7 @@ use super::{disk, reach, record};
 use crate::admin::operator::server::OperatorSocket;
 use crate::base::config::{ConfigError, Listening, Problem};
 use crate::base::lifecycle::clock::wall_clock;
+use crate::base::telemetry::collector::{self, Collector};
 use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::base::telemetry::logs;
 pub use crate::released::app::check;
@@ -40,6 +41,10 @@ pub(crate) fn run(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigEr
     let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.is_open()));
     found.doubts.extend(open_listener.map(|warning| Problem::new("tx3.listen", warning)));
     found.doubts.extend(logs::fault(&config.log.filter).map(|fault| Problem::new("log.filter", fault)));
+    found.doubts.extend(collector::warnings(config.otlp.as_ref()));
+    if let Some(otlp) = &config.otlp {
+        found.problems.extend(Collector::load(otlp).err());
+    }
     if let Some(file) = &config.discovery.file {
         found.wrong("discovery.file", SeedFile::check(file).map_err(|why| format!("{}: {why}", file.display())));
     }

@@ -52,13 +52,9 @@ pub(crate) struct HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(transport: Transport, runtime: Handle, tasks: Tasks) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut builder = Client::builder(Executor::new(runtime, tasks));
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        Self { client: builder.build(Connector { transport, tcp }) }
+        Self { client: builder.build(Connector::new(transport)) }
     }
 
     /// Asks; follows no redirect. A connection that was kept may be closed by the other side just then, so it asks once more.
@@ -114,9 +110,19 @@ pub(crate) async fn drain(body: Incoming) {
 }
 
 #[derive(Clone)]
-struct Connector {
+pub(crate) struct Connector {
     transport: Transport,
     tcp: HttpConnector,
+}
+
+impl Connector {
+    pub(crate) fn new(transport: Transport) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        Self { transport, tcp }
+    }
 }
 
 impl std::fmt::Debug for Connector {
@@ -159,7 +165,7 @@ trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection of any kind.
-struct Stream(TokioIo<Box<dyn Io>>);
+pub(crate) struct Stream(TokioIo<Box<dyn Io>>);
 
 impl Stream {
     fn new(io: impl Io + 'static) -> Self {

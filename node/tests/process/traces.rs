@@ -1,5 +1,7 @@
 //! Traces reach a real OTLP receiver.
 
+mod hosted;
+
 use std::collections::HashMap;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};

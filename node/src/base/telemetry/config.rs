@@ -37,7 +37,7 @@ impl Section for MetricsSection {
 
 section! {
     pub struct OtlpSection {
-        /// OTLP receiver (gRPC) for traces, such as "http://127.0.0.1:4317". Empty: off.
+        /// OTLP receiver (gRPC) for traces, such as "http://127.0.0.1:4317" or an https URL. Empty: off.
         endpoint: String;
         /// Fraction of packets and calls that start a trace, 0.0 to 1.0.
         sample_ratio: f64 = 0.0;
@@ -53,6 +53,12 @@ pub struct Otlp {
     pub sample_ratio: f64,
 }
 
+impl Otlp {
+    pub(super) fn is_https(&self) -> bool {
+        self.endpoint.starts_with("https://")
+    }
+}
+
 impl Section for OtlpSection {
     /// `None` is off.
     type Settings = Option<Otlp>;
@@ -64,10 +70,14 @@ impl Section for OtlpSection {
         if self.endpoint.is_empty() {
             return None;
         }
-        if !self.endpoint.starts_with("http://") || !has_authority(&self.endpoint) {
-            check.wrong("otlp.endpoint", "expected the URL of a gRPC receiver, such as http://127.0.0.1:4317");
+        let otlp = Otlp { endpoint: self.endpoint.clone(), sample_ratio: self.sample_ratio };
+        if !(self.endpoint.starts_with("http://") || otlp.is_https()) || !has_authority(&self.endpoint) {
+            let examples = "http://127.0.0.1:4317 or https://otlp.example.com:4317";
+            check.wrong("otlp.endpoint", format!("expected the URL of a gRPC receiver, such as {examples}"));
+        } else if otlp.is_https() && self.endpoint.contains(['@', '?']) {
+            check.wrong("otlp.endpoint", "expected a URL without a user or query: put credentials in OTEL_EXPORTER_OTLP_HEADERS");
         }
-        Some(Otlp { endpoint: self.endpoint.clone(), sample_ratio: self.sample_ratio })
+        Some(otlp)
     }
 
     fn redact(&mut self) {

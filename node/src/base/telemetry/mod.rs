@@ -1,11 +1,13 @@
 //! What the process says of itself: logs, metrics, traces.
 
+pub(crate) mod collector;
 pub(crate) mod config;
 mod export;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod exporter;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod grpc;
+pub(crate) mod headers;
 pub(crate) mod line;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod logs;

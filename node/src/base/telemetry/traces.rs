@@ -4,12 +4,11 @@
 //! comparison; whoever continues one takes the decision of its parent.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::ExporterBuildError;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
@@ -19,14 +18,13 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::registry::LookupSpan;
 
+use super::collector::Collector;
 use super::config::Otlp;
 use super::export::ToldOnce;
+use crate::base::config::{Problem, without_credentials};
 
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
 pub const TARGET: &str = "causeway_trace";
-
-/// How long one export may take.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sampling threshold on a 32-bit random number; unset: nothing is traced.
 static THRESHOLD: OnceLock<u64> = OnceLock::new();
@@ -39,8 +37,14 @@ pub fn sample() -> bool {
 
 /// The exporter cannot be made.
 #[derive(Debug, thiserror::Error)]
-#[error("otlp.endpoint: {0}")]
-pub struct TracesError(#[from] opentelemetry_otlp::ExporterBuildError);
+#[error("{0}")]
+pub struct TracesError(Problem);
+
+impl From<ExporterBuildError> for TracesError {
+    fn from(error: ExporterBuildError) -> Self {
+        Self(Problem::new("otlp.endpoint", error.to_string()))
+    }
+}
 
 /// The trace exporter. Spans are sent in batches in the background.
 #[derive(Debug)]
@@ -52,9 +56,9 @@ impl Traces {
     /// Starts exporting for this process. Needs a runtime; does not wait for the receiver.
     ///
     /// # Errors
-    /// [`TracesError`] if the endpoint is no usable URL.
+    /// [`TracesError`] if the endpoint or an `OTEL_EXPORTER_OTLP_*` variable is invalid.
     pub fn start(otlp: &Otlp, node: &str, region: &str) -> Result<Self, TracesError> {
-        let exporter = SpanExporter::builder().with_tonic().with_endpoint(&otlp.endpoint).with_timeout(EXPORT_TIMEOUT).build()?;
+        let exporter = Collector::load(otlp).map_err(TracesError)?.exporter()?;
         let resource = Resource::builder()
             .with_service_name("causewayd")
             .with_attributes([
@@ -65,7 +69,7 @@ impl Traces {
             ])
             .build();
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(ToldOnce::new(exporter, &otlp.endpoint))
+            .with_batch_exporter(ToldOnce::new(exporter, &without_credentials(&otlp.endpoint)))
             .with_resource(resource)
             // Roots are sampled by `sample`, before their span exists.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
