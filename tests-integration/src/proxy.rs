@@ -72,6 +72,18 @@ impl MeshProxies {
         Ok(proxies)
     }
 
+    /// Restarts `node`. Watch streams that reached it before its proxy was known survive a cut, and end with this.
+    ///
+    /// # Errors
+    /// The node does not come back.
+    pub async fn restart(&self, cluster: &Cluster, node: &str) -> anyhow::Result<()> {
+        cluster.stop(node).await?;
+        cluster.start_node(node).await?;
+        let (pid, _) = cluster.node_process(node)?;
+        self.shared.state.lock().nodes.push((pid, node.to_owned()));
+        cluster.wait_healthy(node, HEALTHY_DEADLINE).await
+    }
+
     /// Closes every connection between two nodes, in both directions, and refuses new ones.
     pub async fn cut(&self, one: &str, other: &str) {
         let closed = {

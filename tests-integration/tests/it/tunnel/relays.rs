@@ -47,9 +47,13 @@ async fn offer(cluster: &Cluster, user: &User, nodes: &[&str]) -> anyhow::Result
 }
 
 async fn spend_budgets(cluster: &Cluster, nodes: &[&str]) -> anyhow::Result<()> {
-    let file = cluster.dir().join("policy.toml");
     let lines: Vec<_> = nodes.iter().map(|node| format!("nodes.{node}.limits.egress_bytes_per_month = 1")).collect();
-    std::fs::write(&file, lines.join("\n"))?;
+    apply_policy(cluster, &lines.join("\n")).await
+}
+
+async fn apply_policy(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
+    let file = cluster.dir().join("policy.toml");
+    std::fs::write(&file, text)?;
     cluster.causeway_json("a-1", &["policy", "apply", "--yes", &file.to_string_lossy()]).await.map(drop)
 }
 
@@ -168,6 +172,8 @@ async fn clients_leave_a_spent_budget_or_name_it() -> anyhow::Result<()> {
 async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     let proxies = MeshProxies::interpose(&cluster).await?;
+    proxies.restart(&cluster, "c-1").await?;
+    proxies.restart(&cluster, "b-1").await?;
     let service = Service::start().await?;
     let alice = invited_at(&cluster, "alice", "b-1").await?;
     let bob = User::new(cluster.dir(), "bob")?;
@@ -198,7 +204,8 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_name_the_limit_of_a_network_and_the_flag_of_receive() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, 1, &["networks.default.connections=1"]).await?;
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    apply_policy(&cluster, "regions.a.networks.default.connections = 1").await?;
     let alice = invited_at(&cluster, "alice", "a-1").await?;
     let (_sender, code) = alice.start(&["send", "file"]).await?;
     failed_with(&alice.run(&["send", "file"], b"").await?, "your network has reached its `connections` limit")?;
