@@ -140,7 +140,8 @@ fuzz-smoke: ## Fuzzes every decoder for a second from a fixed seed, as CI does
 .PHONY: bench
 bench: $(if $(CAUSEWAY_BIN_DIR),,static) ## Measures the static programs, beside derper if Go is installed (ARGS="forward", see docs/benchmarks.md)
 	$(CARGO) build --release -p causeway-tests-integration --example causeway-bench
-	derper=$$($(SCRIPTS)/fixtures derper)/derper
+	derper=
+	[ -x "$(CAUSEWAY_PEER_DIR)/derper" ] || derper=$$($(SCRIPTS)/fixtures derper)/derper
 	[ -x "$$derper" ] || derper=
 	CAUSEWAY_BIN_DIR=$(or $(CAUSEWAY_BIN_DIR),$(STATIC_DIR)) $(TARGET_DIR)/release/examples/causeway-bench $${derper:+--derper "$$derper"} $(ARGS)
 

@@ -4,6 +4,7 @@
 //! without names, everything but `scale` and `console`, which need many cores, and `distance`, `failover` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `failover`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, named or listed, `--relay` which ones `distance` or `failover` measures.
+//! Peer programs, including `tailscaled`, are also taken from the directory `CAUSEWAY_PEER_DIR`.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
@@ -32,6 +33,7 @@ mod upkeep;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
+use causeway_test_support::supplied_peer;
 
 /// What to measure, and beside what.
 #[derive(Debug)]
@@ -55,9 +57,9 @@ impl Plan {
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
         let mut plan = Self {
             names: Vec::new(),
-            derper: None,
-            haproxy: None,
-            croc: None,
+            derper: supplied_peer("derper"),
+            haproxy: supplied_peer("haproxy"),
+            croc: supplied_peer("croc"),
             rounds: 3,
             case: None,
             relays: Vec::new(),

@@ -16,11 +16,15 @@ pub fn skip(reason: impl Display) {
 /// The path of a peer program that `tests-integration/scripts/fixtures` builds. Skips the test and returns `None` if it is unavailable.
 ///
 /// `make test` builds those of its tests first and sets `CAUSEWAY_FIXTURES`. Without that variable, this call builds the program.
+/// A program of that name in the directory `CAUSEWAY_PEER_DIR` takes precedence, for example a newer release.
 ///
 /// # Panics
 /// The script fails or does not know `name`.
 #[must_use]
 pub fn fixture(name: &str) -> Option<PathBuf> {
+    if let Some(program) = supplied_peer(name) {
+        return Some(program);
+    }
     let dir = std::env::var_os("CAUSEWAY_FIXTURES").map_or_else(|| build_fixture(name), PathBuf::from);
     if let Ok(reason) = std::fs::read_to_string(dir.join(format!("{name}.skip"))) {
         skip(reason);
@@ -29,6 +33,17 @@ pub fn fixture(name: &str) -> Option<PathBuf> {
     let program = dir.join(name);
     assert!(program.exists(), "{} does not exist: run `make fixtures`, and see tests-integration/groups/slow", program.display());
     Some(program)
+}
+
+/// The program `name` in the directory `CAUSEWAY_PEER_DIR`, if it is there.
+///
+/// # Panics
+/// The variable does not name a directory.
+#[must_use]
+pub fn supplied_peer(name: &str) -> Option<PathBuf> {
+    let dir = PathBuf::from(std::env::var_os("CAUSEWAY_PEER_DIR")?);
+    assert!(dir.is_dir(), "CAUSEWAY_PEER_DIR must be a directory of programs such as derper, but is {}", dir.display());
+    dir.join(name).canonicalize().ok()
 }
 
 /// Returns the directory of the fixtures.
