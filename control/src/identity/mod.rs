@@ -1,6 +1,7 @@
 //! Who a node is and whom it trusts: the fleet's certificate authority, the node's own key, mutual TLS between nodes.
 
 mod certificate;
+mod cipher;
 mod fleet_ca;
 mod keyring;
 mod node_key;
@@ -13,6 +14,8 @@ mod tls;
 
 use causeway_proto::id::NodeId;
 
+#[doc(hidden)]
+pub use cipher::tls_provider;
 pub use fleet_ca::{FleetCa, FleetTrust};
 pub(crate) use keyring::Keyring;
 pub use node_key::{NodeKey, NodeKeyError};

@@ -159,7 +159,7 @@ impl MeshTls {
     /// Never: the derived authorities are valid roots.
     #[must_use]
     pub fn new(trust: FleetTrust, key: NodeKey) -> Self {
-        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        let mut provider = super::cipher::tls_provider();
         // As with clients: it costs less than AES-256, and matches the strength of the nodes' Ed25519 keys.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
         let provider = Arc::new(provider);

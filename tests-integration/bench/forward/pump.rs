@@ -65,7 +65,7 @@ pub(crate) fn run(ca_file: &Path) -> anyhow::Result<()> {
     let certified = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
     std::fs::write(ca_file, certified.cert.pem())?;
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(causeway_control::identity::tls_provider()));
     let mut config = builder
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

@@ -28,7 +28,7 @@ use std::time::{Duration, SystemTime};
 use arc_swap::ArcSwap;
 use causeway_proto::key::NodePublic;
 use parking_lot::Mutex;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ServerConfig, version};
@@ -113,7 +113,7 @@ pub enum CertificateError {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+    Arc::new(causeway_control::identity::tls_provider())
 }
 
 /// Chain and key of one certificate, without the MetaCert.
