@@ -1,4 +1,4 @@
-//! Brings this node's owner log into Raft: batches of 10 ms or 64 KB, one under way at a time, resumed wherever the table stands.
+//! Brings this node's owner log into Raft: batches of up to 64 KB, one under way at a time, resumed wherever the table stands.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use rand::Rng;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -19,6 +20,8 @@ use crate::raft::types::{Command, Reply};
 
 /// Operations are gathered for so long.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
+/// The least time between two batches that are not full. Each costs every node a disk sync, and routing does not wait for it.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Packed operations in one command; a reset may be longer.
 pub(super) const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Shortest and longest wait when no leader takes the batch; operations keep gathering meanwhile.
@@ -46,6 +49,7 @@ async fn run(fleet: &Fleet, spans: Tracing) {
     let mut next = Next::From(1);
     // The first command may be empty: it announces the epoch, which ends the claims of the process before.
     let mut announced = false;
+    let mut batch_due = None;
     let mut history = changes.borrow().history;
     loop {
         // A recovery may have discarded claims that were acknowledged.
@@ -71,7 +75,14 @@ async fn run(fleet: &Fleet, spans: Tracing) {
             }
             continue;
         }
+        if let Some(due) = batch_due.take() {
+            tokio::time::sleep_until(due).await;
+            continue;
+        }
         let (command, after) = next_command(fleet, next);
+        if announced && after > last_seq {
+            batch_due = Some(Instant::now() + BATCH_INTERVAL);
+        }
         let (from, answer) = offer(fleet, command, spans).await;
         match answer {
             Ok(Reply::Applied { seq }) => {
