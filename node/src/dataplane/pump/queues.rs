@@ -131,6 +131,7 @@ struct Queues<C, P> {
 }
 
 impl<C, P: Parcel> Queues<C, P> {
+    #[inline(always)]
     fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
@@ -178,7 +179,7 @@ impl<C, P: Parcel> Queues<C, P> {
                 dropped.add(waiting.packet.payload());
                 continue;
             }
-            batch.waited.get_or_insert(now.saturating_duration_since(waiting.since));
+            batch.waited.get_or_insert_with(|| now.saturating_duration_since(waiting.since));
             used += slots(waiting.packet.payload().len());
             taken += batch.add(waiting);
         }
@@ -508,9 +509,13 @@ impl<C, P: Parcel> Outbox<C, P> {
         fits
     }
 
-    /// Charges the packet to the memory budget. It stays a slice of its chunk if it is large or likely to be written soon, and is
-    /// copied otherwise. Returns whether it was copied, or `None` if the budget is exhausted.
-    fn hold(&self, queues: &Queues<C, P>, packet: &mut P) -> Option<bool> {
+    /// Charges the packet to `prepaid`, or else to the memory budget. It stays a slice of its chunk if it is large or likely to be
+    /// written soon, and is copied otherwise. Returns whether it was copied, or `None` if the budget is exhausted.
+    fn hold(&self, queues: &Queues<C, P>, packet: &mut P, prepaid: &mut usize) -> Option<bool> {
+        if let Some(rest) = prepaid.checked_sub(Waiting::uncopied_cost(packet)) {
+            *prepaid = rest;
+            return Some(false);
+        }
         let budget = &self.shared.budget;
         if packet.payload().len() > buffers::CHUNK_MAX / 2 {
             return budget.take(Waiting::uncopied_cost(packet)).then_some(false);
@@ -543,11 +548,17 @@ impl<C, P: Parcel> Outbox<C, P> {
             return Verdict::NotHere(packet);
         }
         let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
+        // All threads share the budget, so a burst that stays uncopied is charged in one step.
+        let burst_cost =
+            (1 + followers.len()).min(UNCOPIED_MAX.saturating_sub(queues.uncopied)) * Waiting::uncopied_cost(&packet);
+        let mut prepaid = if burst_cost > 0 && self.shared.budget.take_spare(burst_cost) { burst_cost } else { 0 };
         let verdict = loop {
             if !self.make_room(queues, class, Waiting::cost_of(&packet)) {
                 break self.refuse(DropReason::QueueTail, &packet);
             }
-            let Some(copied) = self.hold(queues, &mut packet) else { break self.refuse(DropReason::QueueMemory, &packet) };
+            let Some(copied) = self.hold(queues, &mut packet, &mut prepaid) else {
+                break self.refuse(DropReason::QueueMemory, &packet);
+            };
             queues.push_back(Waiting { packet, copied, since }, followers.len());
             queued += 1;
             if self.fills(queues) {
@@ -557,6 +568,9 @@ impl<C, P: Parcel> Outbox<C, P> {
             let Some(follower) = followers.next() else { break Verdict::Queued };
             packet = follower;
         };
+        if prepaid > 0 {
+            self.shared.budget.give_back(prepaid);
+        }
         self.shared.accounting.queued(queued);
         if queued > 0 && !(class == Class::Data && queues.paces) {
             self.wake(queues);
