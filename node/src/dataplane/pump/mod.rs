@@ -5,6 +5,7 @@
 //! protocol.
 
 mod buffers;
+mod cancelled;
 pub(crate) mod distance;
 mod pacer;
 pub mod queues;

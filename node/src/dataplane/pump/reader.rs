@@ -10,6 +10,7 @@ use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 use tokio_util::sync::CancellationToken;
 
+use super::cancelled::cancelled;
 use super::{buffers, wake};
 use crate::base::lifecycle::clock::now;
 
@@ -70,7 +71,7 @@ where
     R: AsyncRead + Unpin,
     H: FrameHandler,
 {
-    let mut cancelled = pin!(cancel.cancelled());
+    let mut cancelled = pin!(cancelled(cancel));
     let whole_turn = handler.turn_bytes();
     // The bytes left until the next yield. It spans reads, because Tokio would allow 128 of them, during which no writer learns
     // that its socket is writable.

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers;
+use super::cancelled::cancelled;
 use super::queues::{Batch, Outbox, Parcel};
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::Tally;
@@ -135,7 +136,7 @@ pub(crate) async fn run<W: AsyncWrite + Unpin, E: Encode>(
 ) -> WriterEnd {
     let end = tokio::select! {
         biased;
-        () = cancel.cancelled() => WriterEnd::Cancelled,
+        () = cancelled(cancel) => WriterEnd::Cancelled,
         // Cancelling may leave half a frame, which is harmless on a closing connection. `InFlight` counts the packets.
         end = write_batches(io, outbox, encode, limits) => end,
     };

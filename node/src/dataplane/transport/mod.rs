@@ -93,7 +93,7 @@ impl Transport {
     #[must_use]
     pub fn into_halves(self) -> (Reading, Writing) {
         match self {
-            Self::Tls(io) => shared(io),
+            Self::Tls(io) => shared(*io),
             Self::Plain(socket) => {
                 let (reading, writing) = socket.into_split();
                 (Box::new(reading), Box::new(writing))
