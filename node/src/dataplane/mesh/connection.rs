@@ -21,10 +21,10 @@ use super::link::{MeshLink, Stripe};
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
-use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
+use crate::dataplane::pump::{PacketSpawner, copy};
 
 /// Why this node closed a link.
 #[derive(Debug, thiserror::Error)]
@@ -214,7 +214,8 @@ impl Encode for LinkEncode<'_> {
 
     fn packet(&mut self, packet: &RoutedPacket, out: &mut BytesMut) {
         self.0.note_packet();
-        frame::encode_packet(packet, out);
+        frame::with_packet_header(packet, |header| copy::append(out, header));
+        copy::append(out, &packet.packet.payload);
     }
 
     fn tick(&mut self, _: &mut BytesMut) {}

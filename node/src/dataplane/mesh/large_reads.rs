@@ -1,6 +1,6 @@
 //! Reads an accepted link in large pieces, where rustls would make a system call for every 4 KiB.
 
-use std::io::{self, BufRead as _, Read as _};
+use std::io::{self, BufRead as _};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -8,6 +8,8 @@ use bytes::{Buf as _, BytesMut};
 use causeway_control::MeshStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
+
+use crate::dataplane::pump::copy;
 
 const READ_LEN: usize = 64 * 1024;
 
@@ -59,6 +61,18 @@ impl Piece {
     }
 }
 
+/// Reads a slice with [`copy::append`].
+struct Records<'a>(&'a [u8]);
+
+impl io::Read for Records<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let (read, rest) = self.0.split_at(self.0.len().min(out.len()));
+        copy::append(&mut ReadBuf::new(out), read);
+        self.0 = rest;
+        Ok(read.len())
+    }
+}
+
 impl AsyncRead for LargeReads {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, records, piece } = &mut *self;
@@ -71,7 +85,7 @@ impl AsyncRead for LargeReads {
                 Ok([]) => break,
                 Ok(plaintext) => {
                     let len = plaintext.len().min(out.remaining());
-                    out.put_slice(&plaintext[..len]);
+                    copy::append(out, &plaintext[..len]);
                     reader.consume(len);
                     continue;
                 }
@@ -86,7 +100,9 @@ impl AsyncRead for LargeReads {
                 }
             }
             // An empty read signals EOF to rustls.
-            if piece.advance(tls.read_tls(&mut records.reader().take(limit as u64))?) {
+            let len = tls.read_tls(&mut Records(&records[..limit]))?;
+            records.advance(len);
+            if piece.advance(len) {
                 tls.process_new_packets().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             }
         }

@@ -2,8 +2,10 @@
 
 use std::cell::RefCell;
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use causeway_proto::limits::LINK_BODY_LEN_MAX;
+
+use super::copy;
 
 /// The size of a new read chunk. Frames are sliced from it without copying, and the rest serves the thread's next read.
 const CHUNK: usize = 64 * 1024;
@@ -52,9 +54,13 @@ pub(super) fn release_read_room(pending: &mut BytesMut) {
     }
 }
 
-/// An empty buffer to write into.
+/// An empty buffer to write into, aligned for the copy into a TLS record.
 pub(super) fn take_write_buffer() -> BytesMut {
-    WRITE.with_borrow_mut(Vec::pop).unwrap_or_default()
+    let Some(mut buffer) = WRITE.with_borrow_mut(Vec::pop) else { return BytesMut::new() };
+    let padding = copy::padding(buffer.as_ptr(), copy::TLS_HEADER_LEN);
+    buffer.resize(padding, 0);
+    buffer.advance(padding);
+    buffer
 }
 
 /// Returns a write buffer for reuse.

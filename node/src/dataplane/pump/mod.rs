@@ -6,6 +6,7 @@
 
 mod buffers;
 mod cancelled;
+pub(crate) mod copy;
 pub(crate) mod distance;
 mod pacer;
 pub mod queues;

@@ -16,15 +16,20 @@ use rustls::{CommonState, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use crate::dataplane::pump::copy::{self, TLS_HEADER_LEN, WORD};
+
 /// The most that one system call reads, and the most plaintext that one writes.
 const CALL_LEN_MAX: usize = 64 * 1024;
+/// The most plaintext in a record.
+const RECORD_LEN_MAX: usize = 16 * 1024;
+const CALL_RECORDS_MAX: usize = CALL_LEN_MAX / RECORD_LEN_MAX;
 /// The minimum size of a read.
 const READ_LEN_MIN: usize = 4 * 1024;
 /// The longest handshake message that rustls accepts, with room for its records' headers.
 const INCOMPLETE_LEN_MAX: usize = 66 * 1024;
 
 thread_local! {
-    static RECORDS: RefCell<Box<[u8]>> = RefCell::new(vec![0; INCOMPLETE_LEN_MAX + CALL_LEN_MAX].into());
+    static RECORDS: RefCell<Box<[u8]>> = RefCell::new(vec![0; WORD + INCOMPLETE_LEN_MAX + CALL_LEN_MAX].into());
 }
 
 /// A TLS connection whose handshake is complete.
@@ -98,6 +103,9 @@ impl TlsSocket {
             return Poll::Ready(Err(invalid(rustls::InvalidMessage::HandshakePayloadTooLarge.into())));
         }
         RECORDS.with_borrow_mut(|records| {
+            // This aligns the plaintext of the first record.
+            let start = copy::padding(records.as_ptr(), WORD - TLS_HEADER_LEN);
+            let records = &mut records[start..];
             let len = out.remaining().saturating_sub(kept).clamp(READ_LEN_MIN, CALL_LEN_MAX);
             let mut read = ReadBuf::new(&mut records[kept..kept + len]);
             ready!(Pin::new(&mut self.socket).poll_read(cx, &mut read))?;
@@ -105,7 +113,9 @@ impl TlsSocket {
             if end == kept {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer did not send close_notify")));
             }
-            records[..kept].copy_from_slice(&std::mem::take(&mut self.incomplete));
+            if kept > 0 {
+                records[..kept].copy_from_slice(&std::mem::take(&mut self.incomplete));
+            }
             let processed = self.session.process(&mut records[..end], out, |_, _| Ok(()));
             // Only the alert for an error is sent immediately, and only if the socket accepts it.
             let used = processed.inspect_err(|_| drop(self.socket.try_write(&self.session.unsent)))?;
@@ -125,22 +135,30 @@ impl TlsSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the records that `encrypt` writes, or keeps them for [`Self::poll_send`].
-    fn send(
+    /// Sends the records that `encrypt` writes for each of `pieces`, or keeps them for [`Self::poll_send`].
+    /// There are at most [`CALL_RECORDS_MAX`] pieces.
+    fn send<P>(
         &mut self,
         cx: &mut Context<'_>,
-        encrypt: impl Fn(&mut WriteTraffic<'_, ServerConnectionData>, &mut [u8]) -> Result<usize, EncryptError>,
+        pieces: impl IntoIterator<Item = P>,
+        encrypt: impl Fn(&mut WriteTraffic<'_, ServerConnectionData>, P, &mut [u8]) -> Result<usize, EncryptError>,
     ) -> io::Result<()> {
         RECORDS.with_borrow_mut(|records| {
             let mut is_sent = false;
             // rustls allows writing only after it has processed all input, which here holds no complete record.
             let used = self.session.process(&mut self.incomplete, &mut ReadBuf::new(&mut []), |mut traffic, unsent| {
-                let len = encrypt(&mut traffic, records).map_err(io::Error::other)?;
-                let written = match unsent.is_empty().then(|| Pin::new(&mut self.socket).poll_write(cx, &records[..len])) {
-                    Some(Poll::Ready(written)) => written?,
-                    Some(Poll::Pending) | None => 0,
-                };
-                unsent.extend_from_slice(&records[written..len]);
+                let mut slices = [IoSlice::new(&[]); CALL_RECORDS_MAX];
+                let mut count = 0;
+                let mut room = &mut records[..];
+                for piece in pieces {
+                    let len = encrypt(&mut traffic, piece, room).map_err(io::Error::other)?;
+                    // The gap aligns the next record.
+                    let (record, rest) = room.split_at_mut(len.next_multiple_of(WORD));
+                    slices[count] = IoSlice::new(&record[..len]);
+                    count += 1;
+                    room = rest;
+                }
+                write_or_keep(Pin::new(&mut self.socket), cx, &mut slices[..count], unsent)?;
                 is_sent = true;
                 Ok(())
             })?;
@@ -148,6 +166,29 @@ impl TlsSocket {
             if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
         })
     }
+}
+
+/// Writes as much of `records` as the socket accepts now, and appends the rest to `unsent`.
+fn write_or_keep(
+    socket: Pin<&mut TcpStream>,
+    cx: &mut Context<'_>,
+    mut records: &mut [IoSlice<'_>],
+    unsent: &mut BytesMut,
+) -> io::Result<()> {
+    if unsent.is_empty() {
+        let written = match &*records {
+            // This system call is cheaper.
+            [record] => socket.poll_write(cx, record),
+            records => socket.poll_write_vectored(cx, records),
+        };
+        if let Poll::Ready(written) = written {
+            IoSlice::advance_slices(&mut records, written?);
+        }
+    }
+    for record in records {
+        copy::append(unsent, record);
+    }
+    Ok(())
 }
 
 impl Session {
@@ -170,8 +211,8 @@ impl Session {
                     while let Some(record) = traffic.next_record().transpose().map_err(invalid)? {
                         used += record.discard;
                         let (fits, rest) = record.payload.split_at(record.payload.len().min(out.remaining()));
-                        out.put_slice(fits);
-                        self.unread.extend_from_slice(rest);
+                        copy::append(out, fits);
+                        copy::append(&mut self.unread, rest);
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(data)) => encode(data, &mut self.unsent)?,
@@ -220,7 +261,7 @@ impl AsyncRead for TlsSocket {
         let (room, unread) = (out.remaining(), &mut self.session.unread);
         if !unread.is_empty() {
             let len = room.min(unread.len());
-            out.put_slice(&unread[..len]);
+            copy::append(out, &unread[..len]);
             consume(unread, len);
         }
         while room > 0 && out.remaining() == room && !self.session.peer_has_closed {
@@ -234,7 +275,8 @@ impl AsyncWrite for TlsSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_send(cx))?;
         let bytes = &bytes[..bytes.len().min(CALL_LEN_MAX)];
-        Poll::Ready(self.send(cx, |traffic, records| traffic.encrypt(bytes, records)).map(|()| bytes.len()))
+        self.send(cx, bytes.chunks(RECORD_LEN_MAX), |traffic, piece, room| traffic.encrypt(piece, room))?;
+        Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
@@ -251,7 +293,7 @@ impl AsyncWrite for TlsSocket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !std::mem::replace(&mut self.session.has_closed, true) {
-            self.send(cx, |traffic, records| traffic.queue_close_notify(records))?;
+            self.send(cx, [()], |traffic, (), room| traffic.queue_close_notify(room))?;
         }
         ready!(self.poll_send(cx))?;
         match ready!(Pin::new(&mut self.socket).poll_shutdown(cx)) {

@@ -22,6 +22,7 @@ use crate::dataplane::forward::{DropReason, Followers};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::Direction;
+use crate::dataplane::pump::copy;
 use crate::dataplane::pump::distance::NEAR;
 use crate::dataplane::pump::queues::is_bulk;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
@@ -195,7 +196,7 @@ impl Encode for DerpEncode {
         self.unmetered += packet.payload.len() as u64;
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
-            out.extend_from_slice(&packet.payload);
+            copy::append(out, &packet.payload);
         });
     }
 
