@@ -32,6 +32,7 @@ use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::health::Health;
 use crate::dataplane::networks::Networks;
 use crate::server::admission::Policy;
+use crate::server::certificates::previous::is_pinned;
 use crate::server::protocol::context::NodeContext;
 pub(crate) use entries::{leads_to, leads_to_node, relays};
 pub(crate) use link::Link;
@@ -174,7 +175,7 @@ impl Links {
         };
         let is_right = |link: &Link| link.served.as_ref().is_some_and(|served| !relays(served).any(is_wrong));
         let links = self.all();
-        (own.cert_name.starts_with("sha256-raw:") && !links.is_empty()).then(|| links.iter().all(is_right))
+        (is_pinned(own) && !links.is_empty()).then(|| links.iter().all(is_right))
     }
 
     fn fleet_map(&self) -> Arc<DerpMap> {

@@ -48,8 +48,12 @@ pub(super) struct Faults {
 
 /// `None` also if `/derp` does not lead through a proxy to a node that knows this test. The other checks cover that path.
 pub(super) async fn faults(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Faults> {
-    let endpoint = find_proxy(client, relay).await?;
-    let outcomes = join_all(PATHS.map(|(path, _)| reverse_proxy::check(client, &endpoint, path))).await;
+    faults_at(client, &find_proxy(client, relay).await?).await
+}
+
+/// The faults of a proxy that [`find_proxy`] has found.
+pub(super) async fn faults_at(client: &ClientBuilder, endpoint: &Endpoint) -> Option<Faults> {
+    let outcomes = join_all(PATHS.map(|(path, _)| reverse_proxy::check(client, endpoint, path))).await;
     let mut paths_by_fault: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut are_fatal = false;
     for ((path, purpose), outcome) in PATHS.into_iter().zip(outcomes) {

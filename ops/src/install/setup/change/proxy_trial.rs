@@ -58,16 +58,16 @@ pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), F
     let deadline = Instant::now() + wait;
     let mut news = News::default();
     loop {
-        let why = if proxy::find_proxy(&client, &relay).await.is_none() {
+        let why = if let Some(endpoint) = proxy::find_proxy(&client, &relay).await {
+            match proxy::faults_at(&client, &endpoint).await {
+                Some(faults) if faults.are_fatal => faults.text,
+                _ => return Ok(()),
+            }
+        } else {
             format!(
                 "no proxy passes https://{}:{}/derp to the node: add the block above, check the site's certificate, and reload the proxy",
                 relay.host_name, relay.derp_port
             )
-        } else {
-            match proxy::faults(&client, &relay).await {
-                Some(faults) if faults.are_fatal => faults.text,
-                _ => return Ok(()),
-            }
         };
         if Instant::now() >= deadline {
             return Err(anyhow!(why).into());
