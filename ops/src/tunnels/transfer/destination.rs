@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::hash::{Hash, Hasher};
 use super::notice::{Notice, Notices, Stored};
-use super::obstacle::{Cause, Obstacle};
+use super::obstacle::Cause;
 use super::plan::{Target, step};
 use super::progress::{Progress, show_offer};
 use super::staging::{Request, Staging};
@@ -59,7 +59,7 @@ impl Destination {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
             }
-            step(&Content::File(0), &followed(path), overwrite).map_err(Obstacle::refusal)?;
+            step(&Content::File(0), &followed(path), overwrite).map_err(|obstacle| obstacle.of_root(overwrite).refusal())?;
         }
         Ok(destination)
     }

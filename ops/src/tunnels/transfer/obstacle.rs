@@ -15,6 +15,8 @@ use crate::base::quote;
 pub(super) struct Obstacle {
     path: PathBuf,
     cause: Cause,
+    /// Selects exit code 2 instead of 1.
+    is_usage: bool,
 }
 
 pub(super) enum Cause {
@@ -34,11 +36,21 @@ pub(super) enum Cause {
 
 impl Cause {
     pub(super) fn at(self, path: &Path) -> Obstacle {
-        Obstacle { path: path.to_owned(), cause: self }
+        Obstacle { path: path.to_owned(), is_usage: matches!(self, Self::Exists | Self::Link(_)), cause: self }
     }
 }
 
 impl Obstacle {
+    /// A top-level entry is a usage error if it exists without `--overwrite`, or is a special file.
+    pub(super) fn of_root(mut self, overwrite: bool) -> Self {
+        self.is_usage |= match self.cause {
+            Cause::Special => true,
+            Cause::Directory | Cause::Protected(_) => !overwrite,
+            _ => false,
+        };
+        self
+    }
+
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.path == other.path && discriminant(&self.cause) == discriminant(&other.cause)
     }

@@ -120,6 +120,7 @@ impl Plan<'_> {
                         add(&mut obstacles, cause.at(&self.target.of(staged)));
                     }
                 }
+                Err(obstacle) if parent.is_none() => add(&mut obstacles, obstacle.of_root(self.overwrite)),
                 Err(obstacle) => add(&mut obstacles, obstacle),
             }
         }

@@ -142,17 +142,17 @@ async fn an_obstacle_is_refused_at_once_and_the_code_works_after_the_remedy() ->
         ("mount --bind -o ro other srv/data", 1, "mount it read-write", "mount -o remount,bind,rw srv/data"),
         ("mount -t tmpfs -o size=1m tmpfs srv/data", 1, "not enough disk space", "mount -o remount,size=3m srv/data"),
         ("mkdir srv/data/sub; mount --bind other srv/data/sub", 1, "srv/data/sub is on another mount", "umount srv/data/sub"),
-        ("touch file srv/data/a; mount --bind file srv/data/a", 2, "as a mount point", "umount srv/data/a"),
+        ("touch file srv/data/a; mount --bind file srv/data/a", 1, "as a mount point", "umount srv/data/a"),
         ("rmdir srv/data; chown 1 srv", 1, "cannot write to srv: Permission denied", "chmod 777 srv"),
         ("mkdir srv/data/sub; chown 1 srv/data/sub", 1, "cannot write to srv/data/sub:", "chmod 777 srv/data/sub"),
         ("mkdir -m 700 srv/data/sub; chown 1 srv/data/sub", 1, "cannot write to srv/data/sub:", "chmod 777 srv/data/sub"),
-        ("touch srv/data/a; chown -R 1 srv/data; chmod 1777 srv/data", 2, "sticky directory", "rm srv/data/a"),
+        ("touch srv/data/a; chown -R 1 srv/data; chmod 1777 srv/data", 1, "sticky directory", "rm srv/data/a"),
         ("rmdir srv/data; ln -s nowhere srv/data", 2, "symbolic link to nowhere", "rm srv/data"),
         ("ln -s ../../other srv/data/sub", 2, "srv/data/sub already exists as a symbolic link", "rm srv/data/sub"),
         ("ln -s ../../other/a srv/data/a", 2, "srv/data/a already exists as a symbolic link", "rm srv/data/a"),
-        ("mkdir srv/data/a srv/data/link", 2, "srv/data/a already exists as a directory", "rmdir srv/data/a srv/data/link"),
-        ("mkfifo srv/data/a", 2, "special file", "rm srv/data/a"),
-        ("mknod srv/data/sub c 0 0", 2, "special file", "rm srv/data/sub"),
+        ("mkdir srv/data/a srv/data/link", 1, "srv/data/a already exists as a directory", "rmdir srv/data/a srv/data/link"),
+        ("mkfifo srv/data/a", 1, "special file", "rm srv/data/a"),
+        ("mknod srv/data/sub c 0 0", 1, "special file", "rm srv/data/sub"),
     ] {
         let mut case = site.case("data", setup).await?;
         case.is_refused(code, message).await?;
