@@ -125,7 +125,7 @@ impl Destination {
             Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(followed(path)),
             Some(path) if path.is_file() => {
                 let why = format!("--to {} is a file, but the sender offers several entries: name a directory", shown(path));
-                return Err(Failure::Usage(why).into());
+                return Err(Failure::Failed(anyhow::anyhow!(why)).into());
             }
             directory => {
                 let directory = directory.clone().unwrap_or_default();

@@ -90,10 +90,7 @@ impl Obstacle {
 
     fn failure(&self, advice: &str) -> Failure {
         let text = format!("{self}{advice}");
-        match self.cause {
-            Cause::OtherMount(_) | Cause::NewMount | Cause::Unwritable(_) => Failure::Failed(anyhow::anyhow!(text)),
-            _ => Failure::Usage(text),
-        }
+        if self.is_usage { Failure::Usage(text) } else { Failure::Failed(anyhow::anyhow!(text)) }
     }
 }
 
