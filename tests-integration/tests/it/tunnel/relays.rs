@@ -205,7 +205,7 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_name_the_limit_of_a_network_and_the_flag_of_receive() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 1, &[]).await?;
-    apply_policy(&cluster, "regions.a.networks.default.connections = 1").await?;
+    apply_policy(&cluster, "regions.a.networks.default.connections = 1\n[admission]").await?;
     let alice = invited_at(&cluster, "alice", "a-1").await?;
     let (_sender, code) = alice.start(&["send", "file"]).await?;
     failed_with(&alice.run(&["send", "file"], b"").await?, "your network has reached its `connections` limit")?;
