@@ -93,6 +93,12 @@ impl PolicyStore {
         })
     }
 
+    /// Whether `in_force` is known to be the latest revision.
+    #[must_use]
+    pub fn is_latest(&self, in_force: &Revision) -> bool {
+        self.fleet.is_caught_up() && self.successor(in_force).is_none()
+    }
+
     /// Whether the fleet is known to have no policy.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -27,7 +27,7 @@ use crate::level::Feature;
 use crate::peers::ChannelUse;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
-use crate::records::{record, tokens};
+use crate::records::{record, tokens, tunnels};
 use crate::verdict::Reach;
 
 /// How long a change waits for the next leader, and how often it looks.
@@ -65,7 +65,7 @@ fn means(change: Change) -> Means {
         Change::DerpMap(settings) => set_derp_map(settings),
         Change::Access(access) => Kind::GrowFleet(access),
         Change::FeatureLevel(feature_level) => Kind::RaiseLevel(v1::RaiseLevel { feature_level }),
-        Change::Secret(secret) | Change::FirstSecret(secret) => record::put(secret),
+        Change::Secret(secret) | Change::FirstSecret(secret) | Change::InvitationExpiry(secret) => record::put(secret),
         Change::DropSecret(dropped) => Kind::DropSecret(dropped),
         Change::Lease(lease) => Kind::GrantLease(v1::GrantLease { lease: Some(lease.for_raft()) }),
     }))
@@ -102,6 +102,7 @@ impl Fleet {
                 access.signed_changes.map_or_else(|| "unchanged".to_owned(), |signed| signed.to_string()),
             ),
             Change::Secret(secret) | Change::FirstSecret(secret) => format!("store the secret {}/{}", secret.kind, secret.name),
+            Change::InvitationExpiry(record) => format!("set the expiry of the invitation {}", record.name),
             Change::DropSecret(secret) => format!("remove the secret {}/{}", secret.kind, secret.name),
             Change::Lease(lease) => format!("grant a maintenance lease to {}: {}", name(&lease.node_id), lease.why),
             Change::Policy(draft) => format!("replace revision {} of the policy", draft.base),
@@ -245,6 +246,7 @@ impl Fleet {
             let against = || match &change {
                 Change::EvictNode(node) => self.majority_without(NodeId(*node)),
                 Change::FirstSecret(secret) => self.has_secret_like(secret),
+                Change::InvitationExpiry(record) => tunnels::objection_to_expiry(&self.records.state(), record),
                 Change::Lease(lease) => self.must_stay(lease),
                 _ => None,
             };
@@ -265,6 +267,11 @@ impl Fleet {
                 Means::Tokens(change) => self.commit_tokens(change).await,
             }
         })
+    }
+
+    /// Makes a change that the fleet itself calls for, and that therefore has no signature. Returns whether this node leads.
+    pub(crate) async fn change_as_leader(&self, change: Change) -> Result<bool, AdminError> {
+        Ok(matches!(self.propose_change(change, None).await?, Proposed::Done))
     }
 
     /// Makes a change by a command, unless something speaks against it.

@@ -142,7 +142,12 @@ impl Fleet {
     fn wants(&self, state: &FleetState, request: &Request, change: &Change) -> bool {
         let wish = match request {
             Request::Fleet(wish) => &**wish,
-            Request::Tunnels(action) => return tunnels::change_for(action) == *change,
+            Request::Tunnels(action) => {
+                return match (action, change) {
+                    (tunnel_change::Action::Invite(new), Change::InvitationExpiry(record)) => tunnels::record_of(new) == *record,
+                    _ => tunnels::change_for(action) == *change,
+                };
+            }
         };
         let nodes = self.directory.nodes();
         let listed = |name: &str| nodes.only(name, |node| self.reach(node) == Reach::Direct).ok().map(|node| node.id());

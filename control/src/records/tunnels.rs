@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use causeway_rpc::wire::tunnels::Invitation;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::v1::change_request::Change;
 
-use super::record::{self, INVITATION, TUNNEL_SETTING, TX3};
+use super::record::{self, INVITATION, Record, TUNNEL_SETTING, TX3};
 use super::watch::RecordWatch;
 use crate::raft::fleet_state::FleetState;
 
@@ -66,7 +67,10 @@ impl TunnelSettings {
     fn reflects(&self, action: &Action) -> bool {
         match action {
             Action::Enabled(enabled) => self.enabled == *enabled,
-            Action::Invite(new) => self.invitations.get(&new.name).is_some_and(|stored| stored.hash[..] == new.secret_hash),
+            Action::Invite(new) => self
+                .invitations
+                .get(&new.name)
+                .is_some_and(|stored| stored.hash[..] == new.secret_hash && stored.expires_at_us == new.expires_at_us),
             Action::Revoke(name) => !self.invitations.contains_key(name),
         }
     }
@@ -79,12 +83,23 @@ pub(crate) fn change_for(action: &Action) -> Change {
     match action {
         Action::Enabled(true) => put(TUNNEL_SETTING, ENABLED, bytes::Bytes::new()),
         Action::Enabled(false) => remove(TUNNEL_SETTING, ENABLED),
-        Action::Invite(new) => {
-            let expiry = new.expires_at_us.into_iter().flat_map(u64::to_be_bytes);
-            put(INVITATION, &new.name, new.secret_hash.iter().copied().chain(expiry).collect())
-        }
+        Action::Invite(new) => Change::Secret(record_of(new)),
         Action::Revoke(name) => remove(INVITATION, name),
     }
+}
+
+pub(crate) fn record_of(invitation: &Invitation) -> Record {
+    let expiry = invitation.expires_at_us.into_iter().flat_map(u64::to_be_bytes);
+    record::new(INVITATION, &invitation.name, invitation.secret_hash.iter().copied().chain(expiry).collect())
+}
+
+/// Why `new` would change more than an expiry: it must not bring back a revoked invitation.
+pub(crate) fn objection_to_expiry(state: &FleetState, new: &Record) -> Option<String> {
+    let hash = |record: &Record| Some(Invited::decode(&record.sealed, "")?.hash);
+    if record::find(state, INVITATION, &new.name).is_some_and(|stored| hash(stored) == hash(new)) {
+        return None;
+    }
+    Some("the invitation has been revoked: `causeway tunnel status` lists the current ones".to_owned())
 }
 
 /// Follows the tunnel settings.

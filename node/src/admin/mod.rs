@@ -1,6 +1,7 @@
 //! What operators use: the operator API, fleet monitoring, the fleet's policy, the links' reports, the prober and usage records.
 
 pub(crate) mod fanout;
+pub(crate) mod invitations;
 pub(crate) mod links;
 pub(crate) mod monitor;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]

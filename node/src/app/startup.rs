@@ -32,6 +32,7 @@ use super::spent::SpentNode;
 use super::takeover::Takeover;
 use super::{bootstrap, disk, failback, last_resort};
 use crate::admin::fanout::OtherNodes;
+use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
@@ -123,6 +124,7 @@ impl Startup<'_> {
         let mut core = self.core(&listeners.bound).await?;
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
         let links = Links::start(&self.config.node.data_dir, &core.control, Arc::clone(&core.policy.admission), &context);
+        Invitations::start(&core.control, Arc::clone(&core.policy), &context);
         let step_aside =
             StepAside::new(core.health.clone(), &core.control, Arc::clone(&context.gate), context.published.subscribe());
         let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());

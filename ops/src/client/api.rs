@@ -23,7 +23,7 @@ use causeway_rpc::wire::tokens::tokens_client::TokensClient;
 use causeway_rpc::wire::tokens::{ChangeTokensRequest, ListTokensRequest, TokenChange, TokenList, token_change};
 use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::wire::tunnels::{
-    ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
+    ChangeTunnelsRequest, GetTunnelsRequest, Invitation, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
 };
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::maintenance_options::Action;
@@ -289,13 +289,23 @@ impl Operator {
     }
 
     /// The fleet's tunnel settings. `with_active` also asks every node for its tunnels.
-    pub(crate) async fn tunnels(&mut self, with_active: bool) -> Result<TunnelStatus, Status> {
+    pub(crate) async fn tunnels(&self, with_active: bool) -> Result<TunnelStatus, Status> {
         supported("tunnels", TunnelsClient::new(self.channel()?).get_tunnels(GetTunnelsRequest { with_active }).await)
     }
 
     /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
     pub(crate) async fn change_tunnels(&mut self, action: tunnel_change::Action) -> Result<TunnelStatus, Status> {
-        let mut request = ChangeTunnelsRequest { change: Some(TunnelChange { action: Some(action) }), ..Default::default() };
+        self.send_tunnel_change(action, false).await
+    }
+
+    /// Sets the expiry of the invitation with this name and hash.
+    pub(crate) async fn set_expiry(&mut self, invitation: Invitation) -> Result<TunnelStatus, Status> {
+        self.send_tunnel_change(tunnel_change::Action::Invite(invitation), true).await
+    }
+
+    async fn send_tunnel_change(&mut self, action: tunnel_change::Action, extends: bool) -> Result<TunnelStatus, Status> {
+        let change = Some(TunnelChange { action: Some(action) });
+        let mut request = ChangeTunnelsRequest { change, extends, ..Default::default() };
         if let Some(identity) = self.signer(false).await? {
             let (fleet_id, signed_at_us) = self.order_context().await?;
             let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };

@@ -1,10 +1,11 @@
-//! Invites users to the fleet's tunnels.
+//! Invites users to the fleet's tunnels, and changes when their invitations end.
 
 use std::time::Duration;
 
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{Kind, RELAYS_MAX, SECRET_LEN, Ticket, secret_hash};
 use causeway_proto::tx3::{CertDigest, Place};
+use causeway_rpc::invitations::ENDED_WITH_NETWORK;
 use causeway_rpc::relays;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::tunnels::{Invitation, TunnelStatus};
@@ -19,6 +20,53 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The name of a user's invitation. It has the network's `id`, so that it follows a rename.
 pub(crate) fn in_network(status: &TunnelStatus, network: &str, user: &str) -> String {
     format!("{}/{user}", status.network_ids.get(network).map_or(network, String::as_str))
+}
+
+/// The stored name of the invitation that the operator has typed, perhaps with its network's present name.
+pub(crate) fn stored_name(status: &TunnelStatus, typed: String) -> String {
+    match typed.split_once('/') {
+        Some((network, user)) if !status.invitations.contains(&typed) => in_network(status, network, user),
+        _ => typed,
+    }
+}
+
+/// Lets an invitation expire after `lifetime` from now, or never. Returns the expiry.
+pub(crate) async fn extend(
+    operator: &mut Operator,
+    status: &TunnelStatus,
+    name: &str,
+    lifetime: Option<Duration>,
+) -> Result<Option<u64>, Failure> {
+    if !status.invitations.iter().any(|known| known == name) {
+        return Err(Failure::NotFound("no invitation has this name: `causeway tunnel status` lists them".to_owned()));
+    }
+    let expires_at_us = lifetime.map(|lifetime| status.now_us.saturating_add(whole_us(lifetime)));
+    let invitation = with_expiry(status, name, expires_at_us).ok_or_else(Failure::older_release)?;
+    operator.set_expiry(invitation).await?;
+    Ok(expires_at_us)
+}
+
+/// Ends those of these invitations that the leader has not ended yet. A leader of release 0.3.0 ends none.
+pub(crate) async fn end_with_network(operator: &mut Operator, names: &[String]) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut status = operator.tunnels(false).await?;
+    for name in names {
+        if status.valid().any(|valid| valid == name) {
+            status = match with_expiry(&status, name, Some(ENDED_WITH_NETWORK)) {
+                Some(ended) => operator.set_expiry(ended).await?,
+                None => operator.change_tunnels(Action::Revoke(name.clone())).await?,
+            };
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if the node's release cannot change an expiry.
+fn with_expiry(status: &TunnelStatus, name: &str, expires_at_us: Option<u64>) -> Option<Invitation> {
+    let secret_hash = status.terms.get(name)?.secret_hash.clone();
+    if secret_hash.is_empty() { None } else { Some(Invitation { name: name.to_owned(), secret_hash, expires_at_us }) }
 }
 
 pub(crate) async fn invite(
@@ -48,7 +96,7 @@ pub(crate) async fn invite(
 }
 
 /// Waits for the relays' certificate, which the fleet creates when tunnels are first enabled.
-pub(crate) async fn relay_digest(operator: &mut Operator, limit: Duration) -> Result<CertDigest, Failure> {
+pub(crate) async fn relay_digest(operator: &Operator, limit: Duration) -> Result<CertDigest, Failure> {
     let poll = async {
         loop {
             let status = operator.tunnels(false).await?;

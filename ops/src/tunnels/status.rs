@@ -1,5 +1,6 @@
 //! `causeway tunnel status`.
 
+use causeway_rpc::invitations::ENDED_WITH_NETWORK;
 use causeway_rpc::wire::tunnels::{ActiveTunnel, ActiveTunnels, TunnelStatus};
 use serde::Serialize;
 
@@ -27,21 +28,49 @@ struct View {
     enabled: bool,
     invitations: Vec<String>,
     terms: Vec<Credential>,
+    /// Invitations that expire soon.
+    expiring: Vec<String>,
+    /// Valid invitations whose network is missing.
+    orphaned: Vec<String>,
     active: Vec<Active>,
     /// Nodes whose tunnels are missing from `active`.
     unanswered: Vec<String>,
 }
 
-pub(crate) fn credentials(title: &'static str, credentials: &[Credential]) -> Table {
-    let mut table = Table::new([title, "EXPIRES (UTC)"]);
-    for Credential { name, expires_at_us, expired } in credentials {
-        let expiry = expires_at_us.map_or_else(|| "never".to_owned(), timestamp);
-        table.row([name.clone(), expiry + if *expired { " (expired)" } else { "" }]);
+impl View {
+    fn invitation_table(&self) -> Table {
+        Table::of(["INVITATION", "EXPIRES (UTC)"], &self.terms, |invitation| {
+            let mut expiry = invitation.expiry();
+            if invitation.expires_at_us == Some(ENDED_WITH_NETWORK) {
+                expiry = "ended with its network".to_owned();
+            }
+            if self.expiring.contains(&invitation.name) {
+                expiry += " (soon)";
+            }
+            if self.orphaned.contains(&invitation.name) {
+                expiry += " (its network is missing)";
+            }
+            [invitation.name.clone(), expiry]
+        })
     }
-    table
+}
+
+impl Credential {
+    fn expiry(&self) -> String {
+        self.expires_at_us.map_or_else(|| "never".to_owned(), timestamp) + if self.expired { " (expired)" } else { "" }
+    }
+}
+
+pub(crate) fn guest_table(guests: &[Credential]) -> Table {
+    Table::of(["GUEST", "EXPIRES (UTC)"], guests, |guest| [guest.name.clone(), guest.expiry()])
 }
 
 pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(), Failure> {
+    for warning in status.expiry_warning().into_iter().chain(status.orphan_warning()) {
+        note(&format!("warning: {warning}"));
+    }
+    let expiring = status.expiring();
+    let orphaned = status.orphaned();
     let TunnelStatus { enabled, invitations, terms, now_us, active, .. } = status;
     if active.is_none() {
         note("this node runs an older release, which does not list active tunnels");
@@ -56,12 +85,12 @@ pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(),
     };
     let active = |ActiveTunnel { invitation, node, digest, registered_us }| Active { invitation, node, digest, registered_us };
     let (terms, active) = (invitations.iter().map(terms_of).collect(), tunnels.into_iter().map(active).collect());
-    let view = View { enabled, invitations, terms, active, unanswered };
+    let view = View { enabled, invitations, terms, expiring, orphaned, active, unanswered };
     Ok(output.one(&view, || {
         let header = ["ACTIVE TUNNEL", "NODE", "SINCE (UTC)", "DIGEST"];
         let active = Table::of(header, &view.active, |Active { invitation, node, digest, registered_us }| {
             [invitation.clone(), node.clone(), timestamp(*registered_us), digest.clone()]
         });
-        format!("enabled  {}\n\n{}\n{active}", yes_no(enabled), credentials("INVITATION", &view.terms))
+        format!("enabled  {}\n\n{}\n{active}", yes_no(enabled), view.invitation_table())
     })?)
 }

@@ -7,6 +7,8 @@ pub mod audit;
 mod calls;
 pub mod convert;
 #[doc(hidden)]
+pub mod invitations;
+#[doc(hidden)]
 pub mod legacy;
 mod listeners;
 pub mod naming;

@@ -262,4 +262,10 @@ catalogue! {
     EntryPostponed, "entry_postponed", Warning,
         "a node's new entry has no ACME certificate or tested proxy yet, so the previous one stays in the map",
         "if this lasts, check that the name resolves to the node and that the challenge's port is open, or revert the change";
+    InvitationExpiring, "invitation_expiring", Warning,
+        "an invitation expires within a week, which ends its tunnels",
+        "to keep it, run `causeway tunnel extend NAME --expires 30d`";
+    InvitationOrphaned, "invitation_orphaned", Warning,
+        "an invitation has outlived its network, and has the limits of the default network",
+        "run `causeway tunnel revoke NAME`, or restore the network";
 }

@@ -5,12 +5,13 @@ use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::{monitor, v1};
 
+use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 
 /// The fleet's status, with the findings behind it.
-pub(crate) fn cluster_status(status: &Status, links: Option<&Links>) -> v1::ClusterStatus {
+pub(crate) fn cluster_status(status: &Status, links: Option<&Links>, invitations: Option<&Invitations>) -> v1::ClusterStatus {
     let snapshot = match links {
-        Some(links) => Snapshot::with_links(status, links),
+        Some(links) => Snapshot::complete(status, links, invitations),
         None => Snapshot::take(status),
     };
     v1::ClusterStatus { health: Some(snapshot.health()), ..snapshot.cluster }
@@ -32,8 +33,8 @@ impl Snapshot {
         Self { own: status.own(), cluster, findings, map_links: Vec::new() }
     }
 
-    /// The links add only warnings, and change no verdict.
-    pub(super) fn with_links(status: &Status, links: &Links) -> Self {
+    /// Links and invitations add only warnings, and change no verdict.
+    pub(super) fn complete(status: &Status, links: &Links, invitations: Option<&Invitations>) -> Self {
         let mut snapshot = Self::take(status);
         for link in links.all() {
             snapshot.findings.extend(link.findings());
@@ -43,6 +44,7 @@ impl Snapshot {
             let message = format!("network `{}` admits no client, but has a link. {}", link.network.name, link.steps_to_move());
             snapshot.findings.push(Code::MapLinkProblem.of_fleet(message));
         }
+        snapshot.findings.extend(invitations.map(Invitations::findings).unwrap_or_default());
         snapshot.findings.sort_by_key(|finding| finding.severity);
         snapshot
     }

@@ -10,17 +10,19 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::health::Snapshot;
+use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 
 #[derive(Debug)]
 pub(super) struct HealthMetrics {
     pub(super) status: Status,
     pub(super) links: Links,
+    pub(super) invitations: Option<Invitations>,
 }
 
 impl Collector for HealthMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let snapshot = Snapshot::with_links(&self.status, &self.links);
+        let snapshot = Snapshot::complete(&self.status, &self.links, self.invitations.as_ref());
         let one = ConstGauge::new(1i64);
 
         let help = "Always 1; links this scrape target to the node's name in findings";

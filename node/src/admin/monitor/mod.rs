@@ -19,6 +19,7 @@ use futures::future::join3;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::fanout::OtherNodes;
+use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 use crate::admin::prober::Probes;
 use crate::dataplane::clients::Registry;
@@ -48,6 +49,7 @@ pub(crate) struct Monitor {
     listeners: Listing,
     probes: Probes,
     links: Links,
+    invitations: Option<Invitations>,
     traffic: traffic::History,
     baselines: clients::Baselines,
     events: Arc<EventLog>,
@@ -84,11 +86,12 @@ impl Monitor {
             listeners,
             probes,
             links: links.clone(),
+            invitations: node.handles.get(),
             traffic: traffic::History::default(),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),
         });
-        let metrics = metrics::HealthMetrics { status: control.status.clone(), links };
+        let metrics = metrics::HealthMetrics { status: control.status.clone(), links, invitations: node.handles.get() };
         node.exporter.add(|registry| registry.register_collector(Box::new(metrics)));
         node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
         let service = MonitorService::new(monitor, node.tasks.cancel.clone());

@@ -60,7 +60,9 @@ impl MonitorService {
 
 impl monitor_server::Monitor for MonitorService {
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<Health>, Status> {
-        Ok(Response::new(Snapshot::with_links(&self.monitor.status, &self.monitor.links).health()))
+        Ok(Response::new(
+            Snapshot::complete(&self.monitor.status, &self.monitor.links, self.monitor.invitations.as_ref()).health(),
+        ))
     }
 
     async fn get_fleet(&self, request: Request<GetFleetRequest>) -> Result<Response<Fleet>, Status> {

@@ -299,7 +299,8 @@ impl Operator for OperatorService {
     }
 
     async fn get_cluster_status(&self, _: Request<v1::GetClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
-        Ok(Response::new(monitor::cluster_status(&self.parts.status, self.parts.handles.get().as_ref())))
+        let handles = &self.parts.handles;
+        Ok(Response::new(monitor::cluster_status(&self.parts.status, handles.get().as_ref(), handles.get().as_ref())))
     }
 
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Result<Response<v1::ListNodesResponse>, Status> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use causeway_control::NodeEntry;
 use causeway_proto::network::NetworkId;
+use causeway_rpc::invitations::name_some;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
 use causeway_rpc::wire::policy::policy_server::{Policy, PolicyServer};
 use causeway_rpc::wire::policy::{
@@ -17,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
+use crate::admin::invitations::Invitations;
 use crate::admin::links::{Link, Links};
 use crate::admin::policy::document::{Document, unportable_lists};
 use crate::admin::policy::{Enforcer, sync_client};
@@ -53,6 +55,18 @@ impl PolicyService {
             format!("network `{}` would lose its clients, but has a link. {}", link.network.name, link.steps_to_move())
         };
         Ok(links.iter().map(warning).collect())
+    }
+
+    /// It names the invitations, because the CLI of release 0.3.0 does not.
+    fn ending_invitations(&self, network_ids: &[String]) -> Option<String> {
+        let ending = self.parts.handles.get::<Invitations>()?.status()?.ending(network_ids);
+        if ending.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "an invitation ends with its network ({}): after `causeway policy undo`, it also needs `causeway tunnel extend`",
+            name_some(&ending)
+        ))
     }
 
     async fn commit(&self, ApplyPolicyRequest { draft, signed }: ApplyPolicyRequest) -> Result<(), Status> {
@@ -145,7 +159,10 @@ impl Policy for PolicyService {
         if !own.invalid.is_empty() {
             return Err(Status::invalid_argument(own.invalid));
         }
+        let new = self.enforcer.interpret(content.clone()).await.map_err(Status::invalid_argument)?;
+        let network_ids: Vec<String> = new.network_ids().into_iter().map(|(_, id)| id).collect();
         warnings.extend(self.orphaned_links(content).await?);
+        warnings.extend(self.ending_invitations(&network_ids));
         let (answered, missing) = sort_out(answers);
         let mut effects: Vec<Effect> = answered.into_iter().map(|(_, effect)| effect).chain([own]).collect();
         Ok(Response::new(Plan {
@@ -156,6 +173,7 @@ impl Policy for PolicyService {
             missing,
             warnings,
             raises_level: store.raises_level(),
+            network_ids,
         }))
     }
 

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::{ChannelUse, Invited};
+use causeway_control::ChannelUse;
 use causeway_proto::id::NodeId;
+use causeway_proto::network::DEFAULT_NETWORK;
+use causeway_rpc::invitations::{ENDED_WITH_NETWORK, invitation_holder};
 use causeway_rpc::wire::tunnels::node_tunnels_client::NodeTunnelsClient;
 use causeway_rpc::wire::tunnels::node_tunnels_server::{NodeTunnels, NodeTunnelsServer};
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::tunnels::tunnels_server::Tunnels;
 use causeway_rpc::wire::tunnels::{
-    ActiveTunnel, ActiveTunnels, ChangeTunnelsRequest, GetTunnelsRequest, InvitationTerms, ListActiveRequest, TunnelStatus,
+    ActiveTunnel, ActiveTunnels, ChangeTunnelsRequest, GetTunnelsRequest, Invitation, ListActiveRequest, ListNetworkIdsRequest,
+    NetworkIds, TunnelStatus,
 };
 use causeway_rpc::wire::v1;
 use futures::future::join_all;
@@ -19,8 +22,8 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorParts, asked_by, audit};
-use crate::base::lifecycle::clock::wall_clock_us;
-use crate::ingress::tx3::{Tx3Admin, invitation_holder};
+use crate::admin::invitations::{self, Invitations};
+use crate::ingress::tx3::Tx3Admin;
 
 const NAME_LEN_MAX: usize = 63;
 
@@ -60,25 +63,23 @@ impl TunnelsService {
     }
 
     fn status(&self) -> Result<TunnelStatus, Status> {
-        let settings = self.0.admin.tunnels().current();
-        let settings = settings.ok_or_else(|| Status::unavailable("this node has not joined a fleet yet"))?;
+        let status = match self.0.handles.get::<Invitations>() {
+            Some(invitations) => invitations.status(),
+            None => invitations::stored(&self.0.admin),
+        };
+        let status = status.ok_or_else(|| Status::unavailable("this node has not joined a fleet yet"))?;
         let digest = self.0.handles.get::<Tx3Admin>().and_then(|relay| relay.pinned_digest());
-        let terms = |(name, Invited { expires_at_us, relay_digest, .. })| (name, InvitationTerms { expires_at_us, relay_digest });
-        Ok(TunnelStatus {
-            enabled: settings.enabled,
-            invitations: settings.invitations.keys().cloned().collect(),
-            terms: settings.invitations.into_iter().map(terms).collect(),
-            now_us: wall_clock_us(),
-            active: None,
-            relay_digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
-            network_ids: self.0.registry.networks().all().iter().map(|network| (network.name(), network.key.clone())).collect(),
-        })
+        Ok(TunnelStatus { relay_digest: digest.map(|digest| digest.to_string()).unwrap_or_default(), ..status })
     }
 }
 
 impl NodeTunnels for TunnelsService {
     async fn list_active(&self, _: Request<ListActiveRequest>) -> Result<Response<ActiveTunnels>, Status> {
         Ok(Response::new(ActiveTunnels { tunnels: self.active_here(), unanswered: Vec::new() }))
+    }
+
+    async fn list_network_ids(&self, _: Request<ListNetworkIdsRequest>) -> Result<Response<NetworkIds>, Status> {
+        Ok(Response::new(NetworkIds { ids: self.status()?.network_ids.into_values().collect() }))
     }
 }
 
@@ -89,16 +90,27 @@ impl Tunnels for TunnelsService {
     }
 
     async fn change_tunnels(&self, request: Request<ChangeTunnelsRequest>) -> Result<Response<TunnelStatus>, Status> {
-        let ChangeTunnelsRequest { change, signed } = request.get_ref();
+        let ChangeTunnelsRequest { change, signed, extends } = request.get_ref();
         let action = change.as_ref().and_then(|change| change.action.as_ref());
         let action = action.ok_or_else(|| Status::invalid_argument("field change: must be set"))?;
         let signed = (!signed.is_empty()).then(|| v1::SignedOrder::decode(&signed[..])).transpose();
         let signed = signed.map_err(|error| Status::invalid_argument(format!("field signed: {error}")))?;
+        let caller = asked_by(&self.0, &request, signed.as_ref());
+        if *extends && let Action::Invite(invitation) = action {
+            let verb = if invitation.expires_at_us == Some(ENDED_WITH_NETWORK) {
+                "end"
+            } else {
+                check_extension(invitation, &self.status()?)?;
+                "extend"
+            };
+            let changed = self.0.admin.signed(signed).set_expiry(invitation).await;
+            audit::record(&caller, "change_tunnels", &format!("{verb}={:?}", invitation.name), changed)?;
+            return self.status().map(Response::new);
+        }
         check(action, &self.status()?)?;
         if let Action::Invite(new) = action {
             self.0.registry.networks().require(invitation_holder(&new.name).0).map_err(Status::not_found)?;
         }
-        let caller = asked_by(&self.0, &request, signed.as_ref());
         let details = match action {
             Action::Enabled(enabled) => format!("enabled={enabled}"),
             Action::Invite(invitation) => format!("invite={:?}", invitation.name),
@@ -107,6 +119,17 @@ impl Tunnels for TunnelsService {
         audit::record(&caller, "change_tunnels", &details, self.0.admin.signed(signed).change_tunnels(action).await)?;
         self.status().map(Response::new)
     }
+}
+
+/// An invitation without its network would have the default network's limits.
+fn check_extension(Invitation { name, .. }: &Invitation, status: &TunnelStatus) -> Result<(), Status> {
+    let (network, _) = invitation_holder(name);
+    if network == DEFAULT_NETWORK || status.network_of(name).is_some() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "this node has no network with the ID {network:?}: restore that network first, or invite the user to another"
+    )))
 }
 
 fn check(action: &Action, status: &TunnelStatus) -> Result<(), Status> {
@@ -121,7 +144,8 @@ fn check(action: &Action, status: &TunnelStatus) -> Result<(), Status> {
             Err(Status::invalid_argument("field secret_hash: expected 32 bytes"))
         }
         Action::Invite(new) if status.invitations.contains(&new.name) => Err(Status::failed_precondition(format!(
-            "an invitation named {0} exists: choose another name, or run `causeway tunnel revoke {1}{0}` first",
+            "an invitation named {0} exists: choose another name, renew it with `causeway tunnel extend --expires 30d \
+             {1}{0}`, or run `causeway tunnel revoke {1}{0}` first",
             new.name,
             if new.name.starts_with('-') { "-- " } else { "" }
         ))),

@@ -50,7 +50,7 @@ pub(crate) struct Enforced {
     pub(crate) revision: Revision,
     local: Local,
     /// Whether admission follows the revision rather than the node's file.
-    sets_admission: bool,
+    pub(crate) sets_admission: bool,
     /// The keys of `[limits]` that follow the revision.
     set_limits: Vec<String>,
     pub(crate) sections: Sections,
@@ -100,6 +100,16 @@ impl Enforced {
             Some(("admission", key)) => self.sets_admission && !PARTLY_LOCAL.iter().any(|local| key.starts_with(local)),
             _ => false,
         }
+    }
+
+    /// The name and the ID of each network. Empty while the node lacks its policy.
+    pub(crate) fn network_ids(&self) -> Vec<(String, String)> {
+        if self.closed_because().is_some() {
+            return Vec::new();
+        }
+        let list = &self.rules.admission.networks;
+        let all = list.named.iter().map(|named| &named.settings).chain([&list.default]);
+        all.map(|settings| (settings.name.clone(), settings.key.clone())).collect()
     }
 
     /// Why the node admits nobody.

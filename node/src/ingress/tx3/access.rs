@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use causeway_client::tx3::{Admitted, CertDigest};
 use causeway_control::{TunnelSettings, TunnelWatch};
-use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{SECRET_LEN, secret_hash};
+use causeway_rpc::invitations::invitation_holder;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -238,11 +238,6 @@ impl Access {
         // The sender is `self`, so this cannot fail.
         drop(self.0.subscribe().wait_for(condition).await);
     }
-}
-
-/// The network and the user of the invitation called `NETWORK/USER` or `USER`.
-pub(crate) fn invitation_holder(name: &str) -> (&str, &str) {
-    name.split_once('/').unwrap_or((DEFAULT_NETWORK, name))
 }
 
 /// The warning for a tx3 listener with this allow list, if it is open although DERP is not.

@@ -34,7 +34,6 @@ mod splice;
 mod tests;
 
 pub use access::AccessSettings;
-pub(crate) use access::invitation_holder;
 pub use admin::Tx3Admin;
 pub use door::{Tx3Door, Tx3Settings};
 

@@ -225,7 +225,9 @@ causeway terraform guard plan.json --allow region"
             r"
 # Enable tunnels, and invite a user
 causeway tunnel enable
-causeway tunnel invite alice"
+causeway tunnel invite alice
+# Let that invitation expire 90 days from now
+causeway tunnel extend alice --expires 90d"
         }
         "expose" => {
             r"

@@ -7,7 +7,7 @@ use causeway_proto::tunnel::ticket::parse_relay;
 use causeway_proto::tx3::Place;
 use clap::Subcommand;
 
-use crate::base::values::parse_lifetime;
+use crate::base::values::{parse_duration, parse_lifetime};
 
 /// Subcommands of `causeway tunnel`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +36,16 @@ pub(crate) enum FleetTunnelCommand {
         #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
         expires: Option<Duration>,
     },
+    /// Change when an invitation expires.
+    ///
+    /// Its tunnels stay open, and its user need not log in again. This also renews an invitation that has expired.
+    Extend {
+        /// Name of the invitation.
+        name: String,
+        /// Time from now, such as 30d, or `never`.
+        #[arg(long, value_name = "TIME", value_parser = parse_new_lifetime)]
+        expires: Lifetime,
+    },
     /// Revoke an invitation and close its streams.
     Revoke {
         /// Name of the invitation.
@@ -50,6 +60,20 @@ pub(crate) enum FleetTunnelCommand {
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// `None`: for ever.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lifetime(pub(crate) Option<Duration>);
+
+fn parse_new_lifetime(text: &str) -> Result<Lifetime, &'static str> {
+    if text.eq_ignore_ascii_case("never") {
+        return Ok(Lifetime(None));
+    }
+    match parse_duration(text) {
+        Ok(time) if !time.is_zero() => Ok(Lifetime(Some(time))),
+        _ => Err("expected a time from now, such as 12h or 30d, or `never`"),
+    }
 }
 
 pub(super) fn parse_derp_port(text: &str) -> Result<Place, String> {

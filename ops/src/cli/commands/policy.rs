@@ -12,6 +12,7 @@ use crate::base::output::{Format, Output, note, one_line};
 use crate::base::{prompt, quote};
 use crate::cli::args::{Consent, PolicyCommand};
 use crate::client::connection::Settings;
+use crate::operate::invitations::end_with_network;
 use crate::operate::policy::plan::plan;
 use crate::operate::policy::preview::Preview;
 use crate::operate::policy::{self, Document};
@@ -55,6 +56,11 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     };
     let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| failure.in_input(origin))?;
     let Some(consent) = consent.filter(|_| preview.changed) else {
+        if !preview.changed
+            && let Some(warning) = operator.tunnels(false).await?.orphan_warning()
+        {
+            note(&format!("warning: {warning}"));
+        }
         let text = if preview.changed { preview.text() } else { format!("revision {} is unchanged", draft.base) };
         return Ok(output.one(&Outcome { revision: draft.base, preview, in_force: Vec::new(), pending: Vec::new() }, || text)?);
     };
@@ -63,6 +69,12 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     }
     confirm(&preview, &consent).await?;
     let Applied { revision, mut in_force, missing } = operator.apply_policy(draft).await?;
+    end_with_network(&mut operator, &preview.ended_invitations).await.map_err(|failure| {
+        anyhow!(
+            "revision {revision} is committed, but invitations of the removed networks may still be valid ({failure}): check \
+             `causeway tunnel status`"
+        )
+    })?;
     in_force.sort();
     for Missing { node, why } in &missing {
         note(&format!("warning: {node} has not confirmed revision {revision} ({why}), and keeps its rules until it catches up"));

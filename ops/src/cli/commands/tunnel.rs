@@ -6,10 +6,10 @@ use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Output, note};
+use crate::base::output::{Output, note, timestamp};
 use crate::cli::args::FleetTunnelCommand;
 use crate::client::connection::Settings;
-use crate::operate::invitations::{in_network, invite, relay_digest};
+use crate::operate::invitations::{extend, in_network, invite, relay_digest, stored_name};
 use crate::operate::relay_key;
 use crate::tunnels::status;
 
@@ -25,16 +25,35 @@ struct Invited {
     invitation: String,
 }
 
+#[derive(Serialize)]
+struct Extended {
+    name: String,
+    expires_at_us: Option<u64>,
+}
+
 pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let operator = &mut settings.open().await?;
     let (status, done) = match command {
         FleetTunnelCommand::Invite { name, network, relay, expires } => {
-            let name =
-                if network == DEFAULT_NETWORK { name } else { in_network(&operator.tunnels(false).await?, &network, &name) };
+            let status = operator.tunnels(false).await?;
+            let name = if network == DEFAULT_NETWORK { stored_name(&status, name) } else { in_network(&status, &network, &name) };
             let ticket = invite(operator, &name, relay, expires, settings.timeout).await?;
             note(&format!("give this invitation to {name}, for `causeway login`; it cannot be shown again"));
             let invited = Invited { name, invitation: ticket.expose_text() };
             return Ok(output.one(&invited, || invited.invitation.clone())?);
+        }
+        FleetTunnelCommand::Extend { name, expires } => {
+            let status = operator.tunnels(false).await?;
+            let name = stored_name(&status, name);
+            let expires_at_us = extend(operator, &status, &name, expires.0).await?;
+            if expires_at_us.is_some_and(|new| status.expiry_of(&name).is_none_or(|old| new < old)) {
+                note("warning: the invitation expires sooner than before, because --expires counts from now");
+            }
+            let done = match expires_at_us {
+                Some(at) => format!("the invitation {name} expires at {} UTC", timestamp(at)),
+                None => format!("the invitation {name} never expires"),
+            };
+            return Ok(output.one(&Extended { name, expires_at_us }, || done)?);
         }
         FleetTunnelCommand::Status => return status::print(operator.tunnels(true).await?, output),
         FleetTunnelCommand::RotateKey { yes } => {
@@ -50,11 +69,7 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             (operator.change_tunnels(Action::Enabled(false)).await?, "tunnels are disabled".to_owned())
         }
         FleetTunnelCommand::Revoke { name } => {
-            let status = operator.tunnels(false).await?;
-            let name = match name.split_once('/') {
-                Some((network, user)) if !status.invitations.contains(&name) => in_network(&status, network, user),
-                _ => name,
-            };
+            let name = stored_name(&operator.tunnels(false).await?, name);
             let done = format!("the invitation {name} is revoked");
             (operator.change_tunnels(Action::Revoke(name)).await?, done)
         }

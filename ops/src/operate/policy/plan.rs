@@ -39,7 +39,12 @@ pub(crate) async fn plan(
         None => operator.policy(true).await?.content.unwrap_or_default(),
     };
     plan.warnings.extend(document.iter().flat_map(|document| document.remarks_on_lists(&new)));
-    Ok((draft, Preview::new(plan, (&old, &new), remarks.unwrap_or_default())))
+    // Release 0.3.0 does not list them.
+    if plan.network_ids.is_empty() && !plan.unchanged {
+        plan.network_ids = Document::parse(&new.toml).map_err(Failure::Usage)?.network_ids();
+    }
+    let tunnels = operator.tunnels(false).await?;
+    Ok((draft, Preview::new(plan, (&old, &new), &tunnels, remarks.unwrap_or_default())))
 }
 
 /// Gives a new fleet its first policy, provided that its sources answer.

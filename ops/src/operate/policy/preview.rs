@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use causeway_proto::key_list::Purpose;
+use causeway_rpc::invitations::{ENDED_WITH_NETWORK, invitation_holder, name_some};
 use causeway_rpc::wire::policy::{Content, Effect, Plan};
+use causeway_rpc::wire::tunnels::TunnelStatus;
 use serde::Serialize;
 use similar::TextDiff;
 
@@ -28,6 +30,8 @@ pub(crate) struct Preview {
     moved: u64,
     undecided: u64,
     refused_examples: Vec<String>,
+    /// Their networks would be removed.
+    pub(crate) ended_invitations: Vec<String>,
     /// A node would begin to admit any key.
     opens: bool,
     /// New sources that do not work, and limits that are used up.
@@ -36,8 +40,8 @@ pub(crate) struct Preview {
 }
 
 impl Preview {
-    pub(crate) fn new(plan: Plan, (old, new): (&Content, &Content), remarks: Vec<String>) -> Self {
-        let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level, total } = plan;
+    pub(crate) fn new(plan: Plan, (old, new): (&Content, &Content), tunnels: &TunnelStatus, remarks: Vec<String>) -> Self {
+        let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level, total, network_ids } = plan;
         effects.sort_by(|a, b| a.node.cmp(&b.node));
         let sum = |count: fn(&Effect) -> u64| total.as_ref().map_or_else(|| effects.iter().map(count).sum(), count);
         let examples: BTreeSet<&String> = effects.iter().flat_map(|effect| &effect.examples).collect();
@@ -51,6 +55,7 @@ impl Preview {
             raises_level
                 .then(|| "a policy raises the feature level to 7: releases before 0.3.0 can then no longer run".to_owned()),
         );
+        warnings.extend(earlier_invitations(tunnels, &network_ids));
         Self {
             changed: !unchanged,
             diff: TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old.toml, &new.toml).unified_diff().to_string(),
@@ -60,6 +65,7 @@ impl Preview {
             moved: sum(|effect| effect.moved),
             undecided: sum(|effect| effect.undecided),
             refused_examples: examples.into_iter().take(EXAMPLES_MAX).cloned().collect(),
+            ended_invitations: tunnels.ending(&network_ids),
             opens: effects.iter().any(|effect| effect.opens),
             faults: faults.into_iter().map(|(fault, nodes)| format!("on {}: {fault}", nodes.join(", "))).collect(),
             warnings,
@@ -79,6 +85,10 @@ impl Preview {
             ),
             (moved > 0, format!("{moved} of {clients} connected clients would move to another network")),
             (undecided > 0, format!("no source answered for {undecided} of {clients} connected clients")),
+            (
+                !self.ended_invitations.is_empty(),
+                format!("these invitations would end, with their tunnels and transfers: {}", self.ended_invitations.join(", ")),
+            ),
             (self.opens, "the relay would be open to everybody (with named networks, set `default_network = false`)".to_owned()),
         ];
         risks.into_iter().filter_map(|(applies, risk)| applies.then_some(risk)).chain(self.faults.iter().cloned()).collect()
@@ -99,6 +109,33 @@ impl Preview {
             .collect();
         format!("{}{}\n", self.diff, lines.join("\n"))
     }
+}
+
+/// Warns of the invitations whose network was removed earlier. One of `network_ids` may restore it, or only reuse its name.
+fn earlier_invitations(tunnels: &TunnelStatus, network_ids: &[String]) -> Vec<String> {
+    let returns =
+        |name: &String| tunnels.network_of(name).is_none() && network_ids.iter().any(|id| id == invitation_holder(name).0);
+    let mut ended = tunnels.invitations.clone();
+    ended.retain(|name| returns(name) && tunnels.expiry_of(name) == Some(ENDED_WITH_NETWORK));
+    let (adopted, orphaned): (Vec<_>, Vec<_>) = tunnels.orphaned().into_iter().partition(returns);
+    let mut warnings = Vec::new();
+    if !ended.is_empty() {
+        warnings.push(format!(
+            "these invitations ended with their network, and stay ended: {}. To restore one, run `causeway tunnel extend NAME \
+             --expires never`",
+            name_some(&ended)
+        ));
+    }
+    if !adopted.is_empty() {
+        warnings.push(format!(
+            "these invitations of a removed network would count for the new one: {}. To end one, run `causeway tunnel revoke NAME`",
+            name_some(&adopted)
+        ));
+    }
+    if !orphaned.is_empty() {
+        warnings.extend(tunnels.orphan_warning());
+    }
+    warnings
 }
 
 fn describe_file(name: &str, old: &Content, new: &Content) -> String {
