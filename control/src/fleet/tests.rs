@@ -6,6 +6,7 @@ mod disks;
 mod findings;
 mod formation;
 mod identity;
+mod invitations;
 mod leases;
 mod levels;
 mod mesh_keys;

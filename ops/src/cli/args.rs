@@ -290,14 +290,25 @@ pub(crate) enum Command {
     Tunnel(FleetTunnelCommand),
     /// Save an invitation, for `expose` and `send`.
     ///
-    /// Checks the invitation with its fleet, and stores it in ~/.config/causeway/invitation.
+    /// Checks the invitation with its fleet, and stores it in ~/.config/causeway. That fleet becomes the default. Invitations
+    /// to other fleets are kept, and exposed services stay with their fleet. A running `expose` follows a new login to its own.
     Login {
         /// Invitation from `causeway tunnel invite`, or @FILE [default: read from standard input, which hides it from other users of
         /// this machine].
+        #[arg(group = "action")]
         invitation: Option<String>,
         /// Relays to try instead of those in the invitation, if the fleet's nodes were replaced. They are remembered.
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = tunnel::parse_derp_port)]
         relay: Vec<Place>,
+        /// List the fleets that you have logged in to.
+        #[arg(long, group = "action", conflicts_with = "relay")]
+        list: bool,
+        /// Make one of them the default, for `send` and for new services.
+        #[arg(long = "use", value_name = "FLEET", group = "action", conflicts_with = "relay")]
+        default: Option<String>,
+        /// Delete your invitation to one of them.
+        #[arg(long, value_name = "FLEET", group = "action", conflicts_with = "relay")]
+        forget: Option<String>,
     },
     /// Make a local TCP service reachable from anywhere.
     ///

@@ -1,7 +1,8 @@
 //! `causeway expose`.
 
+use std::convert::Infallible;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,14 +13,16 @@ use causeway_client::{CancellationToken, TaskTracker, turbo};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_proto::turbo::dialect::Answer;
 use clap::Args;
+use futures::FutureExt;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
+use super::fleets::{Fleets, not_logged_in};
 use super::guests::{DEFAULT, Guest, Guests};
-use super::invitation::{invited, stored};
-use super::relays::remembered;
-use super::status::{Credential, credentials};
+use super::invitation::check;
+use super::service_login::ServiceLogin;
+use super::status::{Credential, guest_table};
 use super::target::{Target, connect_service, failed};
 use super::tx3::options::{self, REPLACE_HELP};
 use crate::base::failure::Failure;
@@ -45,6 +48,9 @@ pub(crate) struct ExposeServiceArgs {
     /// ~/.config/causeway/services].
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
+    /// Use this fleet from `causeway login --list` [default: the one that the service used last, else the default one].
+    #[arg(long, value_name = "FLEET")]
+    pub(crate) fleet: Option<String>,
     #[arg(long, help = REPLACE_HELP, group = "action")]
     pub(crate) replace: bool,
     /// Print an address for one guest, and exit. A running `expose` admits it at once.
@@ -85,17 +91,17 @@ struct Exposed<'a> {
 
 /// Serves until interrupted or until the invitation ends, or else manages the guests.
 pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let invitation = stored(settings)?.ok_or_else(|| {
-        Failure::Usage("no invitation: run `causeway login` with one from the operator's `causeway tunnel invite`".to_owned())
-    })?;
+    let fleets = Fleets::load(settings)?;
+    if fleets.all().is_empty() {
+        return Err(not_logged_in());
+    }
     let file = settings.own_file(args.identity.as_deref(), &identity_name(&args.service), "identity", "--identity")?;
     let only_lists = args.guests || args.remove_guest.is_some();
     if only_lists && !file.exists() {
         return Err(Failure::NotFound(format!("{} was never exposed: its key {} does not exist", args.service, file.display())));
     }
     let identity = Identity::load_or_make(&file).map_err(|error| anyhow::Error::new(error).context("--identity"))?;
-    let (guests, digest, relays) =
-        (Guests::of(&identity, &file), identity.digest(), remembered(&invitation, Vec::new(), settings));
+    let guests = Guests::of(&identity, &file);
     if only_lists {
         args.remove_guest.map_or(Ok(()), |name| guests.remove(&name))?;
         let view = |(name, guest): (_, Guest)| Credential {
@@ -103,45 +109,71 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
             expires_at_us: guest.expires_at_us,
             expired: guest.valid_secret().is_none(),
         };
-        return Ok(output.list(&guests.list()?.into_iter().map(view).collect::<Vec<_>>(), |guests| credentials("GUEST", guests))?);
+        return Ok(output.list(&guests.list()?.into_iter().map(view).collect::<Vec<_>>(), guest_table)?);
     }
-    let mut print_address = |secret: Option<_>| {
+    let digest = identity.digest();
+    let mut login = ServiceLogin::choose(&fleets, args.fleet.as_deref(), digest, &file, settings)?;
+    let mut print_address = |secret: Option<_>, relays: &tx3::Relays| {
         let ticket = secret.and_then(|secret| Ticket::new(Kind::Address, secret, digest, &relays.to_publish()));
         let address = ticket.map(|ticket| ticket.expose_text()).unwrap_or_default();
         let printed = output.one(&Exposed { address: &address, service: &args.service }, || address.clone());
         printed.map_err(|error| Failure::from(error).even_if_output_is_closed())
     };
     if let Some(name) = &args.add_guest {
-        refresh_relays(&invitation, &relays).await?;
+        // Without an answer, the address names the remembered relays.
+        drop(timeout(REFRESH_TIMEOUT, check(&login.fleet.invitation, &login.relays)).await);
         let secret = guests.add(name, args.expires)?;
-        let flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
+        let mut flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
+        match &args.fleet {
+            // Only running the service there moves it.
+            Some(fleet) => flag = format!("{flag} --fleet {}", quote::shell(fleet)),
+            None => login.remember(),
+        }
         note(&format!(
             "give this address to {name}; it works while `causeway expose {}{flag}` runs:",
             quote::shell(&args.service)
         ));
-        return print_address(Some(secret));
+        return print_address(Some(secret), &login.relays);
     }
 
-    let peer = Peer::new(identity).map_err(|error| failed(&error))?.with_options(invited(&invitation, Arc::clone(&relays))?);
-    let (interrupted, protocols) = (interrupted()?, [SESSION_ALPN, SIDE_ALPN].map(str::to_owned).into());
-    let registering = Target::register_unique(peer, protocols, invitation.address(), &file, args.replace, true);
+    let peer = Peer::new(identity).map_err(|error| failed(&error))?;
+    let interrupted = interrupted()?;
+    let registering = Box::pin(register(peer, &mut login, &file, args.replace));
     let Some(target) = interrupted.run_until_cancelled(registering).await.transpose()? else { return Ok(()) };
+    login.remember();
     let secret = guests.list()?.get(DEFAULT).and_then(Guest::valid_secret);
     let who = secret.map_or(
         "only guests from --add-guest can reach it",
         |_| "anyone who has this address can reach it with `causeway connect`:",
     );
     note(&format!("exposing {}; {who}", args.service));
-    print_address(secret)?;
-    serve(target, args.service, guests, &interrupted).await
+    print_address(secret, &login.relays)?;
+    serve(target, login, args.service, guests, &interrupted).await
 }
 
-async fn serve(mut target: Target, place: String, guests: Guests, interrupted: &CancellationToken) -> Result<(), Failure> {
+/// Waits for a relay, with the latest login to the service's fleet.
+async fn register(peer: Peer, login: &mut ServiceLogin<'_>, file: &Path, replace: bool) -> Result<Target, Failure> {
+    loop {
+        let (options, relay) = login.registration()?;
+        let protocols = [SESSION_ALPN, SIDE_ALPN].map(str::to_owned).into();
+        let registering = Target::register_unique(peer.clone().with_options(options), protocols, &relay, file, replace, true);
+        if let Some(target) = login.until_renewed(registering).await? {
+            return Ok(target);
+        }
+    }
+}
+
+async fn serve(
+    mut target: Target,
+    mut login: ServiceLogin<'_>,
+    place: String,
+    guests: Guests,
+    interrupted: &CancellationToken,
+) -> Result<(), Failure> {
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let host = Host::new(target.peer().clone(), note, &tasks);
     let service =
         Arc::new(Service { place, host, guests, problem: Mutex::default(), tasks: tasks.clone(), cancel: cancel.clone() });
-    let served = Arc::clone(&service);
     let follow_guests = async {
         loop {
             service.load_guests();
@@ -150,7 +182,7 @@ async fn serve(mut target: Target, place: String, guests: Guests, interrupted: &
     };
     let failure = tokio::select! {
         () = interrupted.cancelled() => None,
-        failure = target.serve((&tasks, &cancel), move |stream, from| Arc::clone(&served).serve(stream, from)) => Some(failure),
+        ended = Box::pin(follow_logins(&mut target, &mut login, &service)) => ended.err(),
         never = follow_guests => never,
     };
     drop(target);
@@ -162,12 +194,23 @@ async fn serve(mut target: Target, place: String, guests: Guests, interrupted: &
     failure.map_or(Ok(()), Err)
 }
 
-/// Asks the fleet which relays work now. Without an answer, the remembered ones remain.
-async fn refresh_relays(invitation: &Ticket, relays: &Arc<tx3::Relays>) -> Result<(), Failure> {
-    let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
-    let peer = peer.with_options(invited(invitation, Arc::clone(relays))?);
-    drop(timeout(REFRESH_TIMEOUT, peer.bind(invitation.address())).await);
-    Ok(())
+/// Serves with the latest login to the service's fleet.
+async fn follow_logins(target: &mut Target, login: &mut ServiceLogin<'_>, service: &Arc<Service>) -> Result<Infallible, Failure> {
+    loop {
+        let served = Arc::clone(service);
+        let serving =
+            target.serve((&service.tasks, &service.cancel), move |stream, from| Arc::clone(&served).serve(stream, from));
+        login.until_renewed(serving.map(Err::<Infallible, _>)).await?;
+        loop {
+            let (options, relay) = login.registration()?;
+            if login.until_renewed(target.register_again(options, &relay)).await?.is_some() {
+                break;
+            }
+        }
+        service.host.set_peer(target.peer().clone());
+        login.remember();
+        note("now using the invitation of your new login");
+    }
 }
 
 /// Each service has an identity of its own, so that one address never leads to another service.

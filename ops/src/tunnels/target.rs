@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::mem::discriminant;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,6 +119,19 @@ impl Target {
         Ok(Self { peer, relay: relay.clone(), inbound, _lock: lock.ok().flatten() })
     }
 
+    /// Replaces the registration by one with other options. Open streams stay.
+    pub(crate) async fn register_again(&mut self, options: Options, relay: &Address) -> Result<(), Failure> {
+        self.peer = self.peer.clone().with_options(options);
+        self.relay = relay.clone();
+        self.rebind(true).await
+    }
+
+    async fn rebind(&mut self, replace: bool) -> Result<(), Failure> {
+        let inbound = bind(&self.peer, &self.relay, replace, true).await?;
+        self.inbound = inbound.context("another process with the same identity has taken over the address")?;
+        Ok(())
+    }
+
     pub(crate) const fn peer(&self) -> &Peer {
         &self.peer
     }
@@ -175,8 +188,7 @@ impl Target {
             sleep(REBIND_DELAY).await;
             // What has replaced this registration may be only a late attempt of our own.
             let is_replaced = matches!(why, LostReason::Refused(RefusalCode::REPLACED));
-            let inbound = bind(&self.peer, &self.relay, !is_replaced, true).await?;
-            self.inbound = inbound.context("another process with the same identity has taken over the address")?;
+            self.rebind(!is_replaced).await?;
             note("the address is reachable again");
         }
     }
@@ -210,11 +222,16 @@ async fn is_served(peer: &Peer, relay: &Address) -> bool {
     matches!(probe, Ok(_) | Err(ConnectError::NoService))
 }
 
+/// The lock of the identity in `file`, for the relay with this digest or address.
+pub(super) fn lock_file(file: &Path, relay: &str) -> PathBuf {
+    let tag = data_encoding::HEXLOWER.encode(&Sha256::digest(relay)[..4]);
+    file.with_added_extension(format!("{tag}.lock"))
+}
+
 /// Locks the identity in `file` for use at `relay`. `Ok(None)`: no lock file can be made there.
 fn lock(file: &Path, relay: &Address) -> Result<Option<File>, TryLockError> {
     let relay = relay.digest.map_or_else(|| relay.to_string(), |digest| digest.to_string());
-    let tag = data_encoding::HEXLOWER.encode(&Sha256::digest(relay)[..4]);
-    let Ok(lock) = File::create(file.with_added_extension(format!("{tag}.lock"))) else { return Ok(None) };
+    let Ok(lock) = File::create(lock_file(file, &relay)) else { return Ok(None) };
     match lock.try_lock() {
         Ok(()) => Ok(Some(lock)),
         Err(TryLockError::Error(_)) => Ok(None),

@@ -78,7 +78,7 @@ impl std::fmt::Display for RefusalCode {
             Self::NOT_ALLOWED => "this certificate is not allowed to register at the relay",
             Self::ENDING => "the relay is draining or shutting down",
             Self::REPLACED => "another target has registered with the same certificate",
-            Self::CREDENTIAL_REJECTED => "the invitation or token is invalid, expired or revoked",
+            Self::CREDENTIAL_REJECTED => "the invitation or token is invalid, expired or revoked, or its network was removed",
             Self::DISABLED => "the operator has disabled tunnels",
             Self::CREDENTIAL_REQUIRED => "the relay requires an invitation",
             Self(code) => return write!(f, "reason {code}"),

@@ -22,7 +22,7 @@ use crate::tx3::{self, CertDigest, Peer};
 
 /// The guests of an exposed service, and their tunnels.
 pub struct Host {
-    peer: Peer,
+    peer: Mutex<Peer>,
     guests: Mutex<Vec<Arc<Guest>>>,
     tunnels: Mutex<HashMap<u128, Tunnel>>,
     announce: fn(&str),
@@ -62,7 +62,12 @@ impl Host {
     /// Creates a host without guests, for the target `peer`.
     #[must_use]
     pub fn new(peer: Peer, announce: fn(&str), tasks: &TaskTracker) -> Self {
-        Self { peer, guests: Mutex::default(), tunnels: Mutex::default(), announce, tasks: tasks.clone() }
+        Self { peer: Mutex::new(peer), guests: Mutex::default(), tunnels: Mutex::default(), announce, tasks: tasks.clone() }
+    }
+
+    /// Passes on the relays of `peer` from now on, after the target has registered with other options.
+    pub fn set_peer(&self, peer: Peer) {
+        *lock(&self.peer) = peer;
     }
 
     /// Admits these secrets from now on, and cuts the tunnels of all others.
@@ -107,7 +112,8 @@ impl Host {
             return None;
         };
         let initiator = stream.peer();
-        let reason = guest.session.serve_side(stream, &self.peer).await;
+        let peer = lock(&self.peer).clone();
+        let reason = guest.session.serve_side(stream, &peer).await;
         if reason.is_some() || guest.session.failure().is_some() {
             self.cut(|tunnel| tunnel.initiator == initiator);
         }

@@ -181,7 +181,9 @@ impl Peer {
         Self { options: Arc::new(options), ..self }
     }
 
-    pub(crate) fn relays(&self) -> Option<&Relays> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relays(&self) -> Option<&Relays> {
         self.options.relays.as_deref()
     }
 

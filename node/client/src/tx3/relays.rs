@@ -229,7 +229,8 @@ impl Relays {
     }
 
     /// Every known relay, starting with the one that is most likely to work.
-    pub(super) fn all(&self) -> Vec<Place> {
+    #[must_use]
+    pub fn all(&self) -> Vec<Place> {
         let learned = self.learned.borrow();
         distinct(learned.working.iter().chain(&self.given).chain(&learned.fleet))
     }

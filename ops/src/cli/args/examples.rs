@@ -226,6 +226,7 @@ causeway terraform guard plan.json --allow region"
 # Enable tunnels, and invite a user
 causeway tunnel enable
 causeway tunnel invite alice
+
 # Let that invitation expire 90 days from now
 causeway tunnel extend alice --expires 90d"
         }

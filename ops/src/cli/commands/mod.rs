@@ -137,7 +137,12 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Completion { shell } => completion::print(shell, output),
         Command::Doctor(args) => doctor::run(&args, &settings, output).await,
         Command::Tunnel(command) => tunnel::run(command, &settings, output).await,
-        Command::Login { invitation, relay } => tunnels::invitation::login(invitation, relay, &settings, output).await,
+        Command::Login { invitation, relay, list: false, default: None, forget: None } => {
+            tunnels::login::login(invitation, relay, &settings, output).await
+        }
+        Command::Login { default, forget, .. } => {
+            tunnels::login::manage(default.as_deref(), forget.as_deref(), &settings, output)
+        }
         Command::Expose(args) => tunnels::expose::run(args, &settings, output).await,
         Command::Connect { address, listen, relay } => tunnels::connect::run(&address, listen, relay, &settings).await,
         Command::Usage(args) => usage::run(&args, &settings, output).await,

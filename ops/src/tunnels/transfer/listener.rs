@@ -25,7 +25,8 @@ use super::quic::{self, End};
 use super::tcp;
 use crate::base::failure::Failure;
 use crate::client::connection::Settings;
-use crate::tunnels::invitation::{invited, resumable, stored};
+use crate::tunnels::fleets::{Fleet, Fleets};
+use crate::tunnels::invitation::{invited, resumable};
 use crate::tunnels::relays::{remembered, transient};
 use crate::tunnels::target::{self, Target};
 
@@ -52,10 +53,18 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Uses the relays of the flag, else of the settings, else of the stored invitation, else that of the connected node.
-    pub(super) async fn open(typed: Vec<Relay>, args: &EndArgs, settings: &Settings) -> Result<Self, Failure> {
+    /// Uses the relays of the flags, else of the settings, else of the default fleet, else that of the connected node.
+    pub(super) async fn open(
+        typed: Vec<Relay>,
+        fleet: Option<&str>,
+        args: &EndArgs,
+        settings: &Settings,
+    ) -> Result<Self, Failure> {
         if !typed.is_empty() {
             return Self::at(typed, args, settings).await;
+        }
+        if let Some(name) = fleet {
+            return Self::invited(&Fleets::load(settings)?.named("--fleet", name)?.invitation, settings).await;
         }
         if let Some(text) = &settings.relay {
             let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
@@ -63,8 +72,8 @@ impl Listener {
                 |error| Failure::Usage(format!("invalid CAUSEWAY_RELAY, or `relay` in the configuration file: {error}"));
             return Self::at(relays.map_err(invalid)?, args, settings).await;
         }
-        if let Some(invitation) = stored(settings)? {
-            return Self::invited(&invitation, settings).await;
+        if let Some(default) = Fleets::load(settings)?.all().first() {
+            return Self::invited(&default.invitation, settings).await;
         }
         let relay = relay_of_node(settings).await.map_err(|failure| match failure {
             Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => Failure::Usage(format!(
@@ -99,13 +108,9 @@ impl Listener {
         let (relay, trust) = (tcp::address(code.relays())?, Some(quic::trust(args, settings)?));
         let credential = quic::token(args, settings)?.map(|token| Zeroizing::new(token.into_bytes()));
         let peer = tcp::peer(&code.proof(), Options { credential, trust, ..resumable(transient(relay.places()))? })?;
-        let over_tcp = async |suffix| match (register(&peer, suffix, &relay).await, stored(settings)) {
-            // The invitation pins its fleet, so no other relay sees its secret.
-            (Err(_), Ok(Some(invitation))) => {
-                let peer = peer.clone().with_options(invited(&invitation, transient(relay.places()))?);
-                register(&peer, suffix, invitation.address()).await.map_err(|error| target::failed(&error))
-            }
-            (registered, _) => registered.map_err(|error| target::failed(&error)),
+        let over_tcp = async |suffix| match register(&peer, suffix, &relay).await {
+            Ok(target) => Ok(target),
+            Err(error) => register_invited(&peer, suffix, relay.places(), settings).await?.ok_or_else(|| target::failed(&error)),
         };
         let (quic, tcp) = match both(End::open(code.relays(), code.called(), args, settings), over_tcp(tcp::OR_QUIC)).await {
             (Err(Failure::Unreachable(udp)), Err(tcp)) => return Err(Failure::Unreachable(format!("{udp}; over TCP: {tcp}"))),
@@ -127,6 +132,26 @@ fn new_code(relays: Vec<Relay>) -> Result<Code, Failure> {
 
 async fn register(peer: &tx3::Peer, suffix: &str, relay: &tx3::Address) -> Result<Target, tx3::ConnectError> {
     Target::register(peer.clone(), [tcp::protocols(suffix), vec![SIDE_ALPN.to_owned()]].concat(), relay).await
+}
+
+/// Tries each of the user's invitations at `places`. An invitation pins its fleet, so no other relay sees its secret.
+async fn register_invited(
+    peer: &tx3::Peer,
+    suffix: &str,
+    places: &[tx3::Place],
+    settings: &Settings,
+) -> Result<Option<Target>, Failure> {
+    let mut outcome = Ok(None);
+    for Fleet { invitation, .. } in Fleets::load(settings).unwrap_or_default().all() {
+        let peer = peer.clone().with_options(invited(invitation, transient(places))?);
+        match register(&peer, suffix, invitation.address()).await {
+            Ok(target) => return Ok(Some(target)),
+            // Only the invitation's own fleet gets as far as a refusal.
+            Err(error @ tx3::ConnectError::Refused { .. }) => return Err(target::failed(&error)),
+            Err(error) => outcome = Err(target::failed(&error)),
+        }
+    }
+    outcome
 }
 
 /// Runs both attempts. Once one has succeeded, the other gets [`SLOWER_MAX`].

@@ -37,6 +37,9 @@ pub(crate) struct SendArgs {
     /// --endpoint].
     #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
     pub(crate) relay: Vec<Relay>,
+    /// Send through this fleet from `causeway login --list`, instead of the default one.
+    #[arg(long, value_name = "FLEET", conflicts_with = "relay")]
+    pub(crate) fleet: Option<String>,
     /// Relay options.
     #[command(flatten)]
     pub(crate) end: EndArgs,

@@ -26,6 +26,7 @@ use crate::base::quote;
 use crate::base::signals::Signals;
 use crate::base::stdio::complete_input;
 use crate::client::connection::Settings;
+use crate::tunnels::expiry;
 
 /// What a receiver sent before it reconnected has arrived after this time.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Outpu
     let paths = [std::slice::from_ref(&args.file), &args.more].concat();
     let prepare = async {
         let source = session.announcing(|| "listing the files".to_owned(), open(paths.clone(), &args.exclude, &signals)).await?;
-        let listener = Box::pin(Listener::open(args.relay, &args.end, settings));
+        let listener = Box::pin(Listener::open(args.relay, args.fleet.as_deref(), &args.end, settings));
         Ok::<_, Failure>((source, session.announcing(|| "waiting for a relay".to_owned(), listener).await?))
     };
     let (source, mut listener) = tokio::select! {
@@ -54,6 +55,10 @@ pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Outpu
     if let Some(tree) = source.tree() {
         tree.excludes.unused().for_each(|pattern| note(&format!("--exclude {pattern} matches nothing")));
         meter.progress.report(&tree.notices);
+    }
+
+    if let Some(warning) = listener.tcp.as_ref().and_then(|target| expiry::warning(target.peer().relays()?)) {
+        note(&warning);
     }
 
     let text = listener.code.expose_text();
