@@ -171,7 +171,7 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 		case $$release in
 		96b31bc) tests=upgrade ;;
 		1405f52 | 92525fd) tests='upgrade|tunnel::releases' ;;
-		*) tests='upgrade|tunnel::releases|policy::typed|verdict::admission' ;;
+		*) tests='upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission' ;;
 		esac
 		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 	done
