@@ -27,10 +27,12 @@ pub(crate) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings
         let list = relay_list::encode(&[&[working], &fleet[..]].concat());
         drop(write_private(file, list.as_bytes()));
     };
-    Arc::new(Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store, note))
+    Arc::new(
+        Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store).announcing(note),
+    )
 }
 
 /// Relays for a code, which is used once.
 pub(crate) fn transient(given: &[Place]) -> Arc<Relays> {
-    Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}, note))
+    Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}).announcing(note))
 }

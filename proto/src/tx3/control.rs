@@ -122,15 +122,22 @@ impl Dialect {
     }
 }
 
-/// Appends the dialect C records that describe the fleet's relays. [`Record`] is released and exhaustive, so it has no variants for
-/// them.
+/// Appends the dialect C record that lists the fleet's relays. [`Record`] is released and exhaustive, so it has no variant for it.
 #[doc(hidden)]
-pub fn encode_relays(status: &Status, relays: &[Place], out: &mut BytesMut) {
-    for (kind, payload) in [(STATUS, status.encode()), (RELAYS, relay_list::encode(relays).into_bytes())] {
-        out.put_u8(kind);
-        out.put_u16(payload.len() as u16);
-        out.put_slice(&payload);
-    }
+pub fn encode_relays(relays: &[Place], out: &mut BytesMut) {
+    put_record(RELAYS, relay_list::encode(relays).as_bytes(), out);
+}
+
+/// Appends the dialect C record that precedes that list.
+#[doc(hidden)]
+pub fn encode_status(status: &Status, out: &mut BytesMut) {
+    put_record(STATUS, &status.encode(), out);
+}
+
+fn put_record(kind: u8, payload: &[u8], out: &mut BytesMut) {
+    out.put_u8(kind);
+    out.put_u16(payload.len() as u16);
+    out.put_slice(payload);
 }
 
 fn encode_framed(record: &Record, out: &mut BytesMut) -> bool {

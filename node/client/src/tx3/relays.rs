@@ -97,21 +97,22 @@ impl std::fmt::Debug for Relays {
 }
 
 impl Relays {
-    /// `store` is called after each change, and `announce` shows a message to the user.
-    pub fn new(
-        given: Vec<Place>,
-        learned: Learned,
-        store: impl Fn(&Learned) + Send + Sync + 'static,
-        announce: fn(&str),
-    ) -> Self {
+    /// `store` is called after each change.
+    pub fn new(given: Vec<Place>, learned: Learned, store: impl Fn(&Learned) + Send + Sync + 'static) -> Self {
         Self {
             given,
             learned: watch::Sender::new(learned),
             store: Box::new(store),
             conditions: Mutex::default(),
             expiry: watch::Sender::default(),
-            announce,
+            announce: |_| {},
         }
+    }
+
+    /// Sets how messages are shown to the user.
+    #[must_use]
+    pub fn announcing(self, announce: fn(&str)) -> Self {
+        Self { announce, ..self }
     }
 
     /// Follows the expiry of the invitation with which the peer registers.
@@ -319,7 +320,7 @@ mod tests {
             (9, 2, &[GOOD; 2], &[1, 2]),
             (9, 9, &[GOOD; 2], &[9]),
         ] {
-            let relays = Relays::new(places(&[given]), Learned::default(), |_| {}, |_| {});
+            let relays = Relays::new(places(&[given]), Learned::default(), |_| {});
             let status = Status { listed: listed.iter().copied().map(Condition::from_byte).collect(), ..Status::default() };
             relays.set_working(&places(&[working])[0]);
             relays.set_status(places(&[1, 2, 3, 4, 5, 6][..listed.len()]), Some(&status));
@@ -333,7 +334,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(place.port().into())).await;
             Some(Condition { is_cut_off: place.port() == 1, is_throttled: place.port() == 2, ..Condition::default() })
         };
-        let relays = Relays::new(places(&[60_000, 1, 2, 900]), Learned::default(), |_| {}, |_| {});
+        let relays = Relays::new(places(&[60_000, 1, 2, 900]), Learned::default(), |_| {});
         assert_eq!(relays.rank(relays.all(), probe).await, places(&[900, 2, 1, 60_000]));
     }
 
@@ -345,7 +346,7 @@ mod tests {
             Some(Condition::default())
         };
         for (given, expected) in [(&[300][..], &[10, 20][..]), (&[900, 500], &[500]), (&[60_000], &[10, 20])] {
-            let relays = Relays::new(places(given), Learned { working: None, fleet: places(&[300, 20, 10]) }, |_| {}, |_| {});
+            let relays = Relays::new(places(given), Learned { working: None, fleet: places(&[300, 20, 10]) }, |_| {});
             let mut chosen = BTreeSet::new();
             for _ in 0..64 {
                 chosen.insert(relays.rank(relays.all(), probe).await[0].port());

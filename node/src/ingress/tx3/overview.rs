@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::BytesMut;
 use causeway_control::NodeSet;
 use causeway_proto::id::NodeId;
-use causeway_proto::tx3::control::encode_relays;
+use causeway_proto::tx3::control::{encode_relays, encode_status};
 use causeway_proto::tx3::status::{Condition, Status};
 use causeway_proto::tx3::{Place, relay_list};
 use causeway_rpc::relays::derp_ports;
@@ -72,6 +72,7 @@ impl Updates {
     pub(super) fn encode(&mut self, out: &mut BytesMut) {
         let overview = self.overview.borrow_and_update();
         let status = Status { expires_at_us: self.expiry.at_us, own: overview.own, listed: overview.listed.clone() };
-        encode_relays(&status, &overview.ports, out);
+        encode_status(&status, out);
+        encode_relays(&overview.ports, out);
     }
 }
