@@ -91,12 +91,12 @@ struct Exposed<'a> {
 
 /// Serves until interrupted or until the invitation ends, or else manages the guests.
 pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let fleets = Fleets::load(settings)?;
-    if fleets.all().is_empty() {
+    let only_lists = args.guests || args.remove_guest.is_some();
+    let fleets = if only_lists { Fleets::default() } else { Fleets::load(settings)? };
+    if !only_lists && fleets.all().is_empty() {
         return Err(not_logged_in());
     }
     let file = settings.own_file(args.identity.as_deref(), &identity_name(&args.service), "identity", "--identity")?;
-    let only_lists = args.guests || args.remove_guest.is_some();
     if only_lists && !file.exists() {
         return Err(Failure::NotFound(format!("{} was never exposed: its key {} does not exist", args.service, file.display())));
     }

@@ -95,8 +95,8 @@ impl TunnelStatus {
             return None;
         }
         Some(format!(
-            "these invitations are valid although their network is missing, and count for the network `default`: {}. Run \
-             `causeway tunnel revoke NAME`, or restore the network",
+            "this node lacks the network of these valid invitations, and counts them for `default`: {}. If the network was \
+             removed, run `causeway tunnel revoke NAME`; otherwise add it to the policy or to this node's file",
             name_some(&names)
         ))
     }

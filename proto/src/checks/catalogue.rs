@@ -266,6 +266,6 @@ catalogue! {
         "an invitation expires within a week, which ends its tunnels",
         "to keep it, run `causeway tunnel extend NAME --expires 30d`";
     InvitationOrphaned, "invitation_orphaned", Warning,
-        "an invitation has outlived its network, and has the limits of the default network",
-        "run `causeway tunnel revoke NAME`, or restore the network";
+        "a node lacks the network of a valid invitation, and applies the default network's limits",
+        "if the network was removed, run `causeway tunnel revoke NAME`; otherwise add it to the policy or to the node's file";
 }

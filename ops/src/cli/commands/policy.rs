@@ -57,7 +57,7 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| failure.in_input(origin))?;
     let Some(consent) = consent.filter(|_| preview.changed) else {
         if !preview.changed
-            && let Some(warning) = operator.tunnels(false).await?.orphan_warning()
+            && let Some(warning) = operator.tunnels(false).await.unwrap_or_default().orphan_warning()
         {
             note(&format!("warning: {warning}"));
         }

@@ -4,6 +4,7 @@ use anyhow::anyhow;
 use causeway_proto::key_list::is_vacant;
 use causeway_rpc::policy::EMBEDDED;
 use causeway_rpc::wire::policy::{Content, Draft, File, Revision};
+use causeway_rpc::wire::tunnels::TunnelStatus;
 
 use super::Document;
 use super::preview::Preview;
@@ -43,7 +44,10 @@ pub(crate) async fn plan(
     if plan.network_ids.is_empty() && !plan.unchanged {
         plan.network_ids = Document::parse(&new.toml).map_err(Failure::Usage)?.network_ids();
     }
-    let tunnels = operator.tunnels(false).await?;
+    let tunnels = operator.tunnels(false).await.unwrap_or_else(|status| {
+        plan.warnings.push(format!("the invitations that would end are not listed: {}", status.message()));
+        TunnelStatus::default()
+    });
     Ok((draft, Preview::new(plan, (&old, &new), &tunnels, remarks.unwrap_or_default())))
 }
 

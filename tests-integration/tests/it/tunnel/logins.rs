@@ -79,5 +79,6 @@ async fn a_second_fleet_keeps_the_first_invitation_and_its_services() -> anyhow:
     announces(&mut user.spawn(&expose)?, "warning: the invitation that this service used is gone").await?;
 
     std::fs::write(config.join("fleets.json"), "{")?;
+    succeeded(&user.run(&["expose", &service.address, "--remove-guest=bob"], b"").await?)?;
     failed_with(&user.run(&["send", "file"], b"").await?, "fleets.json")
 }
