@@ -13,6 +13,7 @@ macro_rules! faults {
 mod access;
 mod credentials;
 mod destinations;
+mod differential;
 mod ends;
 mod faults;
 mod invitations;

@@ -1,19 +1,22 @@
 //! Forwards between a tunnel stream and a local connection. Success means that every byte has arrived, in both directions.
 
 pub(crate) mod frames;
+mod socket;
 
 use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
-use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use futures::future::{FusedFuture, FutureExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, sink, split};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 use tokio::{join, try_join};
 
-use self::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, invalid};
+use self::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, PeerReset, invalid};
+use self::socket::{LINGER_MAX, Socket};
 
 /// How long the last frame may take to reach the peer.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +27,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The size of reads on a supervised stream, which has a connection to itself.
 const BULK_LEN: usize = 4 * PAYLOAD_LEN_MAX;
+
+/// How long a plain stream outlives a failure. Cutting it destroys what is on its way, and its peer confirms nothing.
+const PLAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// A tunnel stream, and the framing that both ends have agreed on.
 #[derive(Debug)]
@@ -36,6 +42,15 @@ pub enum Channel<S> {
     Plain(S),
 }
 
+/// What the local input and output are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Local {
+    /// When the output fails, the input ends too, after the data that it has already received.
+    Socket,
+    /// The input may stay open when the output fails.
+    Pipes,
+}
+
 /// Where forwarding failed.
 enum Failed {
     /// The peer does not know yet.
@@ -45,16 +60,27 @@ enum Failed {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
-    /// Forwards until both directions have ended. The socket is reset on any other outcome, also if this future is dropped.
+    /// Forwards until both directions have ended. On any other outcome the socket is reset, after the data that preceded a reset
+    /// at the other end. Dropping this future resets it too, unless the peer's data is complete.
     ///
     /// # Errors
     /// The socket, the tunnel or the peer's local connection has failed.
-    pub async fn forward_socket(self, socket: &mut TcpStream) -> io::Result<()> {
-        socket.set_nodelay(true)?;
-        socket.set_zero_linger()?;
-        let (input, output) = socket.split();
-        self.forward(input, output).await?;
-        SockRef::from(&*socket).set_linger(None)
+    pub async fn forward_socket(self, stream: &mut TcpStream) -> io::Result<()> {
+        let is_plain = matches!(self, Self::Plain(_));
+        let socket = Socket::new(stream)?;
+        let forwarded = tokio::select! {
+            forwarded = self.forward_local(Local::Socket, &socket, &socket, pending()) => forwarded,
+            never = socket.half_close_when_sent() => never,
+        };
+        if let Err(error) = &forwarded {
+            drop(stream.set_zero_linger());
+            // A plain stream has no other way to report a reset than to fail.
+            if is_plain || PeerReset::reason(error).is_some() {
+                socket.linger().await;
+            }
+        }
+        socket.half_close_if_complete();
+        forwarded
     }
 
     /// Forwards until both directions have ended. `output` is shut down only if the peer's data is complete.
@@ -75,13 +101,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         output: impl AsyncWrite + Unpin,
         abort: impl Future<Output = String>,
     ) -> io::Result<()> {
+        self.forward_local(Local::Pipes, input, output, abort).await
+    }
+
+    async fn forward_local(
+        self,
+        local: Local,
+        input: impl AsyncRead + Unpin,
+        output: impl AsyncWrite + Unpin,
+        abort: impl Future<Output = String>,
+    ) -> io::Result<()> {
         match self {
-            Self::Checked(stream) => forward_checked(stream, input, output, abort, false).await,
-            Self::Supervised(stream) => forward_checked(stream, input, output, abort, true).await,
+            Self::Checked(stream) => forward_checked(stream, local, input, output, abort, false).await,
+            Self::Supervised(stream) => forward_checked(stream, local, input, output, abort, true).await,
             Self::Plain(stream) => tokio::select! {
                 biased;
                 reason = abort => Err(io::Error::other(reason)),
-                forwarded = forward_plain(stream, input, output) => forwarded,
+                forwarded = forward_plain(stream, local, input, output) => forwarded,
             },
         }
     }
@@ -90,13 +126,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     pub async fn reset(self, reason: &str) {
         if let Self::Checked(stream) | Self::Supervised(stream) = self {
             let (from, to) = split(stream);
-            close(FrameReader::new(from), FrameWriter::new(to), Some(reason)).await;
+            close(FrameReader::new(from), &mut FrameWriter::new(to), Some(reason)).await;
         }
     }
 }
 
 async fn forward_checked(
     stream: impl AsyncRead + AsyncWrite,
+    local: Local,
     mut input: impl AsyncRead + Unpin,
     mut output: impl AsyncWrite + Unpin,
     abort: impl Future<Output = String>,
@@ -144,11 +181,13 @@ async fn forward_checked(
         delivered.notified().await;
         writer.lock().await.send(Frame::Ack).await.map_err(Failed::Tunnel)
     };
+    // Boxed so that it can be dropped early: it may hold the lock on the writer.
+    let mut send = Box::pin(send.fuse());
     let forwarded = tokio::select! {
         biased;
         reason = abort => Err(Failed::Aborted(reason)),
         // `receive` comes first, so that a reset frame is reported rather than the write error that follows it.
-        forwarded = async { try_join!(biased; receive, send, acknowledge) } => forwarded,
+        forwarded = async { try_join!(biased; receive, &mut send, acknowledge) } => forwarded,
     };
     let (reason, failure) = match forwarded {
         Ok(_) => (None, None),
@@ -156,13 +195,38 @@ async fn forward_checked(
         Err(Failed::Aborted(reason)) => (Some(reason.clone()), Some(io::Error::other(reason))),
         Err(Failed::Tunnel(error)) => return Err(error),
     };
-    close(reader, writer.into_inner(), reason.as_deref()).await;
+    if failure.is_some() && local == Local::Socket {
+        let reset = async {
+            finish(send).await;
+            writer.lock().await.close(reason.as_deref()).await;
+        };
+        // The peer closes when it has read the reset, or has failed too.
+        linger(reader.drain(), reset).await;
+    } else {
+        drop(send);
+        close(reader, &mut *writer.lock().await, reason.as_deref()).await;
+    }
     failure.map_or(Ok(()), Err)
+}
+
+/// Sends what a failed socket has already received, such as an early reply.
+async fn finish(send: impl FusedFuture) {
+    if !send.is_terminated() {
+        send.await;
+    }
+}
+
+/// Waits for `done` for a limited time, and runs `meanwhile`.
+async fn linger(done: impl Future, meanwhile: impl Future) {
+    tokio::select! {
+        _ = timeout(LINGER_MAX, done) => {}
+        () = meanwhile.then(|_| pending()) => {}
+    }
 }
 
 async fn close(
     mut reader: FrameReader<impl AsyncRead + Unpin>,
-    mut writer: FrameWriter<impl AsyncWrite + Unpin>,
+    writer: &mut FrameWriter<impl AsyncWrite + Unpin>,
     failure: Option<&str>,
 ) {
     drop(timeout(CLOSE_TIMEOUT, async { join!(writer.close(failure), reader.drain()) }).await);
@@ -170,21 +234,34 @@ async fn close(
 
 async fn forward_plain(
     stream: impl AsyncRead + AsyncWrite,
+    local: Local,
     input: impl AsyncRead + Unpin,
     mut output: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (from, mut to) = split(stream);
+    let (mut from, mut to) = split(stream);
     let send = async {
         copy(input, &mut to).await?;
         // The peer may have closed both directions already.
         drop(to.shutdown().await);
         Ok(())
     };
+    let mut send = pin!(send.fuse());
+    let mut has_output_failed = false;
     let receive = async {
-        copy(from, &mut output).await?;
+        let mut buffer = vec![0; PAYLOAD_LEN_MAX];
+        while let len @ 1.. = from.read(&mut buffer).await? {
+            write(&mut output, &buffer[..len]).await.inspect_err(|_| has_output_failed = true)?;
+        }
         output.shutdown().await
     };
-    try_join!(biased; receive, send).map(drop)
+    let forwarded = try_join!(biased; receive, &mut send).map(drop);
+    if forwarded.is_err() && local == Local::Socket {
+        if has_output_failed {
+            linger(finish(send), copy(from, &mut sink())).await;
+        }
+        sleep(PLAIN_LINGER).await;
+    }
+    forwarded
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
@@ -204,7 +281,7 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{duplex, empty, sink};
+    use tokio::io::{duplex, empty};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use causeway_client::turbo::Stream;
 use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_proto::turbo::dialect::{Answer, ClientId, DERP};
 use causeway_proto::turbo::mesh::Hello;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, simplex, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy, copy_buf, simplex, sink, split};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -39,7 +39,8 @@ impl Live {
 /// A connection to a service.
 enum Service {
     Echo,
-    Socket(TcpStream, Descriptor),
+    /// A [`Channel`] duplicates the socket while it waits for the last data to be sent.
+    Socket(TcpStream, (Descriptor, Descriptor)),
 }
 
 impl Service {
@@ -47,11 +48,12 @@ impl Service {
         if place == ECHO {
             return Ok(Self::Echo);
         }
-        let descriptor = Descriptor::reserve().ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
+        let descriptors = Descriptor::reserve().zip(Descriptor::reserve());
+        let descriptors = descriptors.ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
         let socket = timeout(CONNECT_DEADLINE, TcpStream::connect(place)).await??;
         causeway_client::dialled::report(&socket);
         socket.set_nodelay(true)?;
-        Ok(Self::Socket(socket, descriptor))
+        Ok(Self::Socket(socket, descriptors))
     }
 
     /// The service sees a reset unless both directions end in order.
@@ -61,7 +63,7 @@ impl Service {
                 let (from, to) = simplex(ECHO_LEN);
                 channel.forward(from, to).await
             }
-            Self::Socket(mut socket, _descriptor) => channel.forward_socket(&mut socket).await,
+            Self::Socket(mut socket, _descriptors) => channel.forward_socket(&mut socket).await,
         }
     }
 }
@@ -152,7 +154,7 @@ impl Sessions {
                 let (from, to) = simplex(ECHO_LEN);
                 drop(join_stock(stream, tokio::io::join(from, to)).await);
             }
-            Service::Socket(mut socket, _descriptor) => {
+            Service::Socket(mut socket, _descriptors) => {
                 if join_stock(stream, &mut socket).await.is_err() {
                     drop(socket.set_zero_linger());
                 }
@@ -170,14 +172,21 @@ async fn read_name(stream: &mut Stream) -> io::Result<String> {
 
 /// Older clients take one end of a stream for both, so the service's end is the end, as with stock servers.
 pub(super) async fn join_stock(stream: impl AsyncRead + AsyncWrite, service: impl AsyncRead + AsyncWrite) -> io::Result<()> {
-    let ((mut from_client, mut to_client), (mut from_service, mut to_service)) = (split(stream), split(service));
+    let (mut from_client, mut to_client) = split(stream);
+    let (from_service, mut to_service) = split(service);
+    // Unlike `copy`, `copy_buf` does not read ahead, so a reset cannot overtake buffered data.
+    let mut from_service = BufReader::new(from_service);
     let to_service = async {
-        copy(&mut from_client, &mut to_service).await?;
-        to_service.shutdown().await?;
+        if copy(&mut from_client, &mut to_service).await.is_ok() {
+            to_service.shutdown().await?;
+        } else {
+            // A failed client fails again here. The reply of a failed service must still be forwarded.
+            copy(&mut from_client, &mut sink()).await?;
+        }
         std::future::pending().await
     };
     tokio::select! {
         ended = to_service => ended,
-        ended = copy(&mut from_service, &mut to_client) => ended.map(|_| ()),
+        ended = copy_buf(&mut from_service, &mut to_client) => ended.map(|_| ()),
     }
 }

@@ -43,6 +43,9 @@ async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<
             alice.login(&invite(&cluster, "alice", Some(&node.listeners.derp)).await?).await?;
             let (_exposed, address) = alice.start(&["expose", &service.address]).await?;
             bob.reaches(&address).await?;
+            if listening != connecting {
+                differential::complete_or_reset(&alice, &bob).await?;
+            }
             continues_after_an_upgrade(alice, bob, &service, &address).await?;
         }
     }
