@@ -100,27 +100,52 @@ fn word(text: &str, prefix: &str) -> anyhow::Result<String> {
     found.map(str::to_owned).with_context(|| format!("no {prefix} in: {text}"))
 }
 
-/// The arguments of `init` or `join` for a node on four consecutive ports.
-fn loopback_options(first_port: u16) -> String {
-    let ip = causeway_test_support::own_loopback();
-    let listeners = ["derp", "stun", "mesh", "metrics"].into_iter().zip(first_port..);
-    let sets: String = listeners.map(|(name, port)| format!(" --set {name}.listen={ip}:{port}")).collect();
-    format!("{ip} --dir node{sets}")
+/// A port that no other test uses on any address: `join` binds the wildcard.
+fn spare_port() -> anyhow::Result<u16> {
+    Ok(causeway_tests_integration::ports::spare(causeway_test_support::own_loopback())?.port())
+}
+
+/// The ports of a node on loopback.
+#[derive(Clone, Copy)]
+struct Ports {
+    derp: u16,
+    stun: u16,
+    mesh: u16,
+    metrics: u16,
+}
+
+impl Ports {
+    fn spare() -> anyhow::Result<Self> {
+        Ok(Self { derp: spare_port()?, stun: spare_port()?, mesh: spare_port()?, metrics: spare_port()? })
+    }
+
+    /// The arguments of `init` or `join` for that node.
+    fn options(self) -> String {
+        let ip = causeway_test_support::own_loopback();
+        let listeners = [("derp", self.derp), ("stun", self.stun), ("mesh", self.mesh), ("metrics", self.metrics)];
+        let sets = listeners.map(|(name, port)| format!(" --set {name}.listen={ip}:{port}")).concat();
+        format!("{ip} --dir node{sets}")
+    }
+}
+
+/// The arguments of `init` or `join` for a node on spare ports.
+fn loopback_options() -> anyhow::Result<String> {
+    Ok(Ports::spare()?.options())
 }
 
 /// The other tests of these commands need root, for their namespaces.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow::Result<()> {
     let [fra, nyc, hs] = [Shell::on_loopback()?, Shell::on_loopback()?, Shell::on_loopback()?];
-    let (first, printed) =
-        fra.start(&format!("causeway init {} --open --region fra", loopback_options(17450)), "foreground").await?;
-    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, loopback_options(17460));
+    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", loopback_options()?), "foreground").await?;
+    let ports = Ports::spare()?;
+    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, ports.options());
     let (second, _) = nyc.start(&join, VERIFIED).await?;
     fra.until("causeway status", 0, "nyc-1").await?;
 
     let link = format!("causeway link {} --no-names --dir .", word(&printed, "cwl1:")?);
     let (linked, _) = hs.start(&link, "up to date").await?;
-    hs.until("cat *.yaml", 0, "17460").await?;
+    hs.until("cat *.yaml", 0, &ports.derp.to_string()).await?;
     hs.stop(linked).await?;
     nyc.stop(second).await?;
     fra.stop(first).await

@@ -73,7 +73,7 @@ async fn a_new_url_passes_the_lockout_guard_and_the_rest_of_the_policy_stays() -
     let old = VerifyService::start(Vec::new()).await?;
     let new = VerifyService::start(Vec::new()).await?;
     let base = |service: &VerifyService| service.url.split("/verify").next().unwrap_or_default().to_owned();
-    let init = format!("causeway init {}", loopback_options(17610));
+    let init = format!("causeway init {}", loopback_options()?);
     let (node, printed) = server.start(&format!("{init} --headscale '{}'", old.url), "foreground").await?;
     let edit = "(causeway policy get; printf '[limits]\\nconnections_per_key = 9 # mine') | causeway policy apply -";
     server.run(edit, 0, "revision 2").await?;

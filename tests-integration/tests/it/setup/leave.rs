@@ -11,24 +11,24 @@ struct Server {
 }
 
 /// `fra-1`, which is the only voter for a minute, then `nyc-1` and `sin-1`.
-async fn three_servers(first_port: u16, options: &str) -> anyhow::Result<[Server; 3]> {
-    let start = async |command: &str, region: &str, port: u16| {
+async fn three_servers(options: &str) -> anyhow::Result<[Server; 3]> {
+    let start = async |command: &str, region: &str| {
         let shell = Shell::on_loopback()?;
-        let command = format!("causeway {command} {} --region {region} {options}", loopback_options(port));
+        let command = format!("causeway {command} {} --region {region} {options}", loopback_options()?);
         let (process, printed) = shell.start(&command, "foreground").await?;
         anyhow::Ok((Server { shell, command, process }, printed))
     };
-    let (fra, printed) = start("init --open", "fra", first_port).await?;
+    let (fra, printed) = start("init --open", "fra").await?;
     let join = format!("join {}", word(&printed, "cwj1:")?);
-    let (nyc, _) = start(&join, "nyc", first_port + 4).await?;
-    let (sin, _) = start(&join, "sin", first_port + 8).await?;
+    let (nyc, _) = start(&join, "nyc").await?;
+    let (sin, _) = start(&join, "sin").await?;
     fra.shell.until("causeway status", 0, "3 of 3").await?;
     Ok([fra, nyc, sin])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_and_the_only_voter_remove_themselves() -> anyhow::Result<()> {
-    let [mut fra, nyc, mut sin] = three_servers(17700, "--set raft.settle_seconds=600").await?;
+    let [mut fra, nyc, mut sin] = three_servers("--set raft.settle_seconds=600").await?;
     sin.shell.run("causeway node leave nyc-1", 4, "run the command at fra-1").await?;
     sin.shell.run("causeway node leave sin-1", 0, "has left").await?;
     tokio::time::timeout(DEADLINE, sin.process.wait()).await??;
@@ -41,7 +41,7 @@ async fn a_learner_and_the_only_voter_remove_themselves() -> anyhow::Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_voters_become_one_and_grow_again() -> anyhow::Result<()> {
-    let [fra, mut nyc, mut sin] = three_servers(17720, "--set raft.settle_seconds=5").await?;
+    let [fra, mut nyc, mut sin] = three_servers("--set raft.settle_seconds=5").await?;
     fra.shell.until(VOTERS, 0, "sin-1").await?;
     sin.shell.run("causeway node leave sin-1", 0, "has left").await?;
     fra.shell.run("causeway node leave nyc-1", 0, "has left").await?;
@@ -55,7 +55,7 @@ async fn three_voters_become_one_and_grow_again() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_leaves_while_a_third_is_down() -> anyhow::Result<()> {
-    let [fra, nyc, sin] = three_servers(17740, "--set raft.settle_seconds=5").await?;
+    let [fra, nyc, sin] = three_servers("--set raft.settle_seconds=5").await?;
     fra.shell.until(VOTERS, 0, "sin-1").await?;
     sin.shell.stop(sin.process).await?;
     fra.shell.until("causeway cluster status", 0, "no more voters may fail").await?;

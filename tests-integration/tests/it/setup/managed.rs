@@ -56,7 +56,8 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
         let proxy = axum::serve(tokio::net::TcpListener::bind(PROXY).await?, axum::Router::new().fallback(public));
 
         let fra = Shell::on_loopback()?;
-        let (node, tokens) = fra.start(&format!("causeway init {} --open", node_options("fra", 17450)), "foreground").await?;
+        let (node, tokens) =
+            fra.start(&format!("causeway init {} --open --region fra", loopback_options()?), "foreground").await?;
         let server = Server { shell, tokens, _node: node };
         let steps = async {
             server
@@ -71,10 +72,6 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
         };
         outcome.context(server.shell.run("tail log headscale.log || true", 0, "").await?)
     })
-}
-
-fn node_options(region: &str, first_port: u16) -> String {
-    format!("{} --region {region}", loopback_options(first_port))
 }
 
 impl Server {
@@ -131,7 +128,7 @@ impl Server {
 fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
     with_server(async |server, hs| {
         let nyc = Shell::on_loopback()?;
-        let join = format!("causeway join {} {}", word(&server.tokens, "cwj1:")?, node_options("nyc", 17460));
+        let join = format!("causeway join {} {} --region nyc", word(&server.tokens, "cwj1:")?, loopback_options()?);
         let _second = nyc.start(&join, VERIFIED).await?;
         hs.start(&server.link("")?, "Tailscale's public relays").await?.0.kill().await?;
         let link = "causeway link --dir .";

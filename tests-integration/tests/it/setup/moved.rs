@@ -119,15 +119,16 @@ async fn the_only_voter_and_one_of_three_return_with_a_new_address_and_region_co
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_fetches_the_new_entry_through_the_previous_one() -> anyhow::Result<()> {
+    let old = Ports::spare()?;
+    let new_port = spare_port()?;
     let [fra, hs] = [Shell::on_loopback()?, Shell::on_loopback()?];
-    let (node, printed) =
-        fra.start(&format!("causeway init {} --open --region fra", loopback_options(17680)), "foreground").await?;
+    let (node, printed) = fra.start(&format!("causeway init {} --open --region fra", old.options()), "foreground").await?;
     let sync =
         format!("CAUSEWAY_LINK_TOKEN={} causeway derpmap sync --headscale map.yaml; cat map.yaml", word(&printed, "cwl1:")?);
-    hs.run(&sync, 0, "17680").await?;
+    hs.run(&sync, 0, &old.derp.to_string()).await?;
     fra.stop(node).await?;
-    let node = start_edited(&fra, "s/:17680/:17689/").await?;
+    let node = start_edited(&fra, &format!("s/:{}/:{new_port}/", old.derp)).await?;
     fra.until("causeway status", 0, "Clients can connect to 1 of 1 relays.").await?;
-    hs.until(&sync, 0, "17689").await?;
+    hs.until(&sync, 0, &new_port.to_string()).await?;
     fra.stop(node).await
 }

@@ -12,20 +12,24 @@ use super::addresses::{point, with_dns};
 use super::link_reports::ask;
 use super::*;
 
-/// A server on four consecutive loopback ports.
+/// A server on loopback.
 struct Server {
     shell: Shell,
-    options: String,
+    ports: Ports,
     process: Option<Child>,
 }
 
 impl Server {
-    fn at(first_port: u16) -> anyhow::Result<Self> {
-        Ok(Self { shell: Shell::on_loopback()?, options: loopback_options(first_port), process: None })
+    fn new() -> anyhow::Result<Self> {
+        Self::at(Ports::spare()?)
+    }
+
+    fn at(ports: Ports) -> anyhow::Result<Self> {
+        Ok(Self { shell: Shell::on_loopback()?, ports, process: None })
     }
 
     async fn start(&mut self, command: &str) -> anyhow::Result<String> {
-        let (child, printed) = self.shell.start(&format!("causeway {command} {}", self.options), "foreground").await?;
+        let (child, printed) = self.shell.start(&format!("causeway {command} {}", self.ports.options()), "foreground").await?;
         self.process = Some(child);
         Ok(printed)
     }
@@ -37,7 +41,7 @@ impl Server {
     }
 
     async fn exits(&self, command: &str, code: i32, part: &str) -> anyhow::Result<String> {
-        self.shell.run(&format!("causeway {command} {}", self.options), code, part).await
+        self.shell.run(&format!("causeway {command} {}", self.ports.options()), code, part).await
     }
 
     async fn stop(&mut self) -> anyhow::Result<()> {
@@ -63,9 +67,9 @@ const INIT: &str = "init --open --region fra";
 const LIMIT: &str = "[nodes.nyc-1.limits]";
 
 /// fra-1, and nyc-1 with a budget in the policy; and the command that joins them.
-async fn two_servers(first_port: u16) -> anyhow::Result<(Server, Server, String)> {
-    let mut fra = Server::at(first_port)?;
-    let mut nyc = Server::at(first_port + 4)?;
+async fn two_servers() -> anyhow::Result<(Server, Server, String)> {
+    let mut fra = Server::new()?;
+    let mut nyc = Server::new()?;
     fra.start(INIT).await?;
     let join = fra.join_command().await?;
     nyc.joins(&format!("{join} --region nyc"), "nyc-1", 902).await?;
@@ -76,8 +80,8 @@ async fn two_servers(first_port: u16) -> anyhow::Result<(Server, Server, String)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> anyhow::Result<()> {
-    let (mut fra, mut nyc, join) = two_servers(17900).await?;
-    let mut sin = Server::at(17908)?;
+    let (mut fra, mut nyc, join) = two_servers().await?;
+    let mut sin = Server::new()?;
     sin.joins(&format!("{join} --region sin"), "sin-1", 903).await?;
     fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1 && causeway cluster backup saved", 0, "").await?;
     let old_pins = fra.pins().await?;
@@ -90,15 +94,15 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     let ticket = Ticket::parse(Kind::Join, &word(&join, "cwj1:")?)?;
     let wanted = Use { host: own_loopback().to_string(), region_code: "nyc".to_owned(), ..Use::default() };
     let common = Join { wanted: Some(wanted), clock_us: unix_us(SystemTime::now()), ..Join::default() };
-    let of_release_0_3 = Join { ports: vec![17904], ..common.clone() };
-    let unconfirmed = Join { derp_port: 17904, redeem: true, ..common };
+    let of_release_0_3 = Join { ports: vec![nyc.ports.derp.into()], ..common.clone() };
+    let unconfirmed = Join { derp_port: nyc.ports.derp.into(), redeem: true, ..common };
     for request in [of_release_0_3, unconfirmed] {
-        let _listener = TcpListener::bind((own_loopback(), 17904))?;
-        let answer = ask(&ticket, 17900, request::Kind::Join(request)).await?;
+        let _listener = TcpListener::bind((own_loopback(), nyc.ports.derp))?;
+        let answer = ask(&ticket, fra.ports.derp, request::Kind::Join(request)).await?;
         ensure!(answer.error.starts_with("the fleet has node nyc-1"), "{answer:?}");
     }
     // The token is redeemed, but the node cannot bind its metrics port.
-    let occupant = TcpListener::bind((own_loopback(), 17907))?;
+    let occupant = TcpListener::bind((own_loopback(), nyc.ports.metrics))?;
     nyc.exits(&format!("{join} --yes"), 1, "This machine is as it was").await?;
     drop(occupant);
     ensure!(fra.pins().await? == old_pins);
@@ -124,15 +128,15 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_runs_or_has_a_lease_stays_and_only_its_own_server_inherits() -> anyhow::Result<()> {
-    let (mut fra, mut nyc, join) = two_servers(17920).await?;
-    Server::at(17924)?.exits(&format!("{join} --yes"), 1, "which is running").await?;
+    let (mut fra, mut nyc, join) = two_servers().await?;
+    Server::at(nyc.ports)?.exits(&format!("{join} --yes"), 1, "which is running").await?;
     fra.shell.run("causeway node drain nyc-1", 0, "is drained").await?;
     nyc.wipe("node").await?;
     let refusal = nyc.exits(&format!("{join} --yes"), 1, "is in maintenance").await?;
     fra.shell.run(refusal.split('`').nth(1).context("no remedy")?, 0, "").await?;
     fra.shell.until("causeway status", 0, "matches nothing (nodes.nyc-1").await?;
 
-    let other = Server::at(17928)?;
+    let other = Server::new()?;
     other.exits(&format!("{join} --region nyc --dry-run"), 0, "nyc-2").await?;
     other.exits(&format!("{join} --region ams --dry-run"), 0, "id = 903").await?;
     other.exits(&format!("{join} --region nyc --name nyc-1 --dry-run"), 0, "usage of the former nyc-1").await?;
@@ -149,7 +153,7 @@ async fn a_member_that_runs_or_has_a_lease_stays_and_only_its_own_server_inherit
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_policy_survives_a_repeated_init_on_the_only_voter() -> anyhow::Result<()> {
-    let (mut fra, mut nyc, _) = two_servers(17940).await?;
+    let (mut fra, mut nyc, _) = two_servers().await?;
     let join = fra.join_command().await?;
     fra.wipe("node").await?;
     let recover = "run `causeway raft recover --accept-loss` on node `nyc-1`";
@@ -169,10 +173,10 @@ async fn the_policy_survives_a_repeated_init_on_the_only_voter() -> anyhow::Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_remedy_works_for_a_node_that_starts_without_its_data() -> anyhow::Result<()> {
-    for (port, voters, remedy) in [(17972, 2, "raft recover --accept-loss"), (17984, 1, "node evict")] {
-        let (mut fra, mut nyc, join) = two_servers(port).await?;
+    for (voters, remedy) in [(2, "raft recover --accept-loss"), (1, "node evict")] {
+        let (mut fra, mut nyc, join) = two_servers().await?;
         if voters == 2 {
-            let mut sin = Server::at(port + 8)?;
+            let mut sin = Server::new()?;
             sin.start(&format!("{join} --region sin")).await?;
             fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1", 0, "").await?;
             fra.shell.until("causeway node leave sin-1", 0, "").await?;
@@ -189,7 +193,7 @@ async fn the_remedy_works_for_a_node_that_starts_without_its_data() -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_server_without_its_data_loses_the_split() -> anyhow::Result<()> {
-    let (mut fra, mut nyc, _) = two_servers(17960).await?;
+    let (mut fra, mut nyc, _) = two_servers().await?;
     fra.shell.until("causeway cluster voters nyc-1", 0, "").await?;
     fra.wipe("node/data").await?;
     nyc.shell.until("causeway node evict fra-1", 0, "").await?;

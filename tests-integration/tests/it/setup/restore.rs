@@ -22,9 +22,8 @@ fn printed_command<'a>(printed: &'a str, start: &str) -> anyhow::Result<&'a str>
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() -> anyhow::Result<()> {
     let [old, new] = [Shell::on_loopback()?, Shell::on_loopback()?];
-    let port = format!("{}:17768", causeway_test_support::own_loopback());
-    let init =
-        format!("causeway init {} --open --region fra --region-id 950 --set operator.listen={port}", loopback_options(17760));
+    let port = format!("{}:{}", causeway_test_support::own_loopback(), spare_port()?);
+    let init = format!("causeway init {} --open --region fra --region-id 950 --set operator.listen={port}", loopback_options()?);
     let (node, printed) = old.start(&init, "foreground").await?;
     old.run("printf '%s\\n' 'limits.egress_bytes_per_month = \"1TB\"' [admission] | causeway policy apply --yes -", 0, "")
         .await?;
@@ -51,7 +50,7 @@ async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() 
     ] {
         new.run(&format!("{damage}; causeway init --restore bad --passphrase-file {passphrase} --dir node"), 2, cause).await?;
     }
-    new.run(&format!("{RESTORE} --set advertise.derp_port=17769 --wait 1s"), 1, "This machine is as it was").await?;
+    new.run(&format!("{RESTORE} --set advertise.derp_port={} --wait 1s", spare_port()?), 1, "This machine is as it was").await?;
     new.run("test -z \"$(find node -type f)\"", 0, "").await?;
 
     let (mut killed, _) = new.start(RESTORE, "starting the node").await?;
