@@ -128,7 +128,7 @@ impl Target {
 
     async fn rebind(&mut self, replace: bool) -> Result<(), Failure> {
         let inbound = bind(&self.peer, &self.relay, replace, true).await?;
-        self.inbound = inbound.context("another process with the same identity has taken over the address")?;
+        self.inbound.replace(inbound.context("another process with the same identity has taken over the address")?);
         Ok(())
     }
 

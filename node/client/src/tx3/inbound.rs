@@ -12,6 +12,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tokio_util::either::Either;
 
+use super::control::Control;
 use super::dial::{Dialed, Hop, Keepalive, Link, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
@@ -77,7 +78,7 @@ impl Peer {
     pub async fn bind(&self, relay: &Address) -> Result<Inbound, ConnectError> {
         let registered = Box::pin(Registered::new(self.clone(), relay.clone())).await?;
         let state = State::Registered { registered, since: Instant::now() };
-        let source = Source::Relay(Registration { relay: relay.clone(), state, failures: 0 });
+        let source = Source::Relay(Registration { relay: relay.clone(), state, failures: 0, cut_off: None });
         Ok(Inbound { peer: self.clone(), address: relay.with_digest(self.digest()), source })
     }
 
@@ -102,6 +103,15 @@ impl Inbound {
     #[must_use]
     pub const fn address(&self) -> &Address {
         &self.address
+    }
+
+    /// Continues as `next`. A registration at a relay that is cut off stays, because some addresses may name no other.
+    #[doc(hidden)]
+    pub fn replace(&mut self, next: Self) {
+        let Source::Relay(old) = std::mem::replace(self, next).source else { return };
+        if let Source::Relay(Registration { state: State::Registered { registered, .. }, .. }) = &mut self.source {
+            registered.adopt(old.state.into_cut_off().or(old.cut_off));
+        }
     }
 
     /// Waits for the next event. This method is cancel safe.
@@ -135,6 +145,8 @@ struct Registration {
     state: State,
     /// Attempts and short-lived registrations in a row.
     failures: u32,
+    /// While there is no registration: the connection to a relay that is cut off, which the next one keeps.
+    cut_off: Option<Box<Control>>,
 }
 
 enum State {
@@ -150,6 +162,15 @@ impl std::fmt::Debug for State {
             Self::Waiting(_) => "waiting",
             Self::Registering(_) => "registering",
         })
+    }
+}
+
+impl State {
+    fn into_cut_off(self) -> Option<Box<Control>> {
+        match self {
+            Self::Registered { registered, .. } => registered.into_cut_off(),
+            Self::Waiting(_) | Self::Registering(_) => None,
+        }
     }
 }
 
@@ -175,7 +196,8 @@ impl Registration {
                     self.state = State::Registering(Box::pin(Registered::new(peer.clone(), self.relay.clone())));
                 }
                 State::Registering(attempt) => match attempt.await {
-                    Ok(registered) => {
+                    Ok(mut registered) => {
+                        registered.adopt(self.cut_off.take());
                         self.state = State::Registered { registered, since: Instant::now() };
                         return Event::Regained;
                     }
@@ -192,7 +214,8 @@ impl Registration {
             LostReason::Refused(causeway_proto::tx3::RefusalCode::REPLACED) => REPLACED_PAUSE.mul_f64(jitter),
             _ => backoff(self.failures, jitter),
         };
-        self.state = State::Waiting(Box::pin(sleep(retry_in)));
+        let ended = std::mem::replace(&mut self.state, State::Waiting(Box::pin(sleep(retry_in))));
+        self.cut_off = ended.into_cut_off().or(self.cut_off.take());
         Event::Lost { why, retry_in }
     }
 }

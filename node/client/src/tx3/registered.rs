@@ -74,6 +74,20 @@ impl Registered {
         }
     }
 
+    /// Ends the registration, except at a relay that is cut off.
+    pub(super) fn into_cut_off(self) -> Option<Box<Control>> {
+        self.former.into_iter().chain([self.control]).find(|control| control.condition.is_cut_off).map(Box::new)
+    }
+
+    /// Keeps serving what [`Self::into_cut_off`] has left of an earlier registration.
+    pub(super) fn adopt(&mut self, cut_off: Option<Box<Control>>) {
+        if let Some(control) = cut_off
+            && !self.former.as_ref().is_some_and(|former| former.condition.is_cut_off)
+        {
+            self.former = Some(*control);
+        }
+    }
+
     fn move_to(&mut self, better: Control) {
         let former = std::mem::replace(&mut self.control, better);
         if let Some(relays) = self.peer.relays() {

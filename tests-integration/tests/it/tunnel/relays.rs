@@ -185,6 +185,8 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
     proxies.cut("c-1", "b-1").await;
     announces(&mut exposed, "moved to the relay").await?;
     round_trip(&mut open).await?;
+    alice.login(&invite(&cluster, "alice-again", None).await?).await?;
+    announces(&mut exposed, "your new login").await?;
     for node in ["a-1", "b-1", "c-1"] {
         User::new(cluster.dir(), &format!("guest-at-{node}"))?.reaches(&only_at(&cluster, &address, node)?).await?;
     }
