@@ -63,8 +63,21 @@ impl PolicyService {
         if ending.is_empty() {
             return None;
         }
+        // Nobody ends them if both the leader and the CLI are of 0.3.0.
+        let is_mixed = self
+            .parts
+            .status
+            .node_summaries()
+            .into_iter()
+            .filter_map(|summary| summary.node)
+            .any(|node| node.version != crate::VERSION);
+        let caveat = if is_mixed {
+            ". The nodes' releases differ, so check `causeway tunnel status` afterwards, and revoke any that is still valid"
+        } else {
+            ""
+        };
         Some(format!(
-            "an invitation ends with its network ({}): after `causeway policy undo`, it also needs `causeway tunnel extend`",
+            "an invitation ends with its network ({}): after `causeway policy undo`, it also needs `causeway tunnel extend`{caveat}",
             name_some(&ending)
         ))
     }

@@ -62,6 +62,8 @@ pub(crate) enum FleetTunnelCommand {
     },
 }
 
+const LIFETIME_MAX: Duration = Duration::from_hours(36_500 * 24);
+
 /// `None`: for ever.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lifetime(pub(crate) Option<Duration>);
@@ -71,8 +73,8 @@ fn parse_new_lifetime(text: &str) -> Result<Lifetime, &'static str> {
         return Ok(Lifetime(None));
     }
     match parse_duration(text) {
-        Ok(time) if !time.is_zero() => Ok(Lifetime(Some(time))),
-        _ => Err("expected a time from now, such as 12h or 30d, or `never`"),
+        Ok(time) if !time.is_zero() && time <= LIFETIME_MAX => Ok(Lifetime(Some(time))),
+        _ => Err("expected a time from now, such as 12h or 30d (at most 36500d), or `never`"),
     }
 }
 
