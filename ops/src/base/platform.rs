@@ -63,9 +63,11 @@ mod unix {
         (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
     }
 
-    /// The bytes available on the file system of `path`.
-    pub(crate) fn free_space(path: &Path) -> Option<u64> {
-        rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    /// The bytes available on the file system of `path`, and the size of its blocks.
+    pub(crate) fn free_space(path: &Path) -> Option<(u64, u64)> {
+        let disk = rustix::fs::statvfs(path).ok()?;
+        // ZFS and NFS report far larger blocks than a small file takes.
+        Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_frsize.min(4096)))
     }
 
     /// Opens a directory, to set its attributes.
@@ -106,7 +108,7 @@ mod windows {
         (0, 0, 0)
     }
 
-    pub(crate) const fn free_space(_: &Path) -> Option<u64> {
+    pub(crate) const fn free_space(_: &Path) -> Option<(u64, u64)> {
         None
     }
 

@@ -154,12 +154,12 @@ impl Destination {
         }
     }
 
-    /// Removes the part of a stream whose sender has ended, because nothing can resume it.
+    /// Gives up a stream whose sender has ended, because nothing can resume it.
     pub(super) fn abandon(&mut self) {
         if let Some(Incoming { sink: Sink::Files(staging), is_stream: true, .. }) = self.content.take()
             && staging.lock.reacquire()
         {
-            staging.discard();
+            staging.abandon();
         }
     }
 

@@ -13,13 +13,20 @@ use causeway_proto::transfer::offer::NAME_LEN_MAX;
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
+use super::meter::note;
 use super::notice::{Notice, Notices};
+use super::shown;
+use crate::base::output::bytes;
 use crate::base::platform;
 
 /// Ends the name of a staging directory.
 pub(super) const SUFFIX: &str = ".causeway-part";
 /// The directory in it that holds the entries.
 pub(super) const DATA: &str = "data";
+/// The file in it that a receiver locks.
+pub(super) const LOCK: &str = "lock";
+/// An empty file in it: entries may have been moved to their targets.
+pub(super) const PLACING: &str = "placing";
 /// The longest extension that a changed name keeps.
 const EXTENSION_LEN_MAX: usize = 16;
 
@@ -56,6 +63,15 @@ pub(super) fn prepare(data: &Path, manifest: &Manifest, notices: &mut Notices) -
     Ok(slots)
 }
 
+/// Removes a staging directory, except for what somebody else has put beside the entries.
+pub(super) fn remove(dir: &Path) {
+    drop(fs::remove_dir_all(dir.join(DATA)));
+    for file in [PLACING, LOCK] {
+        drop(fs::remove_file(dir.join(file)));
+    }
+    drop(fs::remove_dir(dir));
+}
+
 /// Assigns what is in `data` to the entries, and removes the rest.
 fn reuse(data: &Path, manifest: &Manifest) -> io::Result<Vec<Slot>> {
     if data.is_symlink() {
@@ -86,6 +102,14 @@ fn reuse(data: &Path, manifest: &Manifest) -> io::Result<Vec<Slot>> {
             platform::make_writable(&file, &metadata);
             slots[index] = Slot { path, kept: metadata.len().min(entry.bytes()) };
         }
+    }
+    let unwanted: u64 = found.values().filter(|found| found.is_file()).map(Metadata::len).sum();
+    if unwanted > 0 {
+        note(&format!(
+            "removing {} of an earlier download from {}: the sender does not offer those files",
+            bytes(unwanted),
+            shown(data)
+        ));
     }
     for (path, metadata) in found {
         match if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {

@@ -12,13 +12,15 @@
 //! | `destination`, `staging`, `location`, `lock` | where it goes, and where it waits until it is complete |
 //! | `salvage` | what an earlier attempt has left elsewhere |
 //! | `plan`, `access`, `obstacle` | whether each entry can be placed, and why not |
-//! | `layout`, `placement` | the local name of each entry, and its move to the destination |
+//! | `layout`, `placement`, `group` | the local name of each entry, and its move to the destination |
 //! | `notice`, `progress`, `meter` | what the user is shown |
 
 mod access;
 mod destination;
 mod exclude;
 mod finder;
+#[cfg(unix)]
+mod group;
 mod hash;
 mod layout;
 mod link;

@@ -49,6 +49,8 @@ fn place(entry: &Entry, step: &Step, staged: &Path, target: &Path) -> io::Result
         }
         _ => {}
     }
+    #[cfg(unix)]
+    super::group::inherit(staged, causeway_secret_file::atomic_file::parent(target))?;
     fs::rename(staged, target)
 }
 
@@ -60,9 +62,15 @@ pub(super) fn directories(plan: &Plan<'_>) -> Vec<(Entry, PathBuf)> {
 
 /// Sets the attributes of a directory, after the last change in it. A sticky directory is shared, and keeps its own.
 pub(super) fn finish_directory(entry: &Entry, path: &Path) -> io::Result<()> {
-    let set = platform::open_dir(path).and_then(|dir| match dir {
-        Some(dir) if !access::is_sticky(&dir.metadata()?) => set_attributes(&dir, entry),
-        _ => Ok(()),
+    let set = platform::open_dir(path).and_then(|dir| {
+        let Some(dir) = dir else { return Ok(()) };
+        let before = dir.metadata()?;
+        if !access::is_sticky(&before) {
+            set_attributes(&dir, entry)?;
+            #[cfg(unix)]
+            super::group::keep_setgid(&dir, &before)?;
+        }
+        Ok(())
     });
     ignore(io::ErrorKind::PermissionDenied, ignore(io::ErrorKind::ReadOnlyFilesystem, set))
 }

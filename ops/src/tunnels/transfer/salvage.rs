@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use causeway_proto::transfer::manifest::Entry;
 
-use super::layout::DATA;
+use super::layout::{self, DATA};
 use super::lock::Lock;
 use super::placement::modified;
 use super::plan::{Plan, Target};
@@ -46,7 +46,7 @@ impl Earlier {
     fn remove(self) {
         // Windows does not remove open files.
         drop(self.lock);
-        drop(fs::remove_dir_all(self.dir));
+        layout::remove(&self.dir);
     }
 }
 

@@ -12,7 +12,7 @@ use causeway_secret_file::atomic_file;
 use tokio::time::sleep;
 
 use super::hash::{Hash, Hasher};
-use super::layout::{self, DATA, Slot, root_name};
+use super::layout::{self, DATA, PLACING, Slot, root_name};
 use super::location::Location;
 use super::lock::Lock;
 use super::meter::note;
@@ -23,7 +23,7 @@ use super::plan::{Plan, Target, step};
 use super::progress::Progress;
 use super::salvage::{Earlier, copy_placed};
 use super::wire::{Stopped, Wire};
-use super::{CHUNK_LEN, file_failure, quic};
+use super::{CHUNK_LEN, file_failure, quic, shown};
 use crate::base::failure::Failure;
 use crate::base::output::bytes;
 use crate::base::platform;
@@ -34,9 +34,6 @@ const SYNCED_SINGLY_MAX: usize = 8;
 /// A receiver whose sender has died releases the lock within this time.
 const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
-
-/// An empty file in the staging directory: entries may have been moved to their targets.
-const PLACING: &str = "placing";
 
 const TAMPERED: &str = "another program has removed or truncated it: run the same command to get it again";
 
@@ -171,14 +168,19 @@ impl Staging {
     }
 
     fn check_space(&self, offered: u64) -> Result<(), Failure> {
-        let missing = offered.saturating_sub(self.slots.iter().map(|slot| slot.kept).sum());
-        match platform::free_space(&self.dir) {
-            Some(free) if free < missing => {
-                let why = format!("not enough disk space: {} needed, {} free", bytes(missing), bytes(free));
-                Err(self.unwritable(io::Error::new(io::ErrorKind::StorageFull, why)))
-            }
-            _ => Ok(()),
+        let Some((free, block_len)) = platform::free_space(&self.dir) else { return Ok(()) };
+        let mut missing = offered.saturating_sub(self.slots.iter().map(|slot| slot.kept).sum());
+        if missing > 0 {
+            // Each file fills its last block.
+            let slack = |len: u64| len.checked_next_multiple_of(block_len).map_or(0, |filled| filled - len);
+            let new_files = self.manifest.entries().iter().zip(&self.slots).filter(|(_, slot)| slot.kept == 0);
+            missing = missing.saturating_add(new_files.map(|(entry, _)| slack(entry.bytes())).sum());
         }
+        if free >= missing {
+            return Ok(());
+        }
+        let why = format!("not enough disk space: {} needed, {} free", bytes(missing), bytes(free));
+        Err(self.unwritable(io::Error::new(io::ErrorKind::StorageFull, why)))
     }
 
     /// Continues after what an earlier attempt has left in the next file. Adds that to `hash`, and returns its length.
@@ -288,6 +290,14 @@ impl Staging {
         Ok(())
     }
 
+    /// Ends a stream that cannot be completed. What has arrived may be the only copy, so it stays.
+    pub(super) fn abandon(self) {
+        if self.written == 0 {
+            return self.discard();
+        }
+        note(&format!("the incomplete data ({}) is kept in {}; it cannot be resumed", bytes(self.written), shown(&self.data)));
+    }
+
     fn syncs_once(&self) -> bool {
         cfg!(target_os = "linux") && self.manifest.entries().len() > SYNCED_SINGLY_MAX
     }
@@ -356,7 +366,7 @@ impl Staging {
     pub(super) fn discard(self) {
         // Windows does not remove open files.
         drop((self.open, self.lock));
-        drop(fs::remove_dir_all(&self.dir));
+        layout::remove(&self.dir);
     }
 }
 

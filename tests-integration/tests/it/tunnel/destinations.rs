@@ -77,7 +77,7 @@ impl Case<'_> {
 
     fn receive(&self, arguments: &str) -> anyhow::Result<Child> {
         let mut command = self.enter();
-        command.args(["setpriv", "--bounding-set=-all", "--inh-caps=-all"]).arg(self.user.programs.causeway());
+        command.args(["setpriv", "--groups=100", "--bounding-set=-all", "--inh-caps=-all"]).arg(self.user.programs.causeway());
         Ok(command.args(["receive", &self.code]).args(arguments.split(' ')).spawn()?)
     }
 
@@ -119,6 +119,7 @@ async fn a_directory_is_merged_wherever_it_can_be_written() -> anyhow::Result<()
         ("touch srv/data/sub srv/data/link", "received"),
         ("rm -r srv; ln -s other srv", "received"),
         ("ln -s ../../other srv/data/link", "replaced the symbolic link data/link, which pointed to ../../other"),
+        (&format!("{partial}-of-another-sender"), "removing 1.0 MB of an earlier download"),
         // As release 0.3.0 leaves it.
         (&format!("{partial}; mount --bind other srv/data"), "resumed at 1.0 MB"),
         // As a receiver leaves it that is killed while it moves the files.
@@ -141,6 +142,8 @@ async fn an_obstacle_is_refused_at_once_and_the_code_works_after_the_remedy() ->
     for (setup, code, message, remedy) in [
         ("mount --bind -o ro other srv/data", 1, "mount it read-write", "mount -o remount,bind,rw srv/data"),
         ("mount -t tmpfs -o size=1m tmpfs srv/data", 1, "not enough disk space", "mount -o remount,size=3m srv/data"),
+        // The bytes would fit, but not their blocks.
+        ("mount -t tmpfs -o size=1964k tmpfs srv/data", 1, "not enough disk space", "mount -o remount,size=3m srv/data"),
         ("mkdir srv/data/sub; mount --bind other srv/data/sub", 1, "srv/data/sub is on another mount", "umount srv/data/sub"),
         ("touch file srv/data/a; mount --bind file srv/data/a", 1, "as a mount point", "umount srv/data/a"),
         ("rmdir srv/data; chown 1 srv", 1, "cannot write to srv: Permission denied", "chmod 777 srv"),
@@ -219,5 +222,15 @@ async fn a_target_that_changes_during_the_transfer_costs_no_data() -> anyhow::Re
         case.completes(MERGE, ALL_KEPT).await?;
         case.run(ARRIVED).await?;
     }
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shared_directory_keeps_its_group_and_a_namesake_of_the_staging_directory_its_files() -> anyhow::Result<()> {
+    let Some(site) = Site::start().await? else { return Ok(()) };
+    let case = site.case("data", "chgrp 100 srv/data; chmod g+s srv/data; mkdir -p srv/data.causeway-part/mine").await?;
+    succeeded(&finished(case.receive(MERGE)?).await?)?;
+    case.run(ARRIVED).await?;
+    case.run("test -d srv/data.causeway-part/mine; ! find srv/data ! -gid 100 -o -type d ! -perm -2000 | grep .").await?;
     site.finish().await
 }

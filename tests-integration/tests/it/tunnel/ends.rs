@@ -80,6 +80,12 @@ async fn a_signal_to_a_pipeline_never_looks_like_its_end() -> anyhow::Result<()>
         failed_with(&finished(sender).await?, "not delivered")?;
         failed_with(&finished(receiver).await?, "was stopped")?;
         ensure!(std::fs::read(site.user.home.join(&name))? == b"good", "{stop:?} has replaced the file");
+        let kept = std::fs::read(site.user.home.join(format!("{name}.causeway-part/data/stdin")))?;
+        ensure!(kept == data, "the incomplete data is not kept");
+        let (mut sender, code) = site.user.start(&["send", "-"]).await?;
+        sender.stdin.take().context("piped")?.write_all(b"next").await?;
+        succeeded(&site.user.run(&["receive", &code, "--overwrite", "--to", &name], b"").await?)?;
+        ensure!(std::fs::read(site.user.home.join(&name))? == b"next", "the next stream is mixed with it");
 
         let (mut producer, mut connect) = site.pipeline(&["connect", &address])?;
         connect.stdin = producer.stdin.take();
