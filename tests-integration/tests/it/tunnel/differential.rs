@@ -242,7 +242,7 @@ async fn on_every_route(test: impl AsyncFn(Route<'_>) -> anyhow::Result<()>) -> 
         in_time(exchange(&mut bystander.0, &mut bystander.1, 1)).await?;
         wait_for("connections to close", DEADLINE, async || Ok((descriptors(&processes)? <= limit).then_some(()))).await
     };
-    try_join_all(commands.into_iter().zip(&services).map(|route| run(route))).await?;
+    try_join_all(commands.into_iter().zip(&services).map(run)).await?;
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 
@@ -250,16 +250,19 @@ async fn on_every_route(test: impl AsyncFn(Route<'_>) -> anyhow::Result<()>) -> 
 async fn a_connection_ends_as_it_does_directly() -> anyhow::Result<()> {
     on_every_route(async |Route { user, connect, entry, service }| {
         for script in scripts()? {
-            let mut expected = script.on_sockets(service.local_addr()?, service).await?;
-            ensure!(
-                expected == Observed { len: script.reply_len, is_clean: !script.resets },
-                "directly {expected:?}: {script:?}"
-            );
-            let observed = script.on_sockets(entry, service).await?;
-            ensure!(observed == expected, "with --listen {observed:?}: {script:?}");
+            let direct = script.on_sockets(service.local_addr()?, service).await?;
+            let tunnelled = script.on_sockets(entry, service).await?;
+            // Closing with unread input sends a reset, which destroys the FIN if the kernel is still pacing that.
+            let may_end_either_way = script.observer == Observer::Uploads && !script.resets;
+            for observed in [&direct, &tunnelled] {
+                ensure!(
+                    observed.len == script.reply_len && (may_end_either_way || observed.is_clean != script.resets),
+                    "directly {direct:?}, with --listen {tunnelled:?}: {script:?}"
+                );
+            }
             if script.service_closes {
                 // The exit code covers both directions.
-                expected.is_clean &= script.observer != Observer::Uploads;
+                let expected = Observed { is_clean: direct.is_clean && script.observer != Observer::Uploads, ..direct };
                 let observed = script.on_stdio(user.spawn(connect)?, service).await?;
                 ensure!(observed == expected, "on standard output {observed:?}: {script:?}");
             }
@@ -325,6 +328,31 @@ async fn a_plain_stream_forwards_an_early_reply() -> anyhow::Result<()> {
     peer.write_all(b"unread").await?;
     let (forwarded, observed) = tokio::join!(Channel::Plain(stream).forward_socket(&mut socket), observe(peer, false));
     ensure!(forwarded.is_err() && observed?.len == 1000);
+    Ok(())
+}
+
+/// A write sees the reset first, after which the socket reads the same with and without a FIN.
+#[tokio::test]
+async fn an_early_reply_ends_cleanly_only_if_a_fin_preceded_the_reset() -> anyhow::Result<()> {
+    let service = TcpListener::bind(ANY_PORT).await?;
+    for resets in [false, true] {
+        let (mut socket, served) = open(service.local_addr()?, &service).await?;
+        socket.write_all(b"unread").await?;
+        reply_and_leave(served, 1000, resets).await?;
+        socket.ready(Interest::ERROR).await?;
+        let (stream, mut peer) = duplex(CHUNK_LEN);
+        FrameWriter::new(&mut peer).send(Frame::Data(b"more")).await?;
+        let receiving = async {
+            let mut frames = FrameReader::new(peer);
+            ensure!(frames.next().await? == Frame::Data(&data(1000)));
+            ensure!(resets || frames.next().await? == Frame::End);
+            ensure!(frames.next().await.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset));
+            Ok(())
+        };
+        let (forwarded, received) = tokio::join!(Channel::Checked(stream).forward_socket(&mut socket), in_time(receiving));
+        received?;
+        ensure!(forwarded.is_err());
+    }
     Ok(())
 }
 
