@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::mailbox::{Farewell, MailboxReceiver, Outgoing};
+use super::metrics::ControlEnd;
 use super::overview::Updates;
 use crate::dataplane::transport::Transport;
 
@@ -22,40 +23,6 @@ const QUIET_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes read at once. Nobody has much to say here.
 const READ_LEN: usize = 256;
-
-/// How a control stream ended; each is a value of a metric's label.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ControlEnd {
-    /// The target closed it.
-    Closed,
-    /// The target said something that its dialect does not have.
-    Spoke,
-    /// It does not answer.
-    Silent,
-    /// It does not read.
-    Stalled,
-    /// The connection broke.
-    Io,
-    /// We said farewell.
-    Farewell(Farewell),
-}
-
-impl ControlEnd {
-    pub(super) const fn label(self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Spoke => "spoke",
-            Self::Silent => "silent",
-            Self::Stalled => "stalled",
-            Self::Io => "io",
-            Self::Farewell(Farewell::Replaced) => "replaced",
-            Self::Farewell(Farewell::NotAllowed) => "not_allowed",
-            Self::Farewell(Farewell::Revoked | Farewell::Disabled) => "revoked",
-            Self::Farewell(Farewell::Kicked) => "kicked",
-            Self::Farewell(Farewell::GoAway(_)) => "go_away",
-        }
-    }
-}
 
 /// Closes a stream whose target is not registered; in our dialect with the reason.
 pub(super) async fn refuse(mut tls: Box<TlsStream<Transport>>, dialect: Dialect, code: RefusalCode) {

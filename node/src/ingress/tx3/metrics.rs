@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::control::ControlEnd;
+use super::mailbox::Farewell;
 use super::rules::Refusal;
 use super::splice::Parted;
 use crate::dataplane::limits::connections;
@@ -80,6 +80,40 @@ impl Refused {
             Self::Unreachable => "node_unreachable",
             Self::Elsewhere => "elsewhere",
             Self::Ending => "ending",
+        }
+    }
+}
+
+/// How a control stream ended; each is a value of a metric's label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ControlEnd {
+    /// The target closed it.
+    Closed,
+    /// The target said something that its dialect does not have.
+    Spoke,
+    /// It does not answer.
+    Silent,
+    /// It does not read.
+    Stalled,
+    /// The connection broke.
+    Io,
+    /// We said farewell.
+    Farewell(Farewell),
+}
+
+impl ControlEnd {
+    pub(super) const fn label(self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Spoke => "spoke",
+            Self::Silent => "silent",
+            Self::Stalled => "stalled",
+            Self::Io => "io",
+            Self::Farewell(Farewell::Replaced) => "replaced",
+            Self::Farewell(Farewell::NotAllowed) => "not_allowed",
+            Self::Farewell(Farewell::Revoked | Farewell::Disabled) => "revoked",
+            Self::Farewell(Farewell::Kicked) => "kicked",
+            Self::Farewell(Farewell::GoAway(_)) => "go_away",
         }
     }
 }

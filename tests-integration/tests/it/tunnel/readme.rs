@@ -57,10 +57,12 @@ impl<'a> Terminal<'a> {
         }
     }
 
-    /// Types the README's line that begins with `start`, with `values` for its placeholders.
+    /// Types the line of the README's section on tunnels that begins with `start`, with `values` for its placeholders.
     fn types(&self, start: &str, values: &[(&str, &str)]) -> anyhow::Result<Child> {
         let readme = causeway_test_support::document("README.md");
-        let line = readme.lines().find(|line| line.starts_with(start)).with_context(|| format!("the README has no `{start}`"))?;
+        let (_, section) = readme.split_once("## Tunnels and files").context("the README has no section on tunnels")?;
+        let line =
+            section.lines().find(|line| line.starts_with(start)).with_context(|| format!("the README has no `{start}`"))?;
         let line = values.iter().fold(line.to_owned(), |line, (placeholder, value)| line.replacen(placeholder, value, 1));
         Ok(self.user.prepare(self.host.command("sh")).args(["-c", &format!("exec {line}")]).spawn()?)
     }
