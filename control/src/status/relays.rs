@@ -34,6 +34,13 @@ impl Status {
         relays.iter().map(|relay| (relay.node, condition(relay))).collect()
     }
 
+    /// Whether this node is known to have every committed change, such as a new or extended invitation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.fleet.is_caught_up()
+    }
+
     fn can_dial(&self, from: &Evidence, to: &Evidence) -> bool {
         if from.node == to.node || from.reach == Reach::Down || to.reach == Reach::Down {
             false

@@ -67,6 +67,9 @@ impl RefusalCode {
     /// Its network has reached its `connections` limit. On the wire this follows [`Self::FULL`], which earlier releases know.
     #[doc(hidden)]
     pub const NETWORK_FULL: Self = Self(9);
+    /// As [`Self::CREDENTIAL_REJECTED`], from a relay whose list of invitations may be outdated. A retry may succeed.
+    #[doc(hidden)]
+    pub const UNCONFIRMED: Self = Self(10);
 }
 
 impl std::fmt::Display for RefusalCode {
@@ -79,6 +82,9 @@ impl std::fmt::Display for RefusalCode {
             Self::ENDING => "the relay is draining or shutting down",
             Self::REPLACED => "another target has registered with the same certificate",
             Self::CREDENTIAL_REJECTED => "the invitation or token is invalid, expired or revoked, or its network was removed",
+            Self::UNCONFIRMED => {
+                "the invitation seems invalid, expired or revoked, but the relay cannot confirm that with its fleet"
+            }
             Self::DISABLED => "the operator has disabled tunnels",
             Self::CREDENTIAL_REQUIRED => "the relay requires an invitation",
             Self(code) => return write!(f, "reason {code}"),

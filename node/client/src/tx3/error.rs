@@ -152,7 +152,7 @@ impl ConnectError {
             Self::Transport(_) | Self::Tls { .. } => 2,
             Self::CutOff { .. } => 3,
             Self::Closed { .. } => 4,
-            Self::NotServed { .. } => 5,
+            Self::NotServed { .. } | Self::Refused { code: RefusalCode::UNCONFIRMED, .. } => 5,
             Self::WrongPeer(_) | Self::NoService | Self::Refused { .. } => 6,
             _ => 1,
         }

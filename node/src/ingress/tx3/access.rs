@@ -73,6 +73,8 @@ struct Policy {
     settings: AccessSettings,
     allow: Admitted,
     invitations: Invitations,
+    /// The node may have missed changes of the invitations.
+    is_stale: bool,
 }
 
 impl Policy {
@@ -84,6 +86,7 @@ impl Policy {
             (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains_key(&hash) => Ok(()),
             (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
             (Grant::Invitation(_), Invitations::Disabled) => Err(Refused::Disabled),
+            (Grant::Invitation(_), _) if self.is_stale => Err(Refused::Unconfirmed),
             (Grant::Invitation(_), _) => Err(Refused::Credential),
         }
     }
@@ -128,7 +131,7 @@ pub(super) struct Access(watch::Sender<Policy>);
 
 impl Access {
     pub(super) fn new(settings: AccessSettings, allow: Admitted) -> Self {
-        Self(watch::Sender::new(Policy { settings, allow, invitations: Invitations::Unknown }))
+        Self(watch::Sender::new(Policy { settings, allow, invitations: Invitations::Unknown, is_stale: false }))
     }
 
     pub(super) fn reload(&self, settings: AccessSettings, allow: Admitted) {
@@ -161,6 +164,10 @@ impl Access {
             .map(|(name, invited)| (invited.hash, Invitation { name, expires_at_us: invited.expires_at_us }));
         let new = if enabled { Invitations::Enabled(by_hash.collect()) } else { Invitations::Disabled };
         self.0.send_if_modified(|policy| std::mem::replace(&mut policy.invitations, new) != policy.invitations);
+    }
+
+    pub(super) fn set_stale(&self, is_stale: bool) {
+        self.0.send_if_modified(|policy| std::mem::replace(&mut policy.is_stale, is_stale) != is_stale);
     }
 
     /// Whether anybody could use the relay on the DERP port.

@@ -160,6 +160,7 @@ async fn follow_nodes(relay: &Relay, nodes: watch::Receiver<Arc<NodeSet>>, statu
         relay.access.until_on_derp_port().await;
         let conditions = status.relay_conditions();
         let overview = Overview::new(status.own(), &nodes.borrow(), &conditions);
+        relay.access.set_stale(conditions.len() > 1 && !status.is_caught_up());
         relay.overview.send_if_modified(|known| std::mem::replace(known, overview) != *known);
         sleep(OVERVIEW_INTERVAL).await;
     }

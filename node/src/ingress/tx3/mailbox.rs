@@ -20,6 +20,8 @@ pub(super) enum Farewell {
     NotAllowed,
     /// Its invitation or token is no longer valid.
     Revoked,
+    /// Its invitation has expired here, but may have been extended.
+    Unconfirmed,
     /// Tunnels are disabled.
     Disabled,
     /// An operator sent the target away.
@@ -33,6 +35,7 @@ impl Farewell {
         match self {
             Self::Replaced => Record::Refused(RefusalCode::REPLACED),
             Self::NotAllowed => Record::Refused(RefusalCode::NOT_ALLOWED),
+            Self::Unconfirmed => Record::Refused(RefusalCode::UNCONFIRMED),
             Self::Revoked => Record::Refused(RefusalCode::CREDENTIAL_REJECTED),
             Self::Disabled => Record::Refused(RefusalCode::DISABLED),
             Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator disconnected this target".to_owned() },

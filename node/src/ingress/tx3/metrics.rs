@@ -31,6 +31,8 @@ pub(super) enum Refused {
     NotAllowed,
     /// The target's invitation or token is not valid.
     Credential,
+    /// The invitation is not valid here, but this node may have missed its creation or extension.
+    Unconfirmed,
     /// The target has none, and needs one.
     NoCredential,
     /// The target has an invitation, but tunnels are disabled.
@@ -67,7 +69,7 @@ impl Refused {
             Self::TlsFailed => "tls_failed",
             Self::TlsTimeout => "tls_timeout",
             Self::NotAllowed => "not_allowed",
-            Self::Credential | Self::Disabled => "credential",
+            Self::Credential | Self::Unconfirmed | Self::Disabled => "credential",
             Self::NoCredential => "no_credential",
             Self::PrivateTarget => "private_target",
             Self::Rule(Refusal::Targets) => "targets",
@@ -111,7 +113,7 @@ impl ControlEnd {
             Self::Io => "io",
             Self::Farewell(Farewell::Replaced) => "replaced",
             Self::Farewell(Farewell::NotAllowed) => "not_allowed",
-            Self::Farewell(Farewell::Revoked | Farewell::Disabled) => "revoked",
+            Self::Farewell(Farewell::Revoked | Farewell::Unconfirmed | Farewell::Disabled) => "revoked",
             Self::Farewell(Farewell::Kicked) => "kicked",
             Self::Farewell(Farewell::GoAway(_)) => "go_away",
         }

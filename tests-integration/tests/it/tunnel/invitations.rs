@@ -159,3 +159,21 @@ async fn it_ends_if_only_the_node_or_the_cli_is_new() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_that_has_missed_an_invitation_does_not_end_its_service() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, 1, &[]).await?;
+    let service = Service::start().await?;
+    let earlier = User::new(cluster.dir(), "earlier")?;
+    earlier.login(&invite(&cluster, "earlier", Some(&cluster.node("c-1").listeners.derp)).await?).await?;
+    cluster.stop("c-1").await?;
+    let (user, _) = carol(&cluster, "--expires=30d").await?;
+    cluster.kill("a-1").await?;
+    cluster.kill("b-1").await?;
+    cluster.start_node("c-1").await?;
+    let mut exposed = user.spawn(&["expose", &service.address])?;
+    announces(&mut exposed, "cannot confirm").await?;
+    cluster.start_node("a-1").await?;
+    let (_exposed, address) = started(exposed).await?;
+    user.reaches(&address).await
+}

@@ -150,6 +150,7 @@ const fn refusal_code(why: Refused) -> RefusalCode {
     match why {
         Refused::NotAllowed => RefusalCode::NOT_ALLOWED,
         Refused::Credential => RefusalCode::CREDENTIAL_REJECTED,
+        Refused::Unconfirmed => RefusalCode::UNCONFIRMED,
         Refused::NoCredential => RefusalCode::CREDENTIAL_REQUIRED,
         Refused::Disabled => RefusalCode::DISABLED,
         Refused::NetworkFull => RefusalCode::NETWORK_FULL,
@@ -196,6 +197,7 @@ impl Registered {
         let watching = async {
             mailbox.close(match relay.access.withdrawn(target, *grant).await {
                 Refused::Credential => Farewell::Revoked,
+                Refused::Unconfirmed => Farewell::Unconfirmed,
                 Refused::Disabled => Farewell::Disabled,
                 _ => Farewell::NotAllowed,
             });
