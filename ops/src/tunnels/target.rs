@@ -77,7 +77,7 @@ pub(crate) fn failed(error: &ConnectError) -> Failure {
 
 /// Connects to the service that is being exposed.
 pub(crate) async fn connect_service(place: &str) -> io::Result<TcpStream> {
-    timeout(SERVICE_TIMEOUT, TcpStream::connect(place)).await?
+    timeout(SERVICE_TIMEOUT, causeway_client::tunnel::connect_service(place)).await?
 }
 
 /// A registration at a relay.

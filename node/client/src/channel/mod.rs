@@ -1,5 +1,6 @@
 //! Forwards between a tunnel stream and a local connection. Success means that every byte has arrived, in both directions.
 
+pub(crate) mod connect;
 pub(crate) mod frames;
 mod socket;
 

@@ -9,4 +9,6 @@ pub use host::{Accepted, Host};
 pub use protocol::SESSION_ALPN;
 
 pub use crate::channel::Channel;
+#[doc(hidden)]
+pub use crate::channel::connect::connect_service;
 pub use crate::channel::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, PeerReset};

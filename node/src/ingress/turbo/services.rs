@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_client::tunnel::Channel;
+use causeway_client::tunnel::{Channel, connect_service};
 use causeway_client::turbo::Stream;
 use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_proto::turbo::dialect::{Answer, ClientId, DERP};
@@ -50,7 +50,7 @@ impl Service {
         }
         let descriptors = Descriptor::reserve().zip(Descriptor::reserve());
         let descriptors = descriptors.ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
-        let socket = timeout(CONNECT_DEADLINE, TcpStream::connect(place)).await??;
+        let socket = timeout(CONNECT_DEADLINE, connect_service(place)).await??;
         causeway_client::dialled::report(&socket);
         socket.set_nodelay(true)?;
         Ok(Self::Socket(socket, descriptors))
