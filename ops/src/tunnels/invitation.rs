@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::session::{Limits, retry};
-use causeway_client::tx3::{Framing, Identity, Options, Peer, Relays};
+use causeway_client::tx3::{ConnectError, Framing, Identity, Options, Peer, Relays};
 use causeway_proto::tunnel::ticket::Ticket;
+use causeway_proto::tx3::RefusalCode;
 use zeroize::Zeroizing;
 
 use super::target::{failed, options};
@@ -26,5 +27,12 @@ pub(super) async fn check(invitation: &Ticket, relays: &Arc<Relays>) -> Result<(
     let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
     let peer = peer.with_options(invited(invitation, Arc::clone(relays))?);
     let limits = Limits::at_first(Duration::ZERO);
-    retry(|| peer.bind(invitation.address()), |error| limits.after(error)).await.map(drop).map_err(|error| failed(&error))
+    let attempt = || async {
+        match peer.bind(invitation.address()).await {
+            // The relay checks the invitation before that limit, which the user's own service may have reached.
+            Ok(_) | Err(ConnectError::Refused { code: RefusalCode::NETWORK_FULL, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    };
+    retry(attempt, |error| limits.after(error)).await.map_err(|error| failed(&error))
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note, timestamp};
 use crate::cli::args::FleetTunnelCommand;
+use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::operate::invitations::{extend, in_network, invite, relay_digest, stored_name};
 use crate::operate::relay_key;
@@ -53,6 +54,7 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
                 Some(at) => format!("the invitation {name} expires at {} UTC", timestamp(at)),
                 None => format!("the invitation {name} never expires"),
             };
+            warn_of_absent_nodes(operator).await;
             return Ok(output.one(&Extended { name, expires_at_us }, || done)?);
         }
         FleetTunnelCommand::Status => return status::print(operator.tunnels(true).await?, output),
@@ -74,6 +76,18 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             (operator.change_tunnels(Action::Revoke(name)).await?, done)
         }
     };
+    warn_of_absent_nodes(operator).await;
     let TunnelStatus { enabled, invitations, .. } = status;
     Ok(output.one(&StatusView { enabled, invitations }, || done)?)
+}
+
+/// A node that is cut off keeps serving with the invitations that it knows.
+async fn warn_of_absent_nodes(operator: &Operator) {
+    let Ok(TunnelStatus { active: Some(active), .. }) = operator.tunnels(true).await else { return };
+    if !active.unanswered.is_empty() {
+        note(&format!(
+            "warning: these nodes do not answer, and may not apply this change until they reconnect to the fleet: {}",
+            active.unanswered.join(", ")
+        ));
+    }
 }

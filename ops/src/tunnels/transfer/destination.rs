@@ -11,6 +11,7 @@ use causeway_secret_file::atomic_file;
 use sha2::{Digest, Sha256};
 
 use super::hash::{Hash, Hasher};
+use super::meter::note;
 use super::notice::{Notice, Notices, Stored};
 use super::obstacle::Cause;
 use super::plan::{Target, step};
@@ -19,6 +20,7 @@ use super::staging::{Request, Staging};
 use super::wire::{Stopped, Wire};
 use super::{STDIO, and_more, file_failure, shown};
 use crate::base::failure::Failure;
+use crate::base::output::bytes;
 use crate::base::output::one_line;
 
 /// A complete transfer, after where it is. Set even if the sender has not heard so.
@@ -235,6 +237,9 @@ impl Incoming {
 
     /// Starts again at offset 0, because what has arrived is not the start of what the sender has.
     pub(super) fn restart(&mut self) -> Result<(), Failure> {
+        if self.is_stream && matches!(self.sink, Sink::Files(_)) {
+            note(&format!("replacing {} of an earlier download of {}: this stream differs", bytes(self.len), self.name));
+        }
         (self.len, self.hash) = (0, Hasher::default());
         self.sink.files()?.rewind()
     }

@@ -84,7 +84,8 @@ async fn a_signal_to_a_pipeline_never_looks_like_its_end() -> anyhow::Result<()>
         ensure!(kept == data, "the incomplete data is not kept");
         let (mut sender, code) = site.user.start(&["send", "-"]).await?;
         sender.stdin.take().context("piped")?.write_all(b"next").await?;
-        succeeded(&site.user.run(&["receive", &code, "--overwrite", "--to", &name], b"").await?)?;
+        let output = site.user.run(&["receive", &code, "--overwrite", "--to", &name], b"").await?;
+        ensure!(output.status.success() && errors(&output).contains("of an earlier download"), "{output:?}");
         ensure!(std::fs::read(site.user.home.join(&name))? == b"next", "the next stream is mixed with it");
 
         let (mut producer, mut connect) = site.pipeline(&["connect", &address])?;

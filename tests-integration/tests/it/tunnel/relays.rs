@@ -194,6 +194,10 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
     let relay = cluster.node("b-1").listeners.derp.replace(':', "+");
     failed_with(&bob.run(&["receive", &code, "--relay", &relay], b"").await?, "is cut off")?;
 
+    invite(&cluster, "unused", None).await?;
+    let revoked = cluster.causeway("a-1", &["tunnel", "revoke", "unused"]).await?;
+    ensure!(revoked.status.success() && errors(&revoked).contains("until they reconnect to the fleet: b-1"), "{revoked:?}");
+
     // Now no relay is better than another, and a new address has to lead to the right one.
     proxies.cut("a-1", "c-1").await;
     announces(&mut exposed, "(or they are down); no better relay").await?;
@@ -211,6 +215,7 @@ async fn errors_name_the_limit_of_a_network_and_the_flag_of_receive() -> anyhow:
     let alice = invited_at(&cluster, "alice", "a-1").await?;
     let (_sender, code) = alice.start(&["send", "file"]).await?;
     failed_with(&alice.run(&["send", "file"], b"").await?, "your network has reached its `connections` limit")?;
+    alice.login(&invite(&cluster, "alice-again", None).await?).await?;
 
     let down = causeway_tests_integration::ports::spare(Ipv4Addr::LOCALHOST)?.to_string().replace(':', "+");
     let code = Code::parse(&code)?.with_relays(vec![down.parse()?]).context("a code")?.expose_text();
