@@ -63,7 +63,7 @@ pub(crate) fn failed(error: &ConnectError) -> Failure {
         ConnectError::NoService => Failure::NotFound(text),
         ConnectError::WrongPeer(_) | ConnectError::Settings(_) => Failure::Failed(anyhow::anyhow!(text)),
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REJECTED, .. } => {
-            Failure::Failed(anyhow::anyhow!("{text}: ask the relay's operator for a new one"))
+            Failure::Failed(anyhow::anyhow!("{text}: ask the relay's operator for a new one, or to extend an expired invitation"))
         }
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REQUIRED, .. } => {
             Failure::Usage(format!("{text}: ask the relay's operator for one, and run `causeway login`"))
