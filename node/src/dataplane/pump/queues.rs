@@ -131,7 +131,6 @@ struct Queues<C, P> {
 }
 
 impl<C, P: Parcel> Queues<C, P> {
-    #[inline(always)]
     fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
         self.bytes += waiting.cost();
         self.held += waiting.held();

@@ -56,7 +56,6 @@ impl<P: Parcel> Flows<P> {
     }
 
     /// A new flow gets room for the `followers` of its first packet.
-    #[inline(always)]
     pub(super) fn push(&mut self, waiting: Waiting<P>, followers: usize) {
         self.len += 1;
         self.slots += slots(waiting.packet.payload().len());
@@ -99,7 +98,6 @@ impl<P: Parcel> Flows<P> {
         self.take(at)
     }
 
-    #[inline(always)]
     fn take(&mut self, at: usize) -> Option<Waiting<P>> {
         let flow = &mut self.turns[at];
         let waiting = flow.packets.pop_front()?;
