@@ -44,6 +44,8 @@ const RESPONSE: f64 = 0.9;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
+/// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
+const PAUSE_GROWTH_MAX: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
@@ -177,7 +179,20 @@ impl Backlog {
         let Some(ping) = position.and_then(|position| self.unanswered.drain(..=position).next_back()) else { return };
         let round_trip = now.saturating_duration_since(ping.sent_at);
         let in_flight = self.packets - ping.packets;
-        (self.answered_at, self.base, self.recent_peak) = (now, self.base.min(round_trip), self.recent_peak.max(round_trip));
+        self.answered_at = now;
+        self.base = self.base.min(round_trip);
+        // An earlier ping cannot show the effect of the last signal.
+        if ping.sent_at >= self.hold_until {
+            self.recent_peak = self.recent_peak.max(round_trip);
+        }
+        if let Some((_, end)) = &mut self.pause
+            && now < *end
+            && round_trip > self.peak.mul_f64(PAUSE_GROWTH_MAX)
+        {
+            *end = now;
+            self.hold_until = ping.sent_at;
+            self.drops = DROPS_MAX;
+        }
         self.rate.update(ping, now);
         tracing::trace!(?round_trip, base = ?self.base, in_flight, attempts = self.attempts, "measured a backlog");
         // A longer path needs a longer queue to stay busy after a drop.

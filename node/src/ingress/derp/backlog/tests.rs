@@ -163,3 +163,10 @@ fn a_path_that_becomes_longer_stays_in_use() {
     let outcome = simulate(4, 0, |ms| if ms < 20_000 { LINK } else { Link { base_ms: 120, ..LINK } });
     assert!(outcome.share > 0.7, "{outcome:?}");
 }
+
+#[test]
+fn many_flows_on_a_slow_link_do_not_pass_for_unresponsive() {
+    let outcome =
+        simulate(8, 0, |ms| if ms < 20_000 { LINK } else { Link { packets: usize::from(ms.is_multiple_of(2)), ..LINK } });
+    assert!(outcome.share > 0.85 && outcome.median_queue_ms < 100, "{outcome:?}");
+}
