@@ -13,6 +13,7 @@ pub mod queues;
 pub mod reader;
 pub(crate) mod tcp_info;
 pub(crate) mod wake;
+pub(crate) mod wireguard;
 pub mod writer;
 
 use tokio::runtime::Handle;

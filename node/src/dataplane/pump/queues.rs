@@ -7,6 +7,7 @@ mod budget;
 mod codel;
 mod flows;
 mod pause;
+mod state;
 mod waiting;
 
 use std::collections::VecDeque;
@@ -19,7 +20,6 @@ use causeway_proto::packet::{Class, RoutedPacket};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::pacer::{Pacer, slots};
 use super::{buffers, wake};
 use crate::dataplane::forward::accounting::{Accounting, Neighbour, Tally};
 use crate::dataplane::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
@@ -27,6 +27,7 @@ use crate::dataplane::limits::config::Limits;
 pub use crate::dataplane::limits::config::{CLIENT_QUEUE_BYTES, MEMORY_BUDGET_BYTES};
 pub use budget::MemoryBudget;
 use flows::Flows;
+use state::Queues;
 pub use waiting::Parcel;
 use waiting::Waiting;
 
@@ -66,11 +67,6 @@ impl QueueLimits {
 /// needs no copy. Further packets wait longer, so small ones are copied to avoid pinning whole chunks.
 const UNCOPIED_MAX: usize = 32;
 
-/// WireGuard data of about a full MTU. Keystrokes, acknowledgements and audio are smaller.
-pub(crate) fn is_bulk(payload: &[u8]) -> bool {
-    (1_200..=9_000).contains(&payload.len()) && payload.starts_with(&[4, 0, 0, 0])
-}
-
 /// The state that the queues of all connections share.
 #[derive(Clone, Debug)]
 pub struct PumpShared {
@@ -103,88 +99,6 @@ pub enum ControlRefused {
     /// The connection was already closed.
     #[error("the connection is closed")]
     Closed,
-}
-
-struct Queues<C, P> {
-    control: VecDeque<C>,
-    pong: Option<[u8; 8]>,
-    liveness: VecDeque<Waiting<P>>,
-    data: Flows<P>,
-    /// The cost of both packet queues, which [`QueueLimits::bytes`] bounds.
-    bytes: usize,
-    /// The memory that their packets pin.
-    held: usize,
-    /// How many of their packets are slices of read chunks.
-    uncopied: usize,
-    pacer: Pacer,
-    /// How long the first data packet of the last batch had waited.
-    last_wait: Duration,
-    control_max: usize,
-    writer_sleeps: bool,
-    /// The pacer is holding packets back, and the writer has set a timer for them.
-    paces: bool,
-    drops_next_bulk: bool,
-    /// Packets are held, but control frames are still written.
-    paused: bool,
-    finishing: bool,
-    closed: bool,
-}
-
-impl<C, P: Parcel> Queues<C, P> {
-    fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
-        self.bytes += waiting.cost();
-        self.held += waiting.held();
-        self.uncopied += usize::from(!waiting.copied);
-        match waiting.packet.payload().class() {
-            Class::Liveness => self.liveness.push_back(waiting),
-            Class::Data => self.data.push(waiting, followers),
-        }
-    }
-
-    fn left(&mut self, waiting: &Waiting<P>) {
-        self.bytes -= waiting.cost();
-        self.held -= waiting.held();
-        self.uncopied -= usize::from(!waiting.copied);
-    }
-
-    /// Moves liveness packets to `batch` until their cost reaches `budget`; the last may exceed it. Returns their cost.
-    fn pop_liveness(&mut self, budget: usize, batch: &mut Batch<C, P>) -> usize {
-        let mut taken = 0;
-        while taken < budget
-            && let Some(waiting) = self.liveness.pop_front()
-        {
-            self.left(&waiting);
-            taken += batch.add(waiting);
-        }
-        taken
-    }
-
-    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that it drops to `dropped`.
-    fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Tally) {
-        if self.data.is_empty() || budget == 0 {
-            return;
-        }
-        let now = wake::clock();
-        let allowed = self.pacer.allows(self.data.slots(), round_trip, now);
-        let (mut taken, mut used) = (0, 0.0);
-        batch.packets.reserve(self.data.len().min(UNCOPIED_MAX));
-        while taken < budget
-            && used < allowed
-            && let Some((waiting, drops)) = self.data.pop(round_trip, now)
-        {
-            self.left(&waiting);
-            if drops || (self.drops_next_bulk && is_bulk(waiting.packet.payload())) {
-                self.drops_next_bulk = false;
-                dropped.add(waiting.packet.payload());
-                continue;
-            }
-            batch.waited.get_or_insert_with(|| now.saturating_duration_since(waiting.since));
-            used += slots(waiting.packet.payload().len());
-            taken += batch.add(waiting);
-        }
-        self.pacer.sent(used);
-        self.paces = used >= allowed && !self.data.is_empty();
-    }
 }
 
 /// The queues of one connection. `C` is its kind of control frame, `P` its kind of packet.
@@ -269,24 +183,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     /// Empty queues of a connection to `to`.
     #[must_use]
     pub fn new(limits: QueueLimits, to: Neighbour, shared: PumpShared) -> Self {
-        let queues = Queues {
-            control: VecDeque::new(),
-            pong: None,
-            liveness: VecDeque::new(),
-            data: Flows::new(),
-            bytes: 0,
-            held: 0,
-            uncopied: 0,
-            pacer: Pacer::default(),
-            last_wait: Duration::ZERO,
-            control_max: limits.control,
-            writer_sleeps: false,
-            paces: false,
-            drops_next_bulk: false,
-            paused: false,
-            finishing: false,
-            closed: false,
-        };
+        let queues = Queues::new(limits.control);
         let (blocked, stalled) = (AtomicBool::new(false), AtomicBool::new(false));
         let (queues, wakes, round_trip_us) = (Mutex::new(queues), Arc::default(), AtomicU32::new(0));
         Self { queues, wakes, blocked, stalled, round_trip_us, drops: DropCounts::default(), limits, to, shared }

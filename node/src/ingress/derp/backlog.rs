@@ -47,6 +47,12 @@ const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
 /// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
 const PAUSE_GROWTH_MAX: f64 = 1.5;
 
+/// A transfer that has its link to itself keeps its rate for as long as there is a queue. If a signal leaves the delay, and less than
+/// this share of the rate for `SHARED_AFTER`, other traffic has taken the difference. Further drops would starve the transfer.
+const SHARED_RATE: f64 = 0.85;
+const SHARED_AFTER: Duration = Duration::from_secs(1);
+const SHARED_PAUSE: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy, Debug)]
 struct Ping {
     payload: [u8; 8],
@@ -102,8 +108,10 @@ pub(super) struct Backlog {
     answered_at: Instant,
     /// The RTT without a queue.
     base: Duration,
-    /// When the first of the latest run of late pings was sent.
-    late_since: Option<Instant>,
+    /// The first of the latest run of late pings.
+    first_late: Option<Ping>,
+    /// The most packets per second at any signal since the delay began.
+    signalled_rate: f64,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -119,7 +127,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(standing_min: Duration, now: Instant) -> Self {
+    fn new(standing_min: Duration, now: Instant) -> Self {
         Self {
             standing_min,
             unanswered: VecDeque::new(),
@@ -128,7 +136,8 @@ impl Backlog {
             rate: BestRate::default(),
             answered_at: now,
             base: Duration::MAX,
-            late_since: None,
+            first_late: None,
+            signalled_rate: 0.0,
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -139,8 +148,10 @@ impl Backlog {
         }
     }
 
-    pub(super) fn is_stale(&self, now: Instant) -> bool {
-        now > self.answered_at + FORGET_AFTER
+    /// The backlog in `slot`, or a new one if that is empty or out of date. A client that sends nothing needs none.
+    pub(super) fn current(slot: &mut Option<Box<Self>>, standing_min: Duration, now: Instant) -> &mut Self {
+        slot.take_if(|backlog| now > backlog.answered_at + FORGET_AFTER);
+        slot.get_or_insert_with(|| Box::new(Self::new(standing_min, now)))
     }
 
     /// Whether to drop a bulk packet now.
@@ -198,19 +209,45 @@ impl Backlog {
         // A longer path needs a longer queue to stay busy after a drop.
         let limit = self.base + self.rate.time_for(QUEUED_MIN).clamp(target, 3 * target).max(self.base / 2);
         if round_trip <= limit {
-            (self.late_since, self.attempts, self.drops, self.signal) = (None, 0, 1, None);
+            self.first_late = None;
+            self.signal = None;
+            self.forget_signals();
         } else if self.rate.time_for(in_flight) <= limit {
             // These packets are too few to explain the delay. It is a retransmission, other traffic, or in the other direction.
-            self.late_since = None;
-        } else if ping.sent_at >= self.hold_until
-            && ping.sent_at >= *self.late_since.get_or_insert(ping.sent_at) + self.standing_min.max(2 * self.base)
-        {
-            self.signal(round_trip, in_flight, now);
+            self.first_late = None;
+        } else if ping.sent_at >= self.hold_until {
+            self.late(ping, now);
         }
     }
 
+    /// Acts on a delay that has lasted long enough.
+    fn late(&mut self, ping: Ping, now: Instant) {
+        let first = *self.first_late.get_or_insert(ping);
+        if ping.sent_at < first.sent_at + self.standing_min.max(2 * self.base) {
+            return;
+        }
+        let elapsed = now - first.sent_at;
+        let rate = (self.packets - first.packets) as f64 / elapsed.as_secs_f64();
+        if rate >= SHARED_RATE * self.signalled_rate {
+            // A sender in slow start is faster than its link.
+            self.signalled_rate = self.signalled_rate.max(rate.min(self.rate.per_second));
+            self.signal(now - ping.sent_at, self.packets - ping.packets, now);
+        } else if elapsed >= SHARED_AFTER {
+            tracing::trace!(rate, before = self.signalled_rate, "a transfer shares its link");
+            self.first_late = None;
+            self.forget_signals();
+            self.hold_until = now + SHARED_PAUSE;
+        }
+    }
+
+    const fn forget_signals(&mut self) {
+        self.attempts = 0;
+        self.drops = 1;
+        self.signalled_rate = 0.0;
+    }
+
     fn signal(&mut self, round_trip: Duration, in_flight: u64, now: Instant) {
-        self.late_since = None;
+        self.first_late = None;
         let recent_peak = std::mem::take(&mut self.recent_peak);
         if self.attempts == 0 || recent_peak < self.peak.mul_f64(RESPONSE) {
             (self.attempts, self.peak) = (0, round_trip);
@@ -228,6 +265,10 @@ impl Backlog {
         let drops = self.drops.min(in_flight / DROP_SPACING).max(1);
         self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops });
         self.attempts += 1;
+        if self.attempts == ATTEMPTS {
+            // The decision to pause must wait for the effect of the last of these drops.
+            self.hold_until += round_trip;
+        }
         self.drops = DROPS_MAX.min(DROPS_GROWTH * self.drops);
     }
 }

@@ -24,8 +24,8 @@ use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::Direction;
 use crate::dataplane::pump::copy;
 use crate::dataplane::pump::distance::NEAR;
-use crate::dataplane::pump::queues::is_bulk;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
+use crate::dataplane::pump::wireguard::{is_bulk, is_tunnel_data};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::transport::{Transport, Writing};
@@ -257,8 +257,9 @@ struct ConnectionHandler {
     registration: Registration,
     pongs: TokenBucket,
     paused_until: Option<Instant>,
-    /// Allocated at the first bulk packet.
+    /// Of the packets from this client.
     backlog: Option<Box<Backlog>>,
+    /// Present if backlog control applies.
     downlink: Option<Arc<Downlink>>,
 }
 
@@ -399,8 +400,9 @@ impl ConnectionHandler {
             parts.accounting.dropped(DropReason::BadHeader, &packet.payload);
             return Ok(());
         }
-        let is_bulk = is_bulk(&packet.payload) && self.backlog_target().is_some();
-        if is_bulk && self.backlog.as_mut().is_some_and(|backlog| !backlog.is_stale(now) && backlog.takes_drop(now)) {
+        let is_measured = is_tunnel_data(&packet.payload) && self.backlog_target().is_some();
+        let is_bulk = is_measured && is_bulk(&packet.payload);
+        if is_bulk && Backlog::current(&mut self.backlog, STANDING_MIN, now).takes_drop(now) {
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
@@ -414,8 +416,10 @@ impl ConnectionHandler {
             self.connection().traffic().note_received(taken * (header.len() + len));
             self.paused_until = self.registration.spend(taken * (header.len() + len - DERP_HEADER_LEN), now);
         }
-        if is_bulk {
-            self.measure_backlog(1 + followers.taken(), now)?;
+        if is_measured {
+            // A transfer begins with small packets. A ping at its first bulk packet would already wait behind the rest of the burst.
+            let bulk_packets = if is_bulk { 1 + followers.taken() } else { 0 };
+            self.measure_backlog(bulk_packets, now)?;
         }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),
@@ -425,14 +429,12 @@ impl ConnectionHandler {
 
     /// The queueing delay to allow this client, if it is limited.
     fn backlog_target(&self) -> Option<Duration> {
-        let applies = self.server.controls_backlog(self.connection());
-        let target_ms = if applies { self.server.parts.registry.sender_backlog_ms() } else { 0 };
+        let target_ms = if self.downlink.is_some() { self.server.parts.registry.sender_backlog_ms() } else { 0 };
         (target_ms > 0).then(|| Duration::from_millis(target_ms.into()))
     }
 
     fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
-        self.backlog.take_if(|backlog| backlog.is_stale(now));
-        let ping = self.backlog.get_or_insert_with(|| Box::new(Backlog::new(STANDING_MIN, now))).count(packets, now);
+        let ping = Backlog::current(&mut self.backlog, STANDING_MIN, now).count(packets, now);
         ping.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
     }
 

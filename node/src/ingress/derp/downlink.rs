@@ -6,6 +6,7 @@ use causeway_proto::derp::frame::Frame;
 use parking_lot::Mutex;
 
 use super::backlog::Backlog;
+use crate::base::lifecycle::clock;
 use crate::dataplane::clients::ClientConnection;
 
 /// Longer than the 200 ms for which BBR holds the node's own socket back to measure the RTT.
@@ -18,10 +19,9 @@ pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
 impl Downlink {
     /// Counts the bulk packets of one write.
     pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
-        let now = tokio::time::Instant::now().into_std();
+        let now = clock::now();
         let mut slot = self.0.lock();
-        slot.take_if(|backlog| backlog.is_stale(now));
-        let backlog = slot.get_or_insert_with(|| Box::new(Backlog::new(STANDING_MIN, now)));
+        let backlog = Backlog::current(&mut slot, STANDING_MIN, now);
         if backlog.takes_drop(now) {
             connection.outbox().drop_next_bulk();
         }

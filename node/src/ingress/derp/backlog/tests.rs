@@ -1,5 +1,4 @@
 use super::*;
-use crate::dataplane::pump::queues::is_bulk;
 
 const TARGET: Duration = Duration::from_millis(30);
 
@@ -36,15 +35,6 @@ fn drops_stop_if_they_do_not_help() {
     // A constant queue, and a socket that drains in steps.
     for drops in [drops(|ms, _| ms.min(200)), drops(|ms, _| ms.min(400 - ms % 170))] {
         assert!(drops.len() == 4 * 21 && drops[63] - drops[62] > 20_000, "{drops:?}");
-    }
-}
-
-#[test]
-fn only_large_wireguard_data_is_bulk() {
-    let packet = |start: &[u8], len| [start, &vec![0; len - start.len()]].concat();
-    assert!(is_bulk(&packet(&[4], 1_312)));
-    for other in [packet(&[4], 1_184), packet(&[1], 1_348), packet("TS💬".as_bytes(), 1_400), packet(&[4], 65_536)] {
-        assert!(!is_bulk(&other));
     }
 }
 
@@ -153,9 +143,11 @@ fn a_link_that_stays_slower_gets_a_short_queue_again() {
 }
 
 #[test]
-fn a_flow_outside_the_tunnel_does_not_starve_it() {
-    let outcome = simulate(1, 1, |_| LINK);
-    assert!(outcome.share > 1.0 / 6.0, "{outcome:?}");
+fn flows_outside_the_tunnel_leave_it_most_of_its_fair_share() {
+    for (tunnelled, others, fair) in [(1, 1, 0.5), (1, 3, 0.25), (4, 4, 0.5)] {
+        let outcome = simulate(tunnelled, others, |_| LINK);
+        assert!(outcome.share > 0.6 * fair, "{tunnelled} beside {others}: {outcome:?}");
+    }
 }
 
 #[test]

@@ -10,13 +10,22 @@ enum Slow {
     Receiver,
 }
 
+async fn proxied_node(sender_backlog_ms: u32) -> TestNode {
+    let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
+    node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
+    node.server = DerpServer::with(node.server.parts.clone(), None, None, true);
+    node
+}
+
+fn wireguard_data(len: usize) -> Vec<u8> {
+    [4].into_iter().chain(vec![0; len - 1]).collect()
+}
+
 /// Sends bulk and small packets every 50 ms. The `slow` client answers all pings but the first 300 ms late. Returns how many bulk
 /// packets are lost.
 #[expect(deprecated, reason = "also checks `books`")]
 async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
-    let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
-    node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
-    node.server = DerpServer::with(node.server.parts.clone(), None, None, true);
+    let node = proxied_node(sender_backlog_ms).await;
     let login = async |can_ack_pings| {
         let info = ClientInfo { can_ack_pings, ..ClientInfo::current() };
         node.login_over(Box::new(node.dial_in_memory(None)), NodePrivate::generate(), info).await.expect("logged in")
@@ -25,7 +34,7 @@ async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
     let mut pings = VecDeque::new();
     for round in 0..30 {
         for len in [1_312, 1_312, 1_312, 1_312, 1_312, 100] {
-            from.send_packet(to.key, [4].into_iter().chain(vec![0; len - 1]).collect::<Vec<u8>>()).await;
+            from.send_packet(to.key, wireguard_data(len)).await;
         }
         lost += 5;
         let mut has_small = false;
@@ -57,5 +66,21 @@ async fn drops_are_counted_and_follow_the_setting() {
     for slow in [Slow::Sender, Slow::Receiver] {
         assert!((1..=7).contains(&lost(slow, 30).await));
         assert_eq!([lost(slow, 1_000).await, lost(slow, 0).await], [0, 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_idle_round_trip_is_measured_once_before_a_transfer_but_not_for_keepalives() {
+    let node = proxied_node(30).await;
+    let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
+    let mut client =
+        node.login_over(Box::new(node.dial_in_memory(None)), NodePrivate::generate(), info).await.expect("logged in");
+    for (len, expected) in [(32, 0), (96, 1), (96, 0)] {
+        client.send_packet(client.key, wireguard_data(len)).await;
+        let mut pings = 0;
+        while let Ok(Some(frame)) = timeout(Duration::from_secs(1), client.next()).await {
+            pings += usize::from(matches!(frame, Frame::Ping { .. }));
+        }
+        assert_eq!(pings, expected, "{len} bytes");
     }
 }

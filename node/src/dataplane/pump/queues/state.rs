@@ -1,0 +1,117 @@
+//! What an outbox keeps behind its lock: the queued frames, their cost, and the writer's state.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use causeway_proto::packet::Class;
+
+use super::flows::Flows;
+use super::waiting::{Parcel, Waiting};
+use super::{Batch, UNCOPIED_MAX};
+use crate::dataplane::forward::accounting::Tally;
+use crate::dataplane::pump::pacer::{Pacer, slots};
+use crate::dataplane::pump::wake;
+use crate::dataplane::pump::wireguard::is_bulk;
+
+pub(super) struct Queues<C, P> {
+    pub(super) control: VecDeque<C>,
+    pub(super) pong: Option<[u8; 8]>,
+    pub(super) liveness: VecDeque<Waiting<P>>,
+    pub(super) data: Flows<P>,
+    /// The cost of both packet queues, which [`QueueLimits::bytes`] bounds.
+    pub(super) bytes: usize,
+    /// The memory that their packets pin.
+    pub(super) held: usize,
+    /// How many of their packets are slices of read chunks.
+    pub(super) uncopied: usize,
+    pacer: Pacer,
+    /// How long the first data packet of the last batch had waited.
+    pub(super) last_wait: Duration,
+    pub(super) control_max: usize,
+    pub(super) writer_sleeps: bool,
+    /// The pacer is holding packets back, and the writer has set a timer for them.
+    pub(super) paces: bool,
+    pub(super) drops_next_bulk: bool,
+    /// Packets are held, but control frames are still written.
+    pub(super) paused: bool,
+    pub(super) finishing: bool,
+    pub(super) closed: bool,
+}
+
+impl<C, P: Parcel> Queues<C, P> {
+    pub(super) fn new(control_max: usize) -> Self {
+        Self {
+            control: VecDeque::new(),
+            pong: None,
+            liveness: VecDeque::new(),
+            data: Flows::new(),
+            bytes: 0,
+            held: 0,
+            uncopied: 0,
+            pacer: Pacer::default(),
+            last_wait: Duration::ZERO,
+            control_max,
+            writer_sleeps: false,
+            paces: false,
+            drops_next_bulk: false,
+            paused: false,
+            finishing: false,
+            closed: false,
+        }
+    }
+
+    pub(super) fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
+        self.bytes += waiting.cost();
+        self.held += waiting.held();
+        self.uncopied += usize::from(!waiting.copied);
+        match waiting.packet.payload().class() {
+            Class::Liveness => self.liveness.push_back(waiting),
+            Class::Data => self.data.push(waiting, followers),
+        }
+    }
+
+    pub(super) fn left(&mut self, waiting: &Waiting<P>) {
+        self.bytes -= waiting.cost();
+        self.held -= waiting.held();
+        self.uncopied -= usize::from(!waiting.copied);
+    }
+
+    /// Moves liveness packets to `batch` until their cost reaches `budget`; the last may exceed it. Returns their cost.
+    pub(super) fn pop_liveness(&mut self, budget: usize, batch: &mut Batch<C, P>) -> usize {
+        let mut taken = 0;
+        while taken < budget
+            && let Some(waiting) = self.liveness.pop_front()
+        {
+            self.left(&waiting);
+            taken += batch.add(waiting);
+        }
+        taken
+    }
+
+    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that it drops to `dropped`.
+    pub(super) fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Tally) {
+        if self.data.is_empty() || budget == 0 {
+            return;
+        }
+        let now = wake::clock();
+        let allowed = self.pacer.allows(self.data.slots(), round_trip, now);
+        let (mut taken, mut used) = (0, 0.0);
+        batch.packets.reserve(self.data.len().min(UNCOPIED_MAX));
+        while taken < budget
+            && used < allowed
+            && let Some((waiting, drops)) = self.data.pop(round_trip, now)
+        {
+            self.left(&waiting);
+            if drops || (self.drops_next_bulk && is_bulk(waiting.packet.payload())) {
+                self.drops_next_bulk = false;
+                dropped.add(waiting.packet.payload());
+                continue;
+            }
+            batch.waited.get_or_insert_with(|| now.saturating_duration_since(waiting.since));
+            used += slots(waiting.packet.payload().len());
+            taken += batch.add(waiting);
+        }
+        self.pacer.sent(used);
+        self.paces = used >= allowed && !self.data.is_empty();
+    }
+}
