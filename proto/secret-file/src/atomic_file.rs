@@ -30,9 +30,22 @@ pub enum Mode {
 /// # Errors
 /// [`io::ErrorKind::InvalidInput`] if anything else is there, or any I/O error.
 pub fn replace(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
+    replace_with(path, mode, |file| file.write_all(content))
+}
+
+/// As [`replace`], for content that is too large to hold in memory.
+///
+/// # Errors
+/// As [`replace`], or that of `write`.
+#[doc(hidden)]
+pub fn replace_with<T>(path: &Path, mode: Mode, write: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
     let path = &replaceable(path)?;
-    stage(parent(path), content, mode)?.persist(path)?;
-    sync_dir(parent(path))
+    let mut file = stage(parent(path), mode)?;
+    let result = write(file.as_file_mut())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    sync_dir(parent(path))?;
+    Ok(result)
 }
 
 /// Creates `path`.
@@ -40,7 +53,10 @@ pub fn replace(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if it exists, or any other I/O error.
 pub fn create(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
-    stage(parent(path), content, mode)?.persist_noclobber(path)?;
+    let mut file = stage(parent(path), mode)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
     sync_dir(parent(path))
 }
 
@@ -86,13 +102,11 @@ pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{why}, so it is not replaced")))
 }
 
-fn stage(dir: &Path, content: &[u8], mode: Mode) -> io::Result<NamedTempFile> {
+fn stage(dir: &Path, mode: Mode) -> io::Result<NamedTempFile> {
     remove_abandoned(dir);
     for _ in 0..ATTEMPTS_MAX {
         let mut file = platform::create(dir, mode)?;
         if platform::claim(&file) {
-            file.write_all(content)?;
-            file.as_file().sync_all()?;
             return Ok(file);
         }
     }
@@ -241,8 +255,8 @@ mod tests {
     fn a_write_removes_the_temporary_files_of_crashed_writers_only() {
         let dir = tempfile::tempdir().expect("a directory");
         let foreign = NamedTempFile::new_in(&dir).expect("another program's file").into_temp_path();
-        let running = stage(dir.path(), b"running", PRIVATE).expect("staged");
-        let (handle, crashed) = stage(dir.path(), b"crashed", PRIVATE).expect("staged").keep().expect("kept");
+        let running = stage(dir.path(), PRIVATE).expect("staged");
+        let (handle, crashed) = stage(dir.path(), PRIVATE).expect("staged").keep().expect("kept");
         drop(handle);
         assert!(crashed.exists());
 

@@ -1,6 +1,7 @@
 //! Keeps the answers of the admission sources in `DATA_DIR/approvals`.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,6 @@ use crate::server::admission::approvals::{Approvals, Unsaved};
 
 const VERSION: u32 = 1;
 const HASH_LEN: usize = 32;
-/// Enough for most files. A buffer that has to grow takes twice the memory.
-const BYTES_PER_KEY: usize = 80;
 /// How long renewals stay unsaved. Losing one only makes an approval expire sooner.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// New approvals are written no faster than this, on average.
@@ -84,22 +83,34 @@ impl ApprovalFile {
 
     /// Returns the length of the file. Blocks.
     fn save(&self, unsaved: Unsaved) -> Option<u64> {
-        let mut bytes = vec![0; HASH_LEN];
-        bytes.reserve(self.approvals.key_count() * BYTES_PER_KEY);
-        bytes.extend(StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: Vec::new() }.encode_to_vec());
-        // Concatenated messages decode as one. All answers at once would take several times the size of the file.
-        for answers in self.approvals.pages() {
-            bytes.extend(StoredAnswers { answers, ..StoredAnswers::default() }.encode_to_vec());
-        }
-        let (hash, body) = bytes.split_at_mut(HASH_LEN);
-        hash.copy_from_slice(&Sha256::digest(body));
-        let Err(error) = atomic_file::replace(&self.path, &bytes, Mode::Masked(0o600)) else { return Some(bytes.len() as u64) };
+        let error = match atomic_file::replace_with(&self.path, Mode::Masked(0o600), |file| self.write(file)) {
+            Ok(len) => return Some(len),
+            Err(error) => error,
+        };
         tracing::debug!(file = %self.path.display(), %error, "failed to store the approvals; retrying");
         if unsaved == Unsaved::Denials {
             // After a restart, the old file would admit a denied client.
             drop(std::fs::remove_file(&self.path));
         }
         None
+    }
+
+    /// Writes a page at a time, because the whole file is as large as the tables. Returns its length.
+    fn write(&self, file: &mut File) -> io::Result<u64> {
+        let header = StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: Vec::new() };
+        let pages = self.approvals.pages().map(|answers| StoredAnswers { answers, ..StoredAnswers::default() });
+        let mut hash = Sha256::new();
+        file.write_all(&[0; HASH_LEN])?;
+        // Concatenated messages decode as one.
+        for message in std::iter::once(header).chain(pages) {
+            let bytes = message.encode_to_vec();
+            hash.update(&bytes);
+            file.write_all(&bytes)?;
+        }
+        let len = file.stream_position()?;
+        file.rewind()?;
+        file.write_all(&hash.finalize())?;
+        Ok(len)
     }
 }
 

@@ -3,6 +3,8 @@
 //! An approval holds for one key at one address, and a later denial of the key ends it. Nodes store the answers and exchange them,
 //! each with its age, so that clocks need not agree.
 
+mod entry;
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -17,10 +19,10 @@ use super::generations::{Generations, REMEMBERED_MAX};
 use super::withdrawal::{self, Tally};
 use super::{Applicant, STRANGER, digest};
 use crate::base::lifecycle::clock::now;
+use entry::Entry;
 
 /// Keys per source. Beyond this, the oldest quarter is forgotten.
 const KEYS_MAX: usize = 262_144;
-const ADDRESSES_MAX: usize = 4;
 const SOURCES_MAX: usize = 2_048;
 /// A node that has missed more changes gets everything again.
 const JOURNAL_LEN: usize = 65_536;
@@ -44,67 +46,6 @@ pub(crate) enum Unsaved {
     Renewals,
     Approvals,
     Denials,
-}
-
-#[derive(Default)]
-struct Entry {
-    /// The newest first. None is older than the denial.
-    approvals: Vec<(IpAddr, Time)>,
-    /// Boxed, because few keys have one.
-    denied: Option<Box<Denied>>,
-}
-
-struct Denied {
-    at: Time,
-    /// The first denial after an approval. A refused client's retries do not renew it.
-    withdrawn_at: Time,
-}
-
-impl Entry {
-    fn denied_at(&self) -> Option<Time> {
-        self.denied.as_ref().map(|denied| denied.at)
-    }
-
-    fn answers(&self, source: u64, key: &NodePublic, now: Time) -> impl Iterator<Item = Answer> {
-        let denial = self.denied_at().map(|at| (Bytes::new(), at));
-        let approvals = self.approvals.iter().map(|(address, at)| {
-            let address = match address {
-                IpAddr::V4(address) => address.to_ipv6_mapped(),
-                IpAddr::V6(address) => *address,
-            };
-            (Bytes::copy_from_slice(&address.octets()), *at)
-        });
-        let answer = move |(address, at)| Answer {
-            source,
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            address,
-            age_ms: now.abs_diff(at),
-        };
-        denial.into_iter().chain(approvals).map(answer)
-    }
-
-    fn latest(&self) -> Option<Time> {
-        self.approvals.first().map(|(_, at)| *at).max(self.denied_at())
-    }
-
-    fn approve(&mut self, address: IpAddr, at: Time) -> Unsaved {
-        let before = self.approvals.extract_if(.., |(known, _)| *known == address).last();
-        let at = before.map_or(at, |(_, before)| before.max(at));
-        self.approvals.reserve_exact(1);
-        self.approvals.insert(self.approvals.partition_point(|(_, other)| *other > at), (address, at));
-        self.approvals.truncate(ADDRESSES_MAX);
-        if before.is_some() { Unsaved::Renewals } else { Unsaved::Approvals }
-    }
-
-    fn deny(&mut self, at: Time) -> Unsaved {
-        let ended = self.approvals.extract_if(.., |(_, approved_at)| *approved_at <= at).count();
-        let denied = self.denied.get_or_insert_with(|| Box::new(Denied { at, withdrawn_at: at }));
-        if ended > 0 {
-            denied.withdrawn_at = at;
-        }
-        denied.at = denied.at.max(at);
-        if ended > 0 { Unsaved::Denials } else { Unsaved::Nothing }
-    }
 }
 
 struct State {
@@ -253,11 +194,6 @@ impl Approvals {
         })
     }
 
-    /// The number of keys, of all sources.
-    pub(crate) fn key_count(&self) -> usize {
-        self.state.lock().tables.values().map(BTreeMap::len).sum()
-    }
-
     /// Takes answers that were exported between `delay.start` and `delay.end` ago. In doubt, a denial is the newer one.
     pub(crate) fn import(&self, answers: &[Answer], delay: std::ops::Range<Duration>) {
         let now = self.now();
@@ -279,7 +215,7 @@ impl Approvals {
         tables.retain(|source, table| {
             let oldest = now - millis(retention.get(source).copied().unwrap_or(DEFAULT_RETENTION));
             table.retain(|_, entry| {
-                if entry.approvals.extract_if(.., |(_, at)| *at < oldest).count() > 0 {
+                if entry.expire(oldest) {
                     *unsaved = Unsaved::Renewals.max(*unsaved);
                 }
                 entry.latest() >= Some(oldest)
@@ -321,7 +257,7 @@ impl SourceAnswers {
     /// Approves these keys at any address, and denies all others. Only the denials are published, because every node fetches the list.
     pub(super) fn replace<V>(&self, listed: &HashMap<NodePublic, V>) {
         let (mut state, now) = (self.all.state.lock(), self.all.now());
-        let approved = state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| !entry.approvals.is_empty());
+        let approved = state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| entry.last_approval().is_some());
         for key in approved.map(|(key, _)| *key).filter(|key| !listed.contains_key(key)).collect::<Vec<_>>() {
             state.deny(self.source, key, now);
         }
@@ -333,14 +269,13 @@ impl SourceAnswers {
     /// The age of the applicant's approval, if it still counts.
     pub(super) fn approval(&self, applicant: Applicant) -> Option<Duration> {
         let state = self.all.state.lock();
-        let (_, at) =
-            state.get(self.source, &applicant.key)?.approvals.iter().find(|(address, _)| *address == applicant.source)?;
-        Some(Duration::from_millis(self.all.now().abs_diff(*at))).filter(|age| *age < self.lifetime)
+        let (_, at) = state.get(self.source, &applicant.key)?.approvals().find(|(address, _)| *address == applicant.source)?;
+        Some(Duration::from_millis(self.all.now().abs_diff(at))).filter(|age| *age < self.lifetime)
     }
 
     /// Whether a denial has ended the key's approvals.
     pub(super) fn is_revoked(&self, key: &NodePublic) -> bool {
-        self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.approvals.is_empty())
+        self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.last_approval().is_none())
     }
 
     /// Sums up the answers of the last [`withdrawal::WINDOW`], from all nodes.
@@ -349,18 +284,18 @@ impl SourceAnswers {
         let oldest = self.all.now() - millis(withdrawal::WINDOW);
         let state = self.all.state.lock();
         let recent = || state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| entry.latest() > Some(oldest));
-        let last_approval = recent().filter_map(|(_, entry)| Some(entry.approvals.first()?.1)).max();
+        let last_approval = recent().filter_map(|(_, entry)| Some(entry.last_approval()?.1)).max();
         for (key, entry) in recent() {
-            if let Some((address, at)) = entry.approvals.first() {
+            if let Some((address, at)) = entry.last_approval() {
                 tally.approved += 1;
-                if Some(*at) == last_approval {
-                    tally.last_approved = Some(Applicant { key: *key, source: *address });
+                if Some(at) == last_approval {
+                    tally.last_approved = Some(Applicant { key: *key, source: address });
                 }
                 continue;
             }
-            let Some(denied) = &entry.denied else { continue };
-            let is_recent = denied.withdrawn_at > oldest;
-            let is_in_a_row = Some(denied.withdrawn_at) > last_approval;
+            let Some(withdrawn_at) = entry.withdrawn_at() else { continue };
+            let is_recent = withdrawn_at > oldest;
+            let is_in_a_row = Some(withdrawn_at) > last_approval;
             tally.withdrawn += usize::from(is_recent);
             tally.withdrawn_in_a_row += usize::from(is_in_a_row);
             if (is_recent || is_in_a_row) && tally.sample.len() < withdrawal::SAMPLE_LEN {
@@ -374,7 +309,7 @@ impl SourceAnswers {
     pub(super) fn has_approvals(&self) -> bool {
         let (state, oldest) = (self.all.state.lock(), self.all.now() - millis(self.lifetime));
         let entries = state.tables.get(&self.source).into_iter().flat_map(BTreeMap::values);
-        entries.flat_map(|entry| &entry.approvals).any(|(_, at)| *at > oldest)
+        entries.flat_map(Entry::approvals).any(|(_, at)| at > oldest)
     }
 }
 

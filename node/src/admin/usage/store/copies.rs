@@ -13,9 +13,9 @@ use crate::admin::usage::ledgers::day_of_us;
 const HOLDINGS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("holdings");
 const HOLDINGS_FORMAT: u32 = 1;
 
-/// Entries per chunk. With the longest names, a chunk stays below gRPC's limit of 4 MiB.
+/// Entries per chunk. With the longest names, a chunk stays below gRPC's limit of 4 MiB. Several are in memory at once.
 const CLIENTS_PER_CHUNK: usize = 2_000;
-const ROWS_PER_CHUNK: usize = 50_000;
+const ROWS_PER_CHUNK: usize = 10_000;
 
 /// Changes overlap by this much, for counts that were read before midnight and written after it, and for clock corrections.
 const OVERLAP_US: u64 = 60_000_000;
