@@ -102,24 +102,27 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
     }
 
     let process = Process::new(options, &config.node.data_dir, &config.node.name)?;
-    let ended = run_in(process, config, (source, Some(log_filter)), runtimes).await;
-    if let Some(Err(error)) = traces.map(|traces| traces.flush()) {
+    let hurry = CancellationToken::new();
+    let ended = run_in(process, config, (source, Some(log_filter)), runtimes, &hurry).await;
+    let flush = if hurry.is_cancelled() { Traces::flush_briefly } else { Traces::flush };
+    if let Some(Err(error)) = traces.as_ref().map(flush) {
         tracing::warn!(%error, "failed to export the remaining traces");
     }
     ended
 }
 
-/// Runs a node until `host` stops it, and joins its tasks.
+/// Runs a node until `host` stops it, and joins its tasks. Cancels `hurry` if clients are waiting for the next process.
 pub(crate) async fn run_in(
     mut host: impl Host,
     mut config: Config,
     (mut source, log_filter): (Source, Option<LogFilter>),
     runtimes: &Runtimes,
+    hurry: &CancellationToken,
 ) -> anyhow::Result<()> {
     crate::dataplane::pump::distance::log_congestion_control();
     loop {
         let tasks = Tasks::default();
-        let ended = live(&mut host, config, (source, log_filter.clone()), runtimes, &tasks).await;
+        let ended = live(&mut host, config, (source, log_filter.clone()), runtimes, &tasks, hurry).await;
         if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
             tracing::warn!(%left, "graceful shutdown timed out");
         }
@@ -135,6 +138,7 @@ async fn live<H: Host>(
     (source, log_filter): (Source, Option<LogFilter>),
     runtimes: &Runtimes,
     tasks: &Tasks,
+    hurry: &CancellationToken,
 ) -> anyhow::Result<Option<Source>> {
     let metrics = IngressMetrics::default();
     let (config, mesh_port) = tokio::select! {
@@ -151,7 +155,6 @@ async fn live<H: Host>(
     let listeners = Listeners::bind(if may_have_policy { &closed } else { &config }, &source, mesh_port, host.derp_listener())?;
     let metrics_bound = listeners.bound.get(METRICS);
     let (reload, mut reloads) = ReloadHandle::new();
-    let hurry = CancellationToken::new();
     let for_backups = source.clone();
     let read_config = Arc::new(move || for_backups.text());
     let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, hurry: hurry.clone(), metrics }

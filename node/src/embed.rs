@@ -190,7 +190,7 @@ fn run(host: Program, config: Config) -> anyhow::Result<()> {
     let runtimes =
         Runtimes::start(config.runtime.control, config.runtime.packet).context("failed to start the node's runtimes")?;
     // Boxed because a spawned thread has a small stack.
-    let result = runtimes.block_on(Box::pin(app::run_in(host, config, (source, None), &runtimes)));
+    let result = runtimes.block_on(Box::pin(app::run_in(host, config, (source, None), &runtimes, &CancellationToken::new())));
     runtimes.stop();
     drop(temporary_dir);
     result

@@ -53,8 +53,6 @@ async fn a_sampled_packet_is_a_span_with_the_node_and_region_it_passed() {
     let (mut receiver, b) = client(&node, false).await;
     sender.sender().send(&b, b"traced").await.unwrap();
     assert_eq!(packet(&mut receiver).await, (a, b"traced".to_vec()));
-    // Whatever waits is exported at the end.
-    node.stop().await;
 
     let export = timeout(DEADLINE, received.recv()).await.expect("an export").unwrap();
     let [resource] = export.resource_spans.as_slice() else { panic!("{export:?}") };
@@ -66,6 +64,7 @@ async fn a_sampled_packet_is_a_span_with_the_node_and_region_it_passed() {
     assert!(span.parent_span_id.is_empty(), "a root");
     let text = texts(&span.attributes);
     assert!(text["dst"].starts_with('[') && text["dst"].len() == 7, "keys are cut in traces too: {text:?}");
+    node.stop().await;
     server.abort();
 }
 
@@ -92,4 +91,18 @@ async fn an_unreachable_receiver_changes_nothing_for_clients() {
     node.signal(rustix::process::Signal::TERM);
     assert_eq!(node.ended().await.code(), Some(0), "{}", node.log());
     assert!(told(node.log()) == 1 && !node.log().contains(" ERROR "), "{}", node.log());
+}
+
+#[tokio::test]
+async fn connected_clients_do_not_wait_for_a_silent_receiver_at_a_restart() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("otlp.endpoint=http://{}", silent.local_addr().unwrap());
+    let home = Home::new();
+    let mut node = home.start(&["--set", &endpoint, "--set", "otlp.sample_ratio=1.0"]).await;
+    let (mut connection, key) = client(&node, false).await;
+    connection.sender().send(&key, b"traced").await.unwrap();
+    packet(&mut connection).await;
+    node.signal(rustix::process::Signal::TERM);
+    assert_eq!(node.ended().await.code(), Some(0));
+    assert!(node.log().contains("Timeout(100ms)"), "{}", node.log());
 }

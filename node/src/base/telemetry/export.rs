@@ -1,37 +1,50 @@
-//! An exporter that says once that its receiver is gone, and once that it is back; the library would say it with every batch.
+//! An exporter that logs each cause of an outage once, and its end. The library would log every batch.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use parking_lot::Mutex;
+
+/// Per outage, in case every error has a different text.
+const CAUSES_MAX: usize = 8;
 
 /// Hands spans on to another exporter. A batch that is not taken is lost.
 #[derive(Debug)]
 pub(super) struct ToldOnce<E> {
     exporter: E,
     endpoint: String,
-    is_failing: AtomicBool,
+    /// Those logged during the current outage.
+    causes: Mutex<Vec<String>>,
 }
 
 impl<E> ToldOnce<E> {
     /// `endpoint` is named in the log.
     pub(super) fn new(exporter: E, endpoint: &str) -> Self {
-        Self { exporter, endpoint: endpoint.to_owned(), is_failing: AtomicBool::new(false) }
+        Self { exporter, endpoint: endpoint.to_owned(), causes: Mutex::default() }
     }
 }
 
 impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exported = self.exporter.export(batch).await;
-        let was_failing = self.is_failing.swap(exported.is_err(), Ordering::Relaxed);
-        match exported {
-            Err(error) if !was_failing => {
-                let endpoint = &self.endpoint;
-                tracing::warn!(endpoint, %error, "failed to export traces to otlp.endpoint; traces are dropped until it recovers");
+        let mut causes = self.causes.lock();
+        match exported.map_err(|error| error.to_string()) {
+            Err(error) if causes.len() < CAUSES_MAX && !causes.contains(&error) => {
+                tracing::warn!(
+                    endpoint = self.endpoint,
+                    %error,
+                    "failed to export traces to otlp.endpoint; traces are dropped until it recovers. Check that it is an OTLP/gRPC \
+                     port (usually 4317, not 4318), that its scheme is right, and that OTEL_EXPORTER_OTLP_* gives the CA, headers \
+                     or client certificate that it needs"
+                );
+                causes.push(error);
             }
-            Ok(()) if was_failing => tracing::info!(endpoint = self.endpoint, "exporting traces to otlp.endpoint again"),
+            Ok(()) if !causes.is_empty() => {
+                tracing::info!(endpoint = self.endpoint, "exporting traces to otlp.endpoint again");
+                causes.clear();
+            }
             Ok(()) | Err(_) => {}
         }
         // It has been told.

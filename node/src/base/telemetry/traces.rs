@@ -4,6 +4,7 @@
 //! comparison; whoever continues one takes the decision of its parent.
 
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::TracerProvider;
@@ -25,6 +26,9 @@ use crate::base::config::{Problem, without_credentials};
 
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
 pub const TARGET: &str = "causeway_trace";
+
+/// Enough to write a batch to an open connection.
+const BRIEF_FLUSH: Duration = Duration::from_millis(100);
 
 /// Sampling threshold on a 32-bit random number; unset: nothing is traced.
 static THRESHOLD: OnceLock<u64> = OnceLock::new();
@@ -96,6 +100,11 @@ impl Traces {
     /// What the exporter says.
     pub fn flush(&self) -> Result<(), opentelemetry_sdk::error::OTelSdkError> {
         self.provider.shutdown()
+    }
+
+    /// As [`Self::flush`], while clients wait for the next process.
+    pub(crate) fn flush_briefly(&self) -> Result<(), opentelemetry_sdk::error::OTelSdkError> {
+        self.provider.shutdown_with_timeout(BRIEF_FLUSH)
     }
 }
 
