@@ -99,7 +99,7 @@ impl MeshProxies {
     }
 
     /// Lets all connections through again.
-    pub async fn mend(&self) {
+    pub async fn restore(&self) {
         self.shared.state.lock().cut.clear();
         tokio::task::yield_now().await;
     }

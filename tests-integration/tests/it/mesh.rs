@@ -78,7 +78,7 @@ async fn traffic_of_a_cut_link_passes_a_third_node_in_order() -> anyhow::Result<
         );
     }
 
-    proxies.mend().await;
+    proxies.restore().await;
     cluster.wait_healthy("a-1", DEADLINE).await?;
     alice.send(bob.key(), b"direct again").await?;
     bob.expect(alice.key(), b"direct again").await?;

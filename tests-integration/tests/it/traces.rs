@@ -152,7 +152,7 @@ async fn the_node_that_passes_a_packet_on_is_in_its_trace() -> anyhow::Result<()
         })
     });
     all.await.expect("origin, transit and target in one trace");
-    proxies.mend().await;
+    proxies.restore().await;
     cluster.wait_healthy("a-1", DEADLINE).await?;
     drop((alice, bob));
     cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await?;

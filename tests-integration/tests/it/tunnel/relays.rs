@@ -203,7 +203,7 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
     announces(&mut exposed, "(or they are down); no better relay").await?;
     bob.reaches(&alice.start(&["expose", &service.address, "--add-guest", "bob"]).await?.1).await?;
 
-    proxies.mend().await;
+    proxies.restore().await;
     announces(&mut exposed, "in full service again").await?;
     round_trip(&mut open).await
 }
