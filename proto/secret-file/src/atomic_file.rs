@@ -105,7 +105,7 @@ pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
 fn stage(dir: &Path, mode: Mode) -> io::Result<NamedTempFile> {
     remove_abandoned(dir);
     for _ in 0..ATTEMPTS_MAX {
-        let mut file = platform::create(dir, mode)?;
+        let file = platform::create(dir, mode)?;
         if platform::claim(&file) {
             return Ok(file);
         }

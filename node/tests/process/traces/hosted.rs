@@ -100,12 +100,7 @@ impl Setup {
         packet(&mut connection).await;
         drop(connection);
         // With a client connected, the node would exit without waiting for the collector.
-        let disconnected = async {
-            while !node.log().lines().any(|line| line.contains("connection closed") && line.contains("client=")) {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
-        };
-        timeout(DEADLINE, disconnected).await.unwrap();
+        node.until_log(&["connection closed", "client="]).await;
         node.signal(rustix::process::Signal::TERM);
         assert_eq!(node.ended().await.code(), Some(0));
         let log = node.log();
