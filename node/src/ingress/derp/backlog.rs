@@ -51,7 +51,8 @@ const PAUSE_GROWTH_MAX: f64 = 1.5;
 /// this share of the rate for `SHARED_AFTER`, other traffic has taken the difference. Further drops would starve the transfer.
 const SHARED_RATE: f64 = 0.85;
 const SHARED_AFTER: Duration = Duration::from_secs(1);
-const SHARED_PAUSE: Duration = Duration::from_secs(30);
+/// Finding out again costs the transfer a third of its rate for about ten seconds.
+const SHARED_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
