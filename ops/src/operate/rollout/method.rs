@@ -35,7 +35,7 @@ impl Method {
     pub(super) const fn why_no_drain(self) -> Option<&'static str> {
         match self {
             Self::Drain => None,
-            Self::Restart => Some("they would not all find another node as quickly"),
+            Self::Restart => Some("no other node could take them all as quickly"),
             Self::RestartWithoutLease => Some("its region has no other working node"),
         }
     }
