@@ -22,6 +22,10 @@ pub(super) async fn finding(current: &Served) -> Option<Finding> {
     }
     // Without a route the network is down, which is another fault.
     let source = udp_socket_to((lost, 9).into()).await?.local_addr().ok()?.ip();
+    // The address can return during the dial, as it does at boot.
+    if source == lost {
+        return None;
+    }
     let is_successor = dns::is_publishable(source) && is_private(source) == is_private(lost);
     let new = if is_successor { source.to_string() } else { "NEW_ADDRESS".to_owned() };
     Some(Code::AddressChanged.of_fleet(format!(
