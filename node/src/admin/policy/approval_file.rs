@@ -75,7 +75,7 @@ impl ApprovalFile {
             if is_last || saved_at.elapsed() >= pause {
                 let file = self.clone();
                 let saved = spawn_blocking(move || file.save(unsaved)).await.ok().flatten();
-                (unsaved, len) = saved.map_or((Unsaved::Renewals, len), |len| (Unsaved::Nothing, len));
+                (unsaved, len) = saved.map_or((unsaved.min(Unsaved::Approvals), len), |len| (Unsaved::Nothing, len));
                 saved_at = Instant::now();
             }
         }
@@ -88,9 +88,9 @@ impl ApprovalFile {
             Err(error) => error,
         };
         tracing::debug!(file = %self.path.display(), %error, "failed to store the approvals; retrying");
-        if unsaved == Unsaved::Denials {
-            // After a restart, the old file would admit a denied client.
-            drop(std::fs::remove_file(&self.path));
+        // After a restart, the old file would admit a denied client.
+        if unsaved == Unsaved::Denials && std::fs::remove_file(&self.path).is_ok() {
+            tracing::warn!(file = %self.path.display(), %error, "failed to store a denial, so the stored approvals were deleted; retrying");
         }
         None
     }

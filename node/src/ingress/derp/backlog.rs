@@ -30,7 +30,7 @@ const RATE_MEMORY: Duration = Duration::from_secs(5);
 /// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
 /// flows that take turns, while a single flow takes them for one loss.
 const DROPS_GROWTH: u64 = 4;
-const DROPS_MAX: u64 = 16;
+const DROPS_MAX: u64 = 64;
 
 /// A signal drops at most one in so many packets.
 const DROP_SPACING: u64 = 4;
@@ -51,8 +51,12 @@ const PAUSE_GROWTH_MAX: f64 = 1.5;
 /// this share of the rate for `SHARED_AFTER`, other traffic has taken the difference. Further drops would starve the transfer.
 const SHARED_RATE: f64 = 0.85;
 const SHARED_AFTER: Duration = Duration::from_secs(1);
-/// Finding out again costs the transfer a third of its rate for about ten seconds.
+/// The first pause is short, in case the link has only become slower. Each further test costs a third of the rate for several seconds.
+const SHARED_PAUSE_FIRST: Duration = Duration::from_secs(10);
 const SHARED_PAUSE: Duration = Duration::from_secs(60);
+
+/// If even the fastest pong takes this much longer than the empty path, other traffic was filling a buffer before the transfer began.
+const OTHERS_QUEUE_MIN: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
@@ -113,6 +117,8 @@ pub(super) struct Backlog {
     first_late: Option<Ping>,
     /// The most packets per second at any signal since the delay began.
     signalled_rate: f64,
+    /// The end of the last pause for a shared link.
+    shared_until: Option<Instant>,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -139,6 +145,7 @@ impl Backlog {
             base: Duration::MAX,
             first_late: None,
             signalled_rate: 0.0,
+            shared_until: None,
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -183,6 +190,18 @@ impl Backlog {
         self.last_ping = Some(ping);
         self.unanswered.push_back(ping);
         Some(ping.payload)
+    }
+
+    /// Both directions have the same RTT without a queue.
+    pub(super) fn learn_base(&mut self, opposite: &Self) {
+        self.base = self.base.min(opposite.base);
+    }
+
+    /// Ignores the pings so far, unless one has come close to `empty_path`, the RTT that TCP has measured.
+    pub(super) fn hold_behind_others(&mut self, empty_path: Duration, now: Instant) {
+        if self.base > empty_path + OTHERS_QUEUE_MIN {
+            self.hold_until = self.hold_until.max(now);
+        }
     }
 
     /// Takes a sample. `target` is the queueing delay to allow.
@@ -237,7 +256,9 @@ impl Backlog {
             tracing::trace!(rate, before = self.signalled_rate, "a transfer shares its link");
             self.first_late = None;
             self.forget_signals();
-            self.hold_until = now + SHARED_PAUSE;
+            let is_confirmed = self.shared_until.is_some_and(|end| now < end + PAUSE_RESET_AFTER);
+            self.hold_until = now + if is_confirmed { SHARED_PAUSE } else { SHARED_PAUSE_FIRST };
+            self.shared_until = Some(self.hold_until);
         }
     }
 

@@ -77,7 +77,8 @@ pub(super) fn start(
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
     let connection = Arc::clone(registration.connection());
     let (reading, mut writing) = io.into_halves_at(connection.facts().round_trip);
-    let downlink = server.controls_backlog(&connection).then(Arc::default);
+    let empty_path = (!server.is_proxied).then_some(connection.facts().round_trip);
+    let downlink = server.controls_backlog(&connection).then(|| Arc::new(Downlink::new(empty_path)));
     let mut encode = DerpEncode {
         server: Arc::clone(server),
         connection: Arc::clone(&connection),
@@ -351,7 +352,7 @@ impl ConnectionHandler {
                     backlog.pong(data, target, now);
                 }
                 if let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) {
-                    downlink.pong(data, target, now);
+                    downlink.pong(data, target, self.backlog.as_deref(), now);
                 }
                 Ok(())
             }

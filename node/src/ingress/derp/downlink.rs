@@ -12,15 +12,22 @@ use crate::dataplane::clients::ClientConnection;
 /// Longer than the 200 ms for which BBR holds the node's own socket back to measure the RTT.
 const STANDING_MIN: Duration = Duration::from_millis(250);
 
-/// The backlog is allocated at the first bulk packet.
-#[derive(Default)]
-pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
+pub(super) struct Downlink {
+    /// Allocated at the first bulk packet.
+    backlog: Mutex<Option<Box<Backlog>>>,
+    /// The socket's minimum RTT at the login, unless it leads to a proxy.
+    empty_path: Option<Duration>,
+}
 
 impl Downlink {
+    pub(super) const fn new(empty_path: Option<Duration>) -> Self {
+        Self { backlog: Mutex::new(None), empty_path }
+    }
+
     /// Counts the bulk packets of one write.
     pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
         let now = clock::now();
-        let mut slot = self.0.lock();
+        let mut slot = self.backlog.lock();
         let backlog = Backlog::current(&mut slot, STANDING_MIN, now);
         if backlog.takes_drop(now) {
             connection.outbox().drop_next_bulk();
@@ -30,8 +37,14 @@ impl Downlink {
         }
     }
 
-    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, now: Instant) {
-        if let Some(backlog) = self.0.lock().as_mut() {
+    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, uplink: Option<&Backlog>, now: Instant) {
+        if let Some(backlog) = self.backlog.lock().as_mut() {
+            if let Some(uplink) = uplink {
+                backlog.learn_base(uplink);
+            }
+            if let Some(empty_path) = self.empty_path {
+                backlog.hold_behind_others(empty_path, now);
+            }
             backlog.pong(payload, target, now);
         }
     }
