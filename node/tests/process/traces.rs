@@ -104,5 +104,5 @@ async fn connected_clients_do_not_wait_for_a_silent_receiver_at_a_restart() {
     packet(&mut connection).await;
     node.signal(rustix::process::Signal::TERM);
     assert_eq!(node.ended().await.code(), Some(0));
-    assert!(node.log().contains("Timeout(100ms)"), "{}", node.log());
+    assert!(node.log().contains("timed out after 100ms"), "{}", node.log());
 }

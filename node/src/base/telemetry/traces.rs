@@ -3,7 +3,7 @@
 //! Only spans of target [`TARGET`] are exported. Whoever starts a trace asks [`sample`] first, so an unsampled packet costs one
 //! comparison; whoever continues one takes the decision of its parent.
 
-use std::sync::OnceLock;
+use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
@@ -11,6 +11,7 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_otlp::ExporterBuildError;
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkError;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use tracing::Subscriber;
@@ -98,13 +99,17 @@ impl Traces {
     ///
     /// # Errors
     /// What the exporter says.
-    pub fn flush(&self) -> Result<(), opentelemetry_sdk::error::OTelSdkError> {
+    pub fn flush(&self) -> Result<(), OTelSdkError> {
         self.provider.shutdown()
     }
 
     /// As [`Self::flush`], while clients wait for the next process.
-    pub(crate) fn flush_briefly(&self) -> Result<(), opentelemetry_sdk::error::OTelSdkError> {
-        self.provider.shutdown_with_timeout(BRIEF_FLUSH)
+    pub(crate) fn flush_briefly(&self) -> Result<(), OTelSdkError> {
+        // The library's own timeout would log an error about a stuck thread.
+        let provider = self.provider.clone();
+        let (sender, result) = mpsc::sync_channel(1);
+        let _detached = std::thread::Builder::new().spawn(move || sender.send(provider.shutdown()));
+        result.recv_timeout(BRIEF_FLUSH).unwrap_or(Err(OTelSdkError::Timeout(BRIEF_FLUSH)))
     }
 }
 
