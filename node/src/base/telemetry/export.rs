@@ -6,6 +6,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 /// Per outage, in case every error has a different text.
 const CAUSES_MAX: usize = 8;
@@ -17,18 +18,23 @@ pub(super) struct ToldOnce<E> {
     endpoint: String,
     /// Those logged during the current outage.
     causes: Mutex<Vec<String>>,
+    /// The process is exiting, so a failure says nothing about the collector.
+    abandoned: CancellationToken,
 }
 
 impl<E> ToldOnce<E> {
     /// `endpoint` is named in the log.
-    pub(super) fn new(exporter: E, endpoint: &str) -> Self {
-        Self { exporter, endpoint: endpoint.to_owned(), causes: Mutex::default() }
+    pub(super) fn new(exporter: E, endpoint: &str, abandoned: CancellationToken) -> Self {
+        Self { exporter, endpoint: endpoint.to_owned(), causes: Mutex::default(), abandoned }
     }
 }
 
 impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exported = self.exporter.export(batch).await;
+        if self.abandoned.is_cancelled() {
+            return Ok(());
+        }
         let mut causes = self.causes.lock();
         match exported.map_err(|error| error.to_string()) {
             Err(error) if causes.len() < CAUSES_MAX && !causes.contains(&error) => {

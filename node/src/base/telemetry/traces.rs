@@ -14,6 +14,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkError;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use tokio_util::sync::CancellationToken;
 use tracing::Subscriber;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::Layer;
@@ -55,6 +56,7 @@ impl From<ExporterBuildError> for TracesError {
 #[derive(Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
+    abandoned: CancellationToken,
 }
 
 impl Traces {
@@ -73,8 +75,9 @@ impl Traces {
                 KeyValue::new("causeway.region", region.to_owned()),
             ])
             .build();
+        let abandoned = CancellationToken::new();
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(ToldOnce::new(exporter, &without_credentials(&otlp.endpoint)))
+            .with_batch_exporter(ToldOnce::new(exporter, &without_credentials(&otlp.endpoint), abandoned.clone()))
             .with_resource(resource)
             // Roots are sampled by `sample`, before their span exists.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
@@ -82,7 +85,7 @@ impl Traces {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the ratio is 0 to 1")]
         let threshold = (otlp.sample_ratio * (f64::from(u32::MAX) + 1.0)) as u64;
         THRESHOLD.get_or_init(|| threshold);
-        Ok(Self { provider })
+        Ok(Self { provider, abandoned })
     }
 
     /// The layer that feeds the exporter.
@@ -109,6 +112,7 @@ impl Traces {
         let provider = self.provider.clone();
         let (sender, result) = mpsc::sync_channel(1);
         let _detached = std::thread::Builder::new().spawn(move || sender.send(provider.shutdown()));
+        let _abandons = self.abandoned.drop_guard_ref();
         result.recv_timeout(BRIEF_FLUSH).unwrap_or(Err(OTelSdkError::Timeout(BRIEF_FLUSH)))
     }
 }
