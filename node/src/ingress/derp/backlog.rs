@@ -192,11 +192,6 @@ impl Backlog {
         Some(ping.payload)
     }
 
-    /// Both directions have the same RTT without a queue.
-    pub(super) fn learn_base(&mut self, opposite: &Self) {
-        self.base = self.base.min(opposite.base);
-    }
-
     /// Ignores the pings so far, unless one has come close to `empty_path`, the RTT that TCP has measured.
     pub(super) fn hold_behind_others(&mut self, empty_path: Duration, now: Instant) {
         if self.base > empty_path + OTHERS_QUEUE_MIN {

@@ -352,7 +352,7 @@ impl ConnectionHandler {
                     backlog.pong(data, target, now);
                 }
                 if let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) {
-                    downlink.pong(data, target, self.backlog.as_deref(), now);
+                    downlink.pong(data, target, now);
                 }
                 Ok(())
             }

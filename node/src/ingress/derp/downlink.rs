@@ -37,11 +37,8 @@ impl Downlink {
         }
     }
 
-    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, uplink: Option<&Backlog>, now: Instant) {
+    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, now: Instant) {
         if let Some(backlog) = self.backlog.lock().as_mut() {
-            if let Some(uplink) = uplink {
-                backlog.learn_base(uplink);
-            }
             if let Some(empty_path) = self.empty_path {
                 backlog.hold_behind_others(empty_path, now);
             }
