@@ -47,7 +47,7 @@ const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
 /// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
 const PAUSE_GROWTH_MAX: f64 = 1.5;
 
-/// A transfer that has its link to itself keeps its rate for as long as there is a queue. If a signal leaves the delay, and less than
+/// A transfer that has its link to itself keeps its rate for as long as there is a queue. If signals leave a queue, and less than
 /// this share of the rate for `SHARED_AFTER`, other traffic has taken the difference. Further drops would starve the transfer.
 const SHARED_RATE: f64 = 0.85;
 const SHARED_AFTER: Duration = Duration::from_secs(1);
@@ -55,8 +55,8 @@ const SHARED_AFTER: Duration = Duration::from_secs(1);
 const SHARED_PAUSE_FIRST: Duration = Duration::from_secs(10);
 const SHARED_PAUSE: Duration = Duration::from_secs(60);
 
-/// If even the fastest pong takes this much longer than the empty path, other traffic was filling a buffer before the transfer began.
-const OTHERS_QUEUE_MIN: Duration = Duration::from_millis(15);
+/// With less delay than this, the link may be idle, so a lower rate proves nothing.
+const QUEUE_EMPTY: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
@@ -115,7 +115,7 @@ pub(super) struct Backlog {
     base: Duration,
     /// The first of the latest run of late pings.
     first_late: Option<Ping>,
-    /// The most packets per second at any signal since the delay began.
+    /// The most packets per second at any signal since the queue was last empty.
     signalled_rate: f64,
     /// The end of the last pause for a shared link.
     shared_until: Option<Instant>,
@@ -192,13 +192,6 @@ impl Backlog {
         Some(ping.payload)
     }
 
-    /// Ignores the pings so far, unless one has come close to `empty_path`, the RTT that TCP has measured.
-    pub(super) fn hold_behind_others(&mut self, empty_path: Duration, now: Instant) {
-        if self.base > empty_path + OTHERS_QUEUE_MIN {
-            self.hold_until = self.hold_until.max(now);
-        }
-    }
-
     /// Takes a sample. `target` is the queueing delay to allow.
     pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, now: Instant) {
         let position = self.unanswered.iter().position(|ping| ping.payload == payload);
@@ -221,12 +214,15 @@ impl Backlog {
         }
         self.rate.update(ping, now);
         tracing::trace!(?round_trip, base = ?self.base, in_flight, attempts = self.attempts, "measured a backlog");
+        if round_trip <= self.base + QUEUE_EMPTY {
+            self.signalled_rate = 0.0;
+        }
         // A longer path needs a longer queue to stay busy after a drop.
         let limit = self.base + self.rate.time_for(QUEUED_MIN).clamp(target, 3 * target).max(self.base / 2);
         if round_trip <= limit {
             self.first_late = None;
             self.signal = None;
-            self.forget_signals();
+            self.reset_attempts();
         } else if self.rate.time_for(in_flight) <= limit {
             // These packets are too few to explain the delay. It is a retransmission, other traffic, or in the other direction.
             self.first_late = None;
@@ -250,17 +246,17 @@ impl Backlog {
         } else if elapsed >= SHARED_AFTER {
             tracing::trace!(rate, before = self.signalled_rate, "a transfer shares its link");
             self.first_late = None;
-            self.forget_signals();
+            self.reset_attempts();
+            self.signalled_rate = 0.0;
             let is_confirmed = self.shared_until.is_some_and(|end| now < end + PAUSE_RESET_AFTER);
             self.hold_until = now + if is_confirmed { SHARED_PAUSE } else { SHARED_PAUSE_FIRST };
             self.shared_until = Some(self.hold_until);
         }
     }
 
-    const fn forget_signals(&mut self) {
+    const fn reset_attempts(&mut self) {
         self.attempts = 0;
         self.drops = 1;
-        self.signalled_rate = 0.0;
     }
 
     fn signal(&mut self, round_trip: Duration, in_flight: u64, now: Instant) {

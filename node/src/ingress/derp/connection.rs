@@ -77,8 +77,7 @@ pub(super) fn start(
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
     let connection = Arc::clone(registration.connection());
     let (reading, mut writing) = io.into_halves_at(connection.facts().round_trip);
-    let empty_path = (!server.is_proxied).then_some(connection.facts().round_trip);
-    let downlink = server.controls_backlog(&connection).then(|| Arc::new(Downlink::new(empty_path)));
+    let downlink = server.controls_backlog(&connection).then(Arc::default);
     let mut encode = DerpEncode {
         server: Arc::clone(server),
         connection: Arc::clone(&connection),

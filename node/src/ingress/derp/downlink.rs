@@ -12,22 +12,15 @@ use crate::dataplane::clients::ClientConnection;
 /// Longer than the 200 ms for which BBR holds the node's own socket back to measure the RTT.
 const STANDING_MIN: Duration = Duration::from_millis(250);
 
-pub(super) struct Downlink {
-    /// Allocated at the first bulk packet.
-    backlog: Mutex<Option<Box<Backlog>>>,
-    /// The socket's minimum RTT at the login, unless it leads to a proxy.
-    empty_path: Option<Duration>,
-}
+/// The backlog is allocated at the first bulk packet.
+#[derive(Default)]
+pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
 
 impl Downlink {
-    pub(super) const fn new(empty_path: Option<Duration>) -> Self {
-        Self { backlog: Mutex::new(None), empty_path }
-    }
-
     /// Counts the bulk packets of one write.
     pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
         let now = clock::now();
-        let mut slot = self.backlog.lock();
+        let mut slot = self.0.lock();
         let backlog = Backlog::current(&mut slot, STANDING_MIN, now);
         if backlog.takes_drop(now) {
             connection.outbox().drop_next_bulk();
@@ -38,10 +31,7 @@ impl Downlink {
     }
 
     pub(super) fn pong(&self, payload: [u8; 8], target: Duration, now: Instant) {
-        if let Some(backlog) = self.backlog.lock().as_mut() {
-            if let Some(empty_path) = self.empty_path {
-                backlog.hold_behind_others(empty_path, now);
-            }
+        if let Some(backlog) = self.0.lock().as_mut() {
             backlog.pong(payload, target, now);
         }
     }

@@ -10,7 +10,6 @@ fn drops(queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
     for ms in 0..60_000 {
         let now = start + Duration::from_millis(ms);
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
-            backlog.hold_behind_others(Duration::from_millis(50), now);
             backlog.pong(payload, TARGET, now);
         }
         drops.extend(backlog.takes_drop(now).then_some(ms));
@@ -29,12 +28,6 @@ fn a_short_queue_or_a_stall_costs_no_packet() {
 fn a_flow_that_responds_loses_one_packet_each_time_its_queue_has_grown() {
     let drops = drops(|ms, drops| (ms - drops.iter().rfind(|at| **at + 200 < ms).unwrap_or(&0)) / 100);
     assert!(drops.len() > 15 && drops.windows(2).all(|pair| (3_000..3_500).contains(&(pair[1] - pair[0]))), "{drops:?}");
-}
-
-#[test]
-fn a_transfer_behind_an_earlier_queue_loses_nothing_until_that_has_gone() {
-    let drops = drops(|ms, _| if ms < 30_000 { 40 + ms / 100 } else { (ms - 30_000) / 100 });
-    assert!((33_000..34_000).contains(&drops[0]), "{drops:?}");
 }
 
 #[test]
