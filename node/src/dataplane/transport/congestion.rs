@@ -1,10 +1,11 @@
-//! Switches a distant client's socket to BBR after its first retransmission.
+//! Watches a distant client's socket: reports its RTT, and switches it to BBR after its first retransmission.
 //!
 //! Not earlier, because BBR holds packets back while it probes the path and releases them in bursts, which defeats the pacer.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -17,24 +18,29 @@ const CHECK_EVERY: u8 = 32;
 
 pub(super) struct Distant {
     io: Transport,
-    /// Writes until the next check, or `None` once a loss has been seen.
-    check_in: Option<u8>,
+    on_rtt: Box<dyn Fn(Duration) + Send>,
+    /// Since the last check.
+    writes: u8,
+    has_lost: bool,
 }
 
 impl Distant {
-    pub(super) const fn new(io: Transport) -> Self {
-        Self { io, check_in: Some(CHECK_EVERY) }
+    pub(super) const fn new(io: Transport, on_rtt: Box<dyn Fn(Duration) + Send>) -> Self {
+        Self { io, on_rtt, writes: 0, has_lost: false }
     }
 
     fn note_write(&mut self) {
-        self.check_in = match (self.check_in, self.io.socket()) {
-            (Some(0), Some(socket)) if TcpInfo::of(socket).is_some_and(|info| info.has_lost) => {
+        self.writes = (self.writes + 1) % CHECK_EVERY;
+        if self.writes == 0
+            && let Some(socket) = self.io.socket()
+            && let Some(info) = TcpInfo::of(socket)
+        {
+            (self.on_rtt)(info.round_trip);
+            if info.has_lost && !self.has_lost {
+                self.has_lost = true;
                 distance::enable_bbr(socket);
-                None
             }
-            (Some(0), _) => Some(CHECK_EVERY),
-            (writes, _) => writes.map(|writes| writes - 1),
-        };
+        }
     }
 }
 

@@ -104,9 +104,10 @@ impl Transport {
         }
     }
 
-    /// As [`Self::into_halves`], with congestion control for a client at this RTT.
-    pub(crate) fn into_halves_at(self, round_trip: Duration) -> (Reading, Writing) {
-        if round_trip < NEAR { self.into_halves() } else { shared(Distant::new(self)) }
+    /// As [`Self::into_halves`], with congestion control for a client at this RTT. While a distant client is busy,
+    /// `on_rtt` gets TCP's smoothed RTT.
+    pub(crate) fn into_halves_at(self, round_trip: Duration, on_rtt: impl Fn(Duration) + Send + 'static) -> (Reading, Writing) {
+        if round_trip < NEAR { self.into_halves() } else { shared(Distant::new(self, Box::new(on_rtt))) }
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {

@@ -3,8 +3,12 @@
 //! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and grows until it fills a socket buffer or a modem. All the
 //! client's other packets wait behind it. So do pings or pongs, which lets the node measure that queue, and drop a packet as a router would.
 
+mod sharing;
+
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use sharing::{Sharing, Verdict};
 
 /// A ping needs both this time and this many bulk packets since the last.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,15 +51,7 @@ const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
 /// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
 const PAUSE_GROWTH_MAX: f64 = 1.5;
 
-/// A transfer that has its link to itself keeps its rate for as long as there is a queue. If signals leave a queue, and less than
-/// this share of the rate for `SHARED_AFTER`, other traffic has taken the difference. Further drops would starve the transfer.
-const SHARED_RATE: f64 = 0.85;
-const SHARED_AFTER: Duration = Duration::from_secs(1);
-/// The first pause is short, in case the link has only become slower. Each further test costs a third of the rate for several seconds.
-const SHARED_PAUSE_FIRST: Duration = Duration::from_secs(10);
-const SHARED_PAUSE: Duration = Duration::from_secs(60);
-
-/// With less delay than this, the link may be idle, so a lower rate proves nothing.
+/// With less delay than this, the link may be idle.
 const QUEUE_EMPTY: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy, Debug)]
@@ -115,10 +111,7 @@ pub(super) struct Backlog {
     base: Duration,
     /// The first of the latest run of late pings.
     first_late: Option<Ping>,
-    /// The most packets per second at any signal since the queue was last empty.
-    signalled_rate: f64,
-    /// The end of the last pause for a shared link.
-    shared_until: Option<Instant>,
+    sharing: Sharing,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -126,7 +119,7 @@ pub(super) struct Backlog {
     peak: Duration,
     /// The highest RTT since the last signal.
     recent_peak: Duration,
-    /// The length and end of the last pause.
+    /// The length and end of the last pause for signals without effect.
     pause: Option<(Duration, Instant)>,
     /// The number of drops in the next signal.
     drops: u64,
@@ -144,8 +137,7 @@ impl Backlog {
             answered_at: now,
             base: Duration::MAX,
             first_late: None,
-            signalled_rate: 0.0,
-            shared_until: None,
+            sharing: Sharing::default(),
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -192,8 +184,9 @@ impl Backlog {
         Some(ping.payload)
     }
 
-    /// Takes a sample. `target` is the queueing delay to allow.
-    pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, now: Instant) {
+    /// Takes a sample. `target` is the queueing delay to allow. `network_rtt` is TCP's own RTT, if known, which excludes
+    /// the time in either end's socket buffer.
+    pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, network_rtt: Option<Duration>, now: Instant) {
         let position = self.unanswered.iter().position(|ping| ping.payload == payload);
         let Some(ping) = position.and_then(|position| self.unanswered.drain(..=position).next_back()) else { return };
         let round_trip = now.saturating_duration_since(ping.sent_at);
@@ -213,45 +206,58 @@ impl Backlog {
             self.drops = DROPS_MAX;
         }
         self.rate.update(ping, now);
-        tracing::trace!(?round_trip, base = ?self.base, in_flight, attempts = self.attempts, "measured a backlog");
+        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, attempts = self.attempts, "measured a backlog");
         if round_trip <= self.base + QUEUE_EMPTY {
-            self.signalled_rate = 0.0;
+            self.sharing.note_empty_queue();
         }
         // A longer path needs a longer queue to stay busy after a drop.
         let limit = self.base + self.rate.time_for(QUEUED_MIN).clamp(target, 3 * target).max(self.base / 2);
         if round_trip <= limit {
             self.first_late = None;
+            self.sharing.note_short_queue(self.rate.per_second, now);
             self.signal = None;
             self.reset_attempts();
         } else if self.rate.time_for(in_flight) <= limit {
             // These packets are too few to explain the delay. It is a retransmission, other traffic, or in the other direction.
             self.first_late = None;
         } else if ping.sent_at >= self.hold_until {
-            self.late(ping, now);
+            // On a lossy link the rate varies too, but the queue is in the sender's socket, which no other traffic shares.
+            let may_be_shared = network_rtt.is_none_or(|network_rtt| network_rtt > limit);
+            if self.needs_signal(ping, may_be_shared, now) {
+                self.signal(round_trip, in_flight, now);
+            }
         }
     }
 
-    /// Acts on a delay that has lasted long enough.
-    fn late(&mut self, ping: Ping, now: Instant) {
+    /// Takes a late ping. Returns whether the delay has lasted long enough, and drops could end it.
+    fn needs_signal(&mut self, ping: Ping, may_be_shared: bool, now: Instant) -> bool {
         let first = *self.first_late.get_or_insert(ping);
         if ping.sent_at < first.sent_at + self.standing_min.max(2 * self.base) {
-            return;
+            return false;
+        }
+        if !may_be_shared {
+            return true;
         }
         let elapsed = now - first.sent_at;
         let rate = (self.packets - first.packets) as f64 / elapsed.as_secs_f64();
-        if rate >= SHARED_RATE * self.signalled_rate {
-            // A sender in slow start is faster than its link.
-            self.signalled_rate = self.signalled_rate.max(rate.min(self.rate.per_second));
-            self.signal(now - ping.sent_at, self.packets - ping.packets, now);
-        } else if elapsed >= SHARED_AFTER {
-            tracing::trace!(rate, before = self.signalled_rate, "a transfer shares its link");
-            self.first_late = None;
-            self.reset_attempts();
-            self.signalled_rate = 0.0;
-            let is_confirmed = self.shared_until.is_some_and(|end| now < end + PAUSE_RESET_AFTER);
-            self.hold_until = now + if is_confirmed { SHARED_PAUSE } else { SHARED_PAUSE_FIRST };
-            self.shared_until = Some(self.hold_until);
+        match self.sharing.judge(rate, elapsed, now) {
+            Verdict::Drop => {
+                // A sender in slow start is faster than its link.
+                self.sharing.note_drop(rate.min(self.rate.per_second));
+                true
+            }
+            Verdict::KeepMeasuring => false,
+            Verdict::PauseUntil(end) => {
+                self.pause_until(end);
+                false
+            }
         }
+    }
+
+    const fn pause_until(&mut self, end: Instant) {
+        self.first_late = None;
+        self.hold_until = end;
+        self.reset_attempts();
     }
 
     const fn reset_attempts(&mut self) {
@@ -270,7 +276,8 @@ impl Backlog {
         if self.attempts == ATTEMPTS {
             let last = self.pause.filter(|(_, end)| now < *end + PAUSE_RESET_AFTER);
             let pause = last.map_or(PAUSE_MIN, |(pause, _)| PAUSE_MAX.min(2 * pause));
-            (self.attempts, self.drops, self.hold_until, self.pause) = (0, 1, now + pause, Some((pause, now + pause)));
+            self.pause = Some((pause, now + pause));
+            self.pause_until(now + pause);
             return;
         }
         // The sender slows down over one RTT, after it has learned of the loss.

@@ -76,7 +76,9 @@ pub(super) fn start(
 ) {
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
     let connection = Arc::clone(registration.connection());
-    let (reading, mut writing) = io.into_halves_at(connection.facts().round_trip);
+    let measured = Arc::clone(&connection);
+    let (reading, mut writing) =
+        io.into_halves_at(connection.facts().round_trip, move |rtt| measured.traffic().set_round_trip(rtt));
     let downlink = server.controls_backlog(&connection).then(Arc::default);
     let mut encode = DerpEncode {
         server: Arc::clone(server),
@@ -347,12 +349,7 @@ impl ConnectionHandler {
             Frame::Ping { data } => self.ping(data, now),
             Frame::Pong { data } => {
                 self.connection().traffic().note_pong(data, now);
-                if let Some((target, backlog)) = self.backlog_target().zip(self.backlog.as_mut()) {
-                    backlog.pong(data, target, now);
-                }
-                if let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) {
-                    downlink.pong(data, target, now);
-                }
+                self.sample_backlogs(data, now);
                 Ok(())
             }
             Frame::NotePreferred { preferred } => {
@@ -436,6 +433,15 @@ impl ConnectionHandler {
     fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
         let ping = Backlog::current(&mut self.backlog, STANDING_MIN, now).count(packets, now);
         ping.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
+    }
+
+    fn sample_backlogs(&mut self, pong: [u8; 8], now: Instant) {
+        let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) else { return };
+        let network_rtt = self.connection().traffic().round_trip().filter(|_| !self.server.is_proxied);
+        downlink.pong(pong, target, network_rtt, now);
+        if let Some(backlog) = &mut self.backlog {
+            backlog.pong(pong, target, network_rtt, now);
+        }
     }
 
     fn count_packets(&self, packets: usize, payload_len: usize) {

@@ -30,9 +30,9 @@ impl Downlink {
         }
     }
 
-    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, now: Instant) {
+    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, network_rtt: Option<Duration>, now: Instant) {
         if let Some(backlog) = self.0.lock().as_mut() {
-            backlog.pong(payload, target, now);
+            backlog.pong(payload, target, network_rtt, now);
         }
     }
 }

@@ -10,7 +10,7 @@ fn drops(queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
     for ms in 0..60_000 {
         let now = start + Duration::from_millis(ms);
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
-            backlog.pong(payload, TARGET, now);
+            backlog.pong(payload, TARGET, None, now);
         }
         drops.extend(backlog.takes_drop(now).then_some(ms));
         pongs.extend(backlog.count(1, now).map(|payload| (payload, ms + 50 + queue(ms, &drops))));
@@ -56,9 +56,10 @@ enum Queued {
 struct Link {
     packets: usize,
     base_ms: u64,
+    network_rtt: Option<Duration>,
 }
 
-const LINK: Link = Link { packets: 2, base_ms: 50 };
+const LINK: Link = Link { packets: 2, base_ms: 50, network_rtt: None };
 
 #[derive(Debug)]
 struct Outcome {
@@ -97,7 +98,7 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
         capacity += link.packets;
         for _ in 0..link.packets {
             match queue.pop_front() {
-                Some(Queued::Pong(payload)) => backlog.pong(payload, TARGET, now),
+                Some(Queued::Pong(payload)) => backlog.pong(payload, TARGET, link.network_rtt, now),
                 Some(Queued::Packet { flow, sent_at }) => {
                     let mut is_lost = queue.len() > 400;
                     if flow < tunnelled && backlog.takes_drop(now) {
@@ -161,4 +162,15 @@ fn many_flows_on_a_slow_link_do_not_pass_for_unresponsive() {
     let outcome =
         simulate(8, 0, |ms| if ms < 20_000 { LINK } else { Link { packets: usize::from(ms.is_multiple_of(2)), ..LINK } });
     assert!(outcome.share > 0.85 && outcome.median_queue_ms < 100, "{outcome:?}");
+}
+
+#[test]
+fn a_transfer_that_loses_rate_is_spared_unless_the_queue_is_in_its_own_socket() {
+    let first_drop_after_slowdown = |network_rtt_ms| {
+        let slow = Link { packets: 1, network_rtt: Some(Duration::from_millis(network_rtt_ms)), ..LINK };
+        let outcome = simulate(1, 0, |ms| if ms < 20_000 { LINK } else { slow });
+        outcome.drops.into_iter().find_map(|at| at.checked_sub(20_000))
+    };
+    assert!(matches!(first_drop_after_slowdown(150), Some(10_000..11_000)));
+    assert!(matches!(first_drop_after_slowdown(50), Some(..2_000)));
 }
