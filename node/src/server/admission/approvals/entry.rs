@@ -11,15 +11,12 @@ use super::{Time, Unsaved};
 const ADDRESSES_MAX: usize = 4;
 
 /// These are a node's largest table, so the common case needs no allocation.
+#[derive(Default)]
 pub(super) enum Entry {
+    #[default]
+    Empty,
     Approved(Ipv4Addr, Time),
     Other(Box<History>),
-}
-
-impl Default for Entry {
-    fn default() -> Self {
-        Self::Other(Box::default())
-    }
 }
 
 impl Entry {
@@ -27,6 +24,7 @@ impl Entry {
     pub(super) fn approvals(&self) -> impl Iterator<Item = (IpAddr, Time)> {
         let (single, several) = match self {
             Self::Approved(address, at) => (Some((IpAddr::V4(*address), *at)), &[][..]),
+            Self::Empty => (None, &[][..]),
             Self::Other(history) => (None, &history.approvals[..]),
         };
         single.into_iter().chain(several.iter().copied())
@@ -38,7 +36,7 @@ impl Entry {
 
     fn denied(&self) -> Option<&Denied> {
         match self {
-            Self::Approved(..) => None,
+            Self::Empty | Self::Approved(..) => None,
             Self::Other(history) => history.denied.as_deref(),
         }
     }
@@ -92,14 +90,16 @@ impl Entry {
 
     fn edit<T>(&mut self, change: impl FnOnce(&mut History) -> T) -> T {
         let mut history = match self {
+            Self::Empty => History::default(),
             Self::Approved(address, at) => History { approvals: vec![(IpAddr::V4(*address), *at)], denied: None },
             Self::Other(history) => std::mem::take(&mut **history),
         };
         let result = change(&mut history);
-        *self = match history.approvals[..] {
-            [(IpAddr::V4(address), at)] if history.denied.is_none() => Self::Approved(address, at),
-            _ => Self::Other(Box::new(history)),
-        };
+        match (&history.approvals[..], &mut *self) {
+            (&[(IpAddr::V4(address), at)], _) if history.denied.is_none() => *self = Self::Approved(address, at),
+            (_, Self::Other(boxed)) => **boxed = history,
+            _ => *self = Self::Other(Box::new(history)),
+        }
         result
     }
 }
