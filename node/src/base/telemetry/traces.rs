@@ -29,6 +29,9 @@ use crate::base::config::{Problem, without_credentials};
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
 pub const TARGET: &str = "causeway_trace";
 
+/// Shorter than the library's own timeout of 5 s.
+const FLUSH: Duration = Duration::from_secs(4);
+
 /// Enough to write a batch to an open connection.
 const BRIEF_FLUSH: Duration = Duration::from_millis(100);
 
@@ -103,17 +106,21 @@ impl Traces {
     /// # Errors
     /// What the exporter says.
     pub fn flush(&self) -> Result<(), OTelSdkError> {
-        self.provider.shutdown()
+        self.flush_within(FLUSH)
     }
 
     /// As [`Self::flush`], while clients wait for the next process.
     pub(crate) fn flush_briefly(&self) -> Result<(), OTelSdkError> {
+        self.flush_within(BRIEF_FLUSH)
+    }
+
+    fn flush_within(&self, timeout: Duration) -> Result<(), OTelSdkError> {
         // The library's own timeout would log an error about a stuck thread.
         let provider = self.provider.clone();
         let (sender, result) = mpsc::sync_channel(1);
         let _detached = std::thread::Builder::new().spawn(move || sender.send(provider.shutdown()));
         let _abandons = self.abandoned.drop_guard_ref();
-        result.recv_timeout(BRIEF_FLUSH).unwrap_or(Err(OTelSdkError::Timeout(BRIEF_FLUSH)))
+        result.recv_timeout(timeout).unwrap_or(Err(OTelSdkError::Timeout(timeout)))
     }
 }
 
