@@ -9,6 +9,10 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// How long blocking calls may still run once all tasks have ended.
 const BLOCKING_DEADLINE: Duration = Duration::from_secs(1);
 
+/// How long an idle thread for blocking calls is kept. mimalloc keeps a heap for each thread, and releases its free memory only while
+/// that thread allocates, or when it ends. With tokio's 10 s, periodic jobs keep all these threads alive, with several megabytes each.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(20);
+
 /// Both runtimes of a node.
 #[derive(Debug)]
 pub struct Runtimes {
@@ -22,8 +26,14 @@ impl Runtimes {
     /// # Errors
     /// The system cannot start so many threads.
     pub fn start(control_threads: usize, packet_threads: usize) -> io::Result<Self> {
-        let runtime =
-            |name: &str, threads| Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
+        let runtime = |name: &str, threads| {
+            Builder::new_multi_thread()
+                .worker_threads(threads)
+                .thread_name(name)
+                .thread_keep_alive(BLOCKING_KEEP_ALIVE)
+                .enable_all()
+                .build()
+        };
         Ok(Self { control: runtime("control", control_threads)?, packet: runtime("packet", packet_threads)? })
     }
 
