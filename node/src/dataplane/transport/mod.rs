@@ -191,6 +191,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_distant_socket_keeps_reporting_its_rtt() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (sender, reports) = std::sync::mpsc::channel();
+        let (_reading, mut writing) = Transport::Plain(socket).into_halves_at(NEAR, move |rtt| sender.send(rtt).unwrap());
+        for byte in 0..100 {
+            writing.write_u8(byte).await.unwrap();
+        }
+        assert_eq!(reports.try_iter().filter(|rtt| !rtt.is_zero()).count(), 3);
+    }
+
+    #[tokio::test]
     async fn it_knows_its_socket_and_its_halves_carry_both_directions() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for in_websocket in [false, true] {
