@@ -64,10 +64,7 @@ impl Change<'_> {
             if has_lost_fleet && !is_found_by_name && link.state != "finished" {
                 steps.push(self.reconnect(operator, link).await?);
             } else if is_new_map || link.no_working_entry {
-                steps.push(one_line(&format!(
-                    "To give the clients of network `{}` the new map, {}.",
-                    link.network, link.next_step
-                )));
+                steps.push(one_line(&format!("The clients of network `{}` need the new map: {}.", link.network, link.next_step)));
             }
         }
         if is_new_map && health.map_links.is_empty() {
