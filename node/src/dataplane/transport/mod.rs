@@ -194,7 +194,7 @@ mod tests {
     async fn a_distant_socket_keeps_reporting_its_rtt() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (sender, reports) = std::sync::mpsc::channel();
+        let (sender, reports) = std::sync::mpsc::sync_channel(100);
         let (_reading, mut writing) = Transport::Plain(socket).into_halves_at(NEAR, move |rtt| sender.send(rtt).unwrap());
         for byte in 0..100 {
             writing.write_u8(byte).await.unwrap();
