@@ -34,6 +34,8 @@ fn config_comments(text: &str) {
 }
 
 fn headscale_config(text: &str) {
+    drop(headscale::running::Running::from_page(text.as_bytes()));
+    drop((headscale::output::fatal_error(text), headscale::output::unknown_release(text)));
     let file = std::path::Path::new("config.yaml");
     if let Ok(edited) = headscale::config_text::with_setting(file, text, "urls", &vec!["a"].into()) {
         let config = headscale::local::Config::parse(file, &edited).expect("valid");

@@ -42,7 +42,7 @@ pub(crate) struct LinkArgs {
     #[arg(long, group = "management")]
     pub(crate) manage: bool,
     /// Undo --manage; later edits to Headscale's configuration stay.
-    #[arg(long, group = "management", conflicts_with_all = ["names", "replace", "restart_command", "headscale_config"])]
+    #[arg(long, group = "management", conflicts_with_all = ["names", "replace", "restart_command", "check_command", "headscale_config"])]
     pub(crate) unmanage: bool,
     /// Whether Headscale keeps Tailscale's public relays; failover needs `drop` [default: ask on a terminal, or else keep].
     #[arg(long, value_name = "CHOICE", requires = "management")]
@@ -50,6 +50,9 @@ pub(crate) struct LinkArgs {
     /// A shell command that restarts Headscale and returns [default, or if empty: systemctl restart headscale].
     #[arg(long, value_name = "CMD", requires = "management")]
     pub(crate) restart_command: Option<String>,
+    /// A shell command that fails if Headscale would not start; for a container [default, or if empty: its own `configtest`].
+    #[arg(long, value_name = "CMD", requires = "management")]
+    pub(crate) check_command: Option<String>,
     /// Headscale's configuration [default: /etc/headscale/config.yaml].
     #[arg(long, value_name = "FILE", conflicts_with = "tailscale")]
     pub(crate) headscale_config: Option<PathBuf>,

@@ -3,10 +3,13 @@
 pub(crate) mod api;
 pub(crate) mod config_text;
 pub(crate) mod debug_page;
+pub(crate) mod embedded;
 pub(crate) mod local;
 #[cfg(target_os = "linux")]
 pub(crate) mod manager;
 pub(crate) mod manager_status;
+pub(crate) mod output;
+pub(crate) mod running;
 pub(super) mod unmanaged;
 mod versions;
 

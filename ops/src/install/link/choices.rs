@@ -84,6 +84,11 @@ impl Link {
         Config::read(self.publisher.get(CONFIG_VARIABLE).map(Path::new))
     }
 
+    /// With the settings on its debug page.
+    pub(super) async fn running_headscale(&self) -> Config {
+        self.headscale().with_debug_page(self.publisher.get(METRICS_VARIABLE)).await
+    }
+
     /// Publishes once. Returns a failure that the service will retry, such as an entry that is held back, as `Some`.
     pub(super) async fn publish(&self) -> Result<Option<Failure>, Failure> {
         match self.publisher.run_once().await {
@@ -101,7 +106,7 @@ impl Link {
             return Ok(());
         }
         let mut failure = anyhow!("Headscale's configuration is not on this machine").into();
-        for url in [self.publisher.names.clone(), self.headscale().url()].into_iter().flatten() {
+        for url in [self.publisher.names.clone(), self.running_headscale().await.url()].into_iter().flatten() {
             match self.use_names(&url).await {
                 Ok(()) => return Ok(()),
                 Err(why) => failure = why,

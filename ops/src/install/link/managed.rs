@@ -41,6 +41,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
+        edit.warn(&settings);
     }
     link.publisher.set(CONFIG_VARIABLE, settings.config.display());
     if args.dry_run {
@@ -95,7 +96,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
 }
 
 async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failure> {
-    let headscale = link.headscale();
+    let headscale = link.running_headscale().await;
     let config = std::path::absolute(&headscale.file).context("--headscale-config")?;
     let mut settings = link.managed.clone().unwrap_or_else(|| Settings {
         version: settings::VERSION,
@@ -119,6 +120,9 @@ async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failu
     settings.metrics_url = link.publisher.get(METRICS_VARIABLE).map(str::to_owned);
     if let Some(command) = &args.restart_command {
         settings.restart_command = (!command.trim().is_empty()).then(|| command.clone());
+    }
+    if let Some(command) = &args.check_command {
+        settings.check_command = (!command.trim().is_empty()).then(|| command.clone());
     }
     if args.dir.is_some() && settings.restart_command.is_none() {
         return Err(Failure::Usage("with --dir, --manage needs --restart-command".to_owned()));
@@ -170,7 +174,7 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     let settings = link.managed.take().ok_or_else(|| Failure::Usage("this link does not manage Headscale".to_owned()))?;
     // Headscale may have been removed.
     let restores_public_relays = args.public_relays != Some(PublicRelays::Drop);
-    let edit = settings.config.exists().then(|| Edit::unmanaging(&settings, restores_public_relays)).transpose()?;
+    let edit = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
     }

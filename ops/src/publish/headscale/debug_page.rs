@@ -1,4 +1,4 @@
-//! Reads the map that Headscale serves, from `/debug/derp` on its `metrics_listen_addr`.
+//! Reads the map that Headscale serves and the settings that it uses, from the pages on its `metrics_listen_addr`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +11,15 @@ use reqwest::header::ACCEPT;
 use reqwest::{Client, Url};
 use serde::Deserialize;
 
+use super::running::Running;
 use crate::base::failure::Failure;
 use crate::base::web;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct DebugPage {
-    url: Url,
+    map_url: Url,
+    settings_url: Url,
     client: Client,
 }
 
@@ -46,17 +48,28 @@ struct PageNode {
 impl DebugPage {
     /// `base` is the URL of Headscale's metrics listener.
     pub(crate) fn new(base: &Url) -> Result<Self, Failure> {
-        Ok(Self { url: web::below(base, ["debug", "derp"]), client: web::client(base, None, TIMEOUT)? })
+        let [map_url, settings_url] = ["derp", "config"].map(|page| web::below(base, ["debug", page]));
+        Ok(Self { map_url, settings_url, client: web::client(base, None, TIMEOUT)? })
     }
 
     /// The served map, in the served order. Its entries have only the fields that [`visible`] keeps.
     pub(crate) async fn served(&self) -> Result<DerpMap, Failure> {
-        let request = self.client.get(self.url.clone()).header(ACCEPT, "application/json");
+        let body = self.get(&self.map_url).await?;
+        Ok(parse(&body).with_context(|| format!("{} has an unknown format", self.map_url))?)
+    }
+
+    /// Empty if the page cannot be read.
+    pub(crate) async fn settings(&self) -> Running {
+        Running::from_page(&self.get(&self.settings_url).await.unwrap_or_default())
+    }
+
+    async fn get(&self, url: &Url) -> Result<Vec<u8>, Failure> {
+        let request = self.client.get(url.clone()).header(ACCEPT, "application/json");
         let (status, _, body) = web::send("Headscale's debug page", request, DERP_MAP_LEN_MAX).await?;
         if !status.is_success() {
-            return Err(anyhow::anyhow!("{}: HTTP status {status}", self.url).into());
+            return Err(anyhow::anyhow!("{url}: HTTP status {status}").into());
         }
-        Ok(parse(&body).with_context(|| format!("{} has an unknown format", self.url))?)
+        Ok(body)
     }
 }
 

@@ -11,24 +11,34 @@ use causeway_secret_file::{atomic_file, input};
 use reqwest::Url;
 use serde_json::Value;
 
-use crate::base::{quote, text, web};
+use super::debug_page::DebugPage;
+use super::running::Running;
+use crate::base::{quote, text};
 use crate::publish::other_regions::OtherRegion;
 
 pub(crate) const CONFIG_DIR: &str = "/etc/headscale";
 /// That of Headscale's systemd unit.
 const WORKING_DIR: &str = "/var/lib/headscale";
 
-/// Its configuration file.
+/// Its settings: those of the running server as far as they are known, and otherwise those of its configuration file.
+#[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) file: PathBuf,
     settings: Value,
+    pub(crate) running: Running,
+    /// That of its process, if it is known.
+    pub(crate) working_dir: Option<PathBuf>,
 }
 
 impl Config {
     /// Reads `file`, or the one that Headscale would find. Empty if that fails, as when Headscale runs elsewhere.
     pub(crate) fn read(file: Option<&Path>) -> Self {
         let file = file.map_or_else(find_config, Path::to_owned);
-        Self::load(&file).unwrap_or(Self { file, settings: Value::Null })
+        Self::load(&file).unwrap_or_else(|_| Self::new(file, Value::Null))
+    }
+
+    fn new(file: PathBuf, settings: Value) -> Self {
+        Self { file, settings, running: Running::default(), working_dir: None }
     }
 
     pub(crate) fn load(file: &Path) -> anyhow::Result<Self> {
@@ -38,13 +48,65 @@ impl Config {
     pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Self> {
         // The parser's message quotes the file, which holds secrets.
         let settings = serde_saphyr::from_str(text).map_err(|_| anyhow!("{} is not valid YAML", file.display()))?;
-        let config = Self { file: file.to_owned(), settings };
+        let config = Self::new(file.to_owned(), settings);
         ensure!(config.settings.is_object(), "{} is not Headscale's configuration", file.display());
         Ok(config)
     }
 
-    /// The value at a key such as `derp.paths`. Headscale ignores the case of keys.
+    /// Adds the settings on the debug page of the listener `metrics_url`, or else of the file's.
+    pub(crate) async fn with_debug_page(mut self, metrics_url: Option<&str>) -> Self {
+        let url = metrics_url.and_then(|url| url.parse().ok()).or_else(|| self.metrics_url());
+        if let Some(Ok(page)) = url.as_ref().map(DebugPage::new) {
+            self.running = page.settings().await;
+        }
+        self
+    }
+
+    /// With the file as it is now.
+    pub(crate) fn reloaded(&self) -> anyhow::Result<Self> {
+        Ok(Self { settings: Self::load(&self.file)?.settings, ..self.clone() })
+    }
+
+    /// Only the file's settings.
+    pub(crate) fn as_written(&self) -> Self {
+        Self { running: Running::default(), ..self.clone() }
+    }
+
+    /// The settings after a restart with `text`, which differs from the file only in `keys`.
+    pub(crate) fn edited(&self, text: &str, keys: &[&str]) -> anyhow::Result<Self> {
+        let mut edited = Self { settings: Self::parse(&self.file, text)?.settings, ..self.clone() };
+        for key in keys {
+            if edited.written(key).or_else(|| self.written(key)).is_some() {
+                edited.running.forget(key);
+            }
+        }
+        Ok(edited)
+    }
+
+    pub(crate) const fn written_settings(&self) -> &Value {
+        &self.settings
+    }
+
+    /// Whether the file decides `key`, and neither a variable nor a default.
+    pub(crate) fn is_from_file(&self, key: &str) -> bool {
+        self.running.variable(key).is_none() && self.written(key).is_some_and(|value| !value.is_null())
+    }
+
+    /// Where the operator changes `key`.
+    pub(crate) fn origin(&self, key: &str) -> String {
+        match self.running.variable(key) {
+            Some(variable) => format!("Headscale's variable {variable}"),
+            None => self.file.display().to_string(),
+        }
+    }
+
+    /// The value at a key such as `derp.paths`.
     fn get(&self, key: &str) -> Option<&Value> {
+        self.running.get(key).or_else(|| self.written(key))
+    }
+
+    /// Headscale ignores the case of keys.
+    fn written(&self, key: &str) -> Option<&Value> {
         key.split('.').try_fold(&self.settings, |value, part| {
             value.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(part)).map(|(_, value)| value)
         })
@@ -56,7 +118,13 @@ impl Config {
     }
 
     pub(crate) fn flag(&self, key: &str) -> Option<bool> {
-        self.get(key)?.as_bool().or_else(|| self.text(key)?.parse().ok())
+        match self.get(key)? {
+            Value::Bool(flag) => Some(*flag),
+            Value::Number(number) => Some(number.as_f64() != Some(0.0)),
+            // As Go's `strconv.ParseBool`. Headscale takes any other text for false.
+            Value::String(text) => Some(["1", "t", "T", "true", "True", "TRUE"].contains(&text.as_str())),
+            _ => None,
+        }
     }
 
     pub(crate) fn list(&self, key: &str) -> Vec<String> {
@@ -67,14 +135,12 @@ impl Config {
         }
     }
 
-    /// Where its API is. Without TLS that is loopback, so that the key does not cross the network.
+    /// Where its API is. Without TLS that is its listener on this machine, so that the key does not cross the network.
     pub(crate) fn url(&self) -> Option<String> {
         if let Some(url) = self.text("server_url").filter(|url| url.starts_with("https://")) {
             return Some(url.to_owned());
         }
-        let address = self.address()?;
-        let (host, port) = address.rsplit_once(':')?;
-        Some(format!("http://{}:{port}", if web::is_loopback(host) { host } else { "127.0.0.1" }))
+        Some(format!("http://{}", self.address()?))
     }
 
     /// Where this machine reaches its main listener.
@@ -92,9 +158,13 @@ impl Config {
 
     /// Where this machine has a file that the configuration names. A container mounts its directory as /etc/headscale.
     pub(crate) fn locate(&self, path: &Path) -> PathBuf {
-        let beside = atomic_file::parent(&self.file).join(path.strip_prefix(CONFIG_DIR).unwrap_or(path));
-        let literal = Path::new(WORKING_DIR).join(path);
-        if literal.exists() && !beside.exists() { literal } else { beside }
+        let dir = atomic_file::parent(&self.file);
+        if path.is_absolute() && path.starts_with(dir) {
+            return path.to_owned();
+        }
+        let beside = dir.join(path.strip_prefix(CONFIG_DIR).unwrap_or(path));
+        let literal = self.working_dir.as_deref().unwrap_or(Path::new(WORKING_DIR)).join(path);
+        if literal.exists() && (self.working_dir.is_some() || !beside.exists()) { literal } else { beside }
     }
 
     fn map_files(&self) -> impl Iterator<Item = PathBuf> {
@@ -130,7 +200,7 @@ impl Config {
         }
         let id = self.get("derp.server.region_id")?;
         let region_id = RegionId(id.as_u64().or_else(|| id.as_str()?.parse().ok())?);
-        let source = format!("`derp.server.region_id` of {}", self.file.display());
+        let source = format!("`derp.server.region_id` of {}", self.origin("derp.server.region_id"));
         Some(OtherRegion { source, region: Region { region_id, ..Region::default() } })
     }
 

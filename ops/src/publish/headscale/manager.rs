@@ -3,12 +3,17 @@
 //! The manager runs as root, and never talks to the fleet. Its only input from there is the link's file.
 
 mod config_edit;
+mod configtest;
 mod edits;
 mod limit;
 pub(crate) mod link_file;
+mod lock;
+mod log;
 mod order;
 mod postponed;
+mod preflight;
 mod prerequisites;
+mod process;
 mod server;
 pub(crate) mod settings;
 mod shuffle;
@@ -16,10 +21,10 @@ mod snapshot;
 pub(crate) mod switch;
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::{abridged, one_line};
 use causeway_secret_file::atomic_file::{self, Mode};
@@ -30,23 +35,23 @@ use tokio_util::sync::CancellationToken;
 
 use self::edits::Edits;
 use self::limit::{Limit, Reason};
+use self::lock::Lock;
 use self::order::Order;
 use self::postponed::Postponed;
+use self::preflight::{Inputs, Preflight, Purpose};
 use self::server::{Run, Server};
 use self::settings::Settings;
 use self::shuffle::Shuffle;
-use super::for_headscale;
 use super::local::Config;
 use super::manager_status::{self, ManagerStatus};
+use super::{embedded, for_headscale};
 use crate::base::output::note;
-use crate::publish::other_regions::OtherRegion;
 
 const FILE_INTERVAL: Duration = Duration::from_millis(100);
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
 /// An operator's own restart is shorter, and is not reported.
 const ABSENCE_GRACE: Duration = Duration::from_secs(10);
-/// When a map is tried again: after an unmet prerequisite, a restart that did nothing, and one that took Headscale down.
-const RETRY_UNMET: Duration = Duration::from_secs(10);
+/// When a map is tried again: after a restart that did nothing, and after Headscale has started only without that map.
 const RETRY_IGNORED: Duration = Duration::from_secs(60);
 const RETRY_FATAL: Duration = Duration::from_secs(3600);
 /// Limits the attempts to start a Headscale that the manager's own restart has left down.
@@ -78,20 +83,17 @@ pub(crate) struct Manager {
     state: State,
     status: ManagerStatus,
     limit: Limit,
-    /// The regions of `derp.urls`, once they have been asked for.
-    remote_regions: Option<Vec<OtherRegion>>,
+    preflight: Preflight,
     postponed: Postponed,
     last_seen: Instant,
     rescues: u32,
     next_rescue: Instant,
-    _lock: File,
+    _lock: Lock,
 }
 
 impl Manager {
     pub(crate) fn open(settings: Settings) -> anyhow::Result<Self> {
-        let dir = atomic_file::parent(&settings.config);
-        let lock = File::open(dir).with_context(|| format!("failed to open {}", dir.display()))?;
-        lock.try_lock().with_context(|| format!("another `causeway link` manages {}: stop it first", dir.display()))?;
+        let lock = Lock::take(&settings.config)?;
         // A lost state costs two restarts.
         let stored = input::read(&settings.state_file, STATE_LEN_MAX).unwrap_or_default();
         let state = match serde_json::from_slice::<State>(&stored) {
@@ -110,7 +112,7 @@ impl Manager {
             state,
             status: ManagerStatus { version: manager_status::VERSION, ..status },
             limit: Limit::new(now),
-            remote_regions: None,
+            preflight: Preflight::default(),
             postponed: Postponed::default(),
             last_seen: now,
             rescues: 0,
@@ -159,18 +161,16 @@ impl Manager {
             self.write_copy(&self.state.copied)?;
             let config = Config::load(&self.settings.config)?;
             let Some(run) = self.server.run(&config).await else { return self.handle_absence(&config).await };
+            let config = self.server.inspect(config, run).await;
             let Some(needs_correction) = self.observe(&config, run).await else { return Ok(()) };
-            self.check_edits(&config, run).await?;
-            ensure!(
-                config.reads(&self.settings.copy()) == Some(true),
-                "`derp.paths` in {} no longer lists {}: run `causeway link --manage`",
-                config.file.display(),
-                self.settings.listed_copy().display()
-            );
-            if self.remote_regions.is_none() {
-                self.remote_regions = Some(prerequisites::remote_regions(&config).await.unwrap_or_default());
+            let checked = self.check_restart(&config, run, Purpose::Report).await;
+            if self.server.run(&config).await != Some(run) {
+                // The operator is restarting it.
+                return Ok(());
             }
-            self.assess(&config);
+            self.assess(&config, run);
+            checked?;
+            config_edit::check_paths(&config, &self.settings)?;
 
             let (wanted, conflict) = self.wanted()?;
             let reason = if wanted != self.state.delivered || self.state.is_uncertain {
@@ -179,29 +179,31 @@ impl Manager {
                 Reason::Correction
             } else {
                 self.check_served()?;
+                // Reports a limit that would delay the next failover.
+                self.limit.allows(Reason::Urgent, Instant::now())?;
                 return conflict.map_or(Ok(()), |conflict| Err(anyhow!(conflict)));
             };
             let next = self.postponed.choose(&wanted, &self.state.delivered)?;
             if !self.limit.allows(reason, Instant::now())? {
                 return Ok(());
             }
-            if let Err(error) = self.check_prerequisites(&config).await {
-                return Err(self.postponed.add(next, RETRY_UNMET, &error));
-            }
+            self.check_restart(&config, run, Purpose::Restart).await?;
             // That check can take seconds, and can reveal a conflict.
+            self.assess(&config, run);
             if self.wanted()?.0 != wanted || self.server.run(&config).await != Some(run) {
                 return Ok(());
             }
-            self.check_edits(&config, run).await?;
+            self.check_edits(&config.reloaded()?, run).await?;
             self.server.check_restartable().await?;
             self.limit.record(reason, Instant::now());
             if let Err(error) = self.deliver(&config, &next, reason).await {
-                let has_survived = self.server.run(&config).await == Some(run);
-                let error = match self.restore(&config, run).await {
-                    Ok(()) => anyhow!("{error:#}. It keeps the last good map: see its log, and run `causeway link --manage`"),
-                    Err(again) => anyhow!("Headscale is down, even with its previous map ({again:#}): see its log, and start it"),
-                };
-                return Err(self.postponed.add(next, if has_survived { RETRY_IGNORED } else { RETRY_FATAL }, &error));
+                let delay = if self.server.run(&config).await == Some(run) { RETRY_IGNORED } else { RETRY_FATAL };
+                note(&format!("{error:#}"));
+                // If the last good map fails too, the new one is not the cause, and is delivered as soon as Headscale runs.
+                self.restore(&config, run).await.context("Headscale is down, even with its previous map")?;
+                let error =
+                    error.context("Headscale keeps the last good map until you restart it or run `causeway link --manage`");
+                return Err(self.postponed.add(next, delay, &error));
             }
         }
     }
@@ -214,12 +216,11 @@ impl Manager {
         }
         self.last_seen = Instant::now();
         self.rescues = 0;
-        let was_restarting = std::mem::take(&mut self.state.is_restarting);
-        if self.state.run.replace(run) != Some(run) && !was_restarting {
-            // The operator may have fixed something.
+        self.state.is_restarting = false;
+        if self.state.run.replace(run) != Some(run) {
+            // The manager has not started this process, so the operator may have fixed something.
             self.state.order.forgive();
             self.postponed = Postponed::default();
-            self.remote_regions = None;
         }
         self.state.order.note_page(page.as_ref().err(), Instant::now());
         let Ok(served) = page else {
@@ -240,10 +241,25 @@ impl Manager {
     }
 
     /// Updates what the link must know before it publishes.
-    fn assess(&mut self, config: &Config) {
+    fn assess(&mut self, config: &Config, run: Run) {
         self.status.order_problem = self.state.order.problem(config);
         self.status.other_regions = config.other_regions(&self.settings.copy()).0;
-        self.status.other_regions.extend(self.remote_regions.iter().flatten().cloned());
+        self.status.other_regions.extend_from_slice(&self.preflight.remote_regions);
+
+        let mut warnings = Vec::from_iter(self.server.release_warning());
+        warnings.extend(self.preflight.warning());
+        warnings.extend(embedded::shared_address(config, &self.state.delivered));
+        let changed_maps = self.state.edits.changed_maps(config, &self.settings, run);
+        if config.flag(config_edit::AUTO_UPDATE) != Some(true) {
+            let stale =
+                |file: &PathBuf| format!("clients do not have the new content of {} yet: restart Headscale", file.display());
+            warnings.extend(changed_maps.iter().map(stale));
+        }
+        let warnings: Vec<String> = warnings.iter().map(|warning| abridged(&one_line(warning))).collect();
+        for new in warnings.iter().filter(|warning| !self.status.warnings.contains(warning)) {
+            note(&format!("warning: {new}"));
+        }
+        self.status.warnings = warnings;
     }
 
     /// The link's map without the regions that would replace another map's, and one such conflict.
@@ -263,7 +279,7 @@ impl Manager {
     fn check_served(&self) -> anyhow::Result<()> {
         ensure!(
             self.status.served.as_ref().is_none_or(|served| *served == self.state.delivered),
-            "Headscale does not serve all of {}: check that it runs with {}, that HEADSCALE_DERP_PATHS is not set, and that no \
+            "Headscale does not serve all of {}: check that it runs with {}, and that no \
              later file in `derp.paths` has the same regions",
             self.settings.copy().display(),
             self.settings.config.display()
@@ -273,13 +289,39 @@ impl Manager {
 
     async fn check_edits(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
         let policy = if edits::policy_file(config, &self.settings).is_some() { self.server.policy(config).await } else { None };
-        self.state.edits.check(config, &self.settings, run, policy.as_deref())
+        let checked = self.state.edits.check(config, &self.settings, run, policy.as_deref());
+        // The operator's next step is a restart, which this would make fail.
+        if checked.is_err()
+            && !self.settings.is_in_container
+            && config.flag("derp.server.enabled") != Some(true)
+            && let Some(conflict) = embedded::taken_stun_port(&config.as_written())
+        {
+            return checked.context(conflict);
+        }
+        checked
     }
 
-    async fn check_prerequisites(&mut self, config: &Config) -> anyhow::Result<()> {
-        let regions = prerequisites::check(config, &self.settings).await;
-        self.remote_regions = Some(regions.context("Headscale is not restarted, because it would fail to start")?);
-        self.assess(config);
+    /// Fails unless `run` can be restarted without any effect but a new map.
+    async fn check_restart(&mut self, config: &Config, run: Run, purpose: Purpose) -> anyhow::Result<()> {
+        self.check_edits(config, run).await?;
+        let inputs = Inputs::of(config, &self.settings, run, self.server.process().ok());
+        if let Some(result) = self.preflight.recent(&inputs, purpose) {
+            return result;
+        }
+        let began = Instant::now();
+        let result = self.check_start(config, run).await;
+        self.preflight.record(inputs, began, &result);
+        result
+    }
+
+    /// Fails unless the successor of `run` would start with `config`.
+    async fn check_start(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
+        self.server.check_restartable().await?;
+        self.state.edits.check_unit(&self.server.unit_files().await, run)?;
+        self.preflight.check(config, &self.settings, self.server.process()).await?;
+        if !self.preflight.is_tested() {
+            self.state.edits.check_access(config, &self.settings, run)?;
+        }
         Ok(())
     }
 
@@ -304,10 +346,14 @@ impl Manager {
     /// Returns to the last good map, after a restart of `run` has failed.
     async fn restore(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
         self.write_copy(&self.state.copied)?;
-        if self.server.run(config).await == Some(run) {
+        let current = self.server.run(config).await;
+        if current == Some(run) {
             self.state.is_uncertain = false;
             return Ok(());
         }
+        // Without a process, the next one reads the copy, whether the manager or the operator starts it.
+        self.state.is_uncertain = current.is_some();
+        self.next_rescue = Instant::now() + RESCUE_INTERVAL;
         self.restart(config).await
     }
 
@@ -324,9 +370,11 @@ impl Manager {
             self.rescues += 1;
             let restarted = self.restart(config).await;
             self.next_rescue = Instant::now() + RESCUE_INTERVAL;
-            return restarted;
+            return restarted.context("Headscale is down");
         }
-        ensure!(self.status.problem.is_none() && self.last_seen.elapsed() < ABSENCE_GRACE, server::absence(config));
+        if self.status.problem.is_some() || self.last_seen.elapsed() >= ABSENCE_GRACE {
+            bail!(self.server.absence(config).await);
+        }
         Ok(())
     }
 

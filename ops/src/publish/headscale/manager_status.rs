@@ -23,8 +23,11 @@ pub(crate) struct ManagerStatus {
     pub(crate) served: Option<DerpMap>,
     /// Why the order of a region's entries cannot be controlled, with the remedy. The link then publishes no failover map.
     pub(crate) order_problem: Option<String>,
-    /// Why Headscale does not get the link's latest map, with the remedy.
+    /// Why a new map cannot be delivered now, with the remedy.
     pub(crate) problem: Option<String>,
+    /// What the operator should know, although maps are delivered.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
     pub(crate) other_regions: Vec<OtherRegion>,
 }
 

@@ -7,6 +7,7 @@ use causeway_rpc::wire::tokens::Delivery;
 use reqwest::Url;
 
 use super::debug_page::DebugPage;
+use super::embedded;
 use super::local::Config;
 use super::versions::{Versions, add_digests};
 use crate::publish::other_regions::OtherRegion;
@@ -27,24 +28,35 @@ pub(crate) struct Unmanaged<'a> {
     shown: Option<DerpMap>,
     versions: Versions,
     pub(crate) other_regions: Vec<OtherRegion>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl<'a> Unmanaged<'a> {
     pub(crate) fn new(map_file: &'a Path, config_file: Option<&'a Path>, metrics_url: Option<&'a Url>, is_link: bool) -> Self {
-        let versions = Versions::default();
-        Self { map_file, config_file, metrics_url, is_link, debug_page: None, shown: None, versions, other_regions: Vec::new() }
+        Self {
+            map_file,
+            config_file,
+            metrics_url,
+            is_link,
+            debug_page: None,
+            shown: None,
+            versions: Versions::default(),
+            other_regions: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// `file` is the map in the link's file.
     pub(crate) async fn observe(&mut self, file: &DerpMap) {
-        let config = Config::read(self.config_file);
+        let mut config = Config::read(self.config_file);
         let is_named = self.config_file.is_some() || self.metrics_url.is_some();
         // Without a link, the file may be meant for another machine.
         if !self.is_link && !is_named && config.reads(self.map_file) != Some(true) {
             return;
         }
+        self.shown = self.read_pages(&mut config).await;
+        self.warnings = Vec::from_iter(embedded::shared_address(&config, file));
         let (other_regions, are_all_known) = config.other_regions(self.map_file);
-        self.shown = self.read_page(&config).await;
         let Some(shown) = &self.shown else {
             // While Headscale restarts, its regions are still in use.
             self.other_regions.retain(|other| other.source == SERVED_MAP);
@@ -62,14 +74,17 @@ impl<'a> Unmanaged<'a> {
         }
     }
 
-    async fn read_page(&mut self, config: &Config) -> Option<DerpMap> {
+    /// Returns the served map, and adds the running server's settings to `config`.
+    async fn read_pages(&mut self, config: &mut Config) -> Option<DerpMap> {
         let url = self.metrics_url.cloned().or_else(|| config.metrics_url())?;
         if self.debug_page.as_ref().is_none_or(|(known, _)| *known != url) {
             let page = DebugPage::new(&url).ok()?;
             self.debug_page = Some((url, page));
         }
         let (_, page) = self.debug_page.as_ref()?;
-        page.served().await.ok()
+        let served = page.served().await.ok()?;
+        config.running = page.settings().await;
+        Some(served)
     }
 
     /// Gives the entries of `map` the names that they get in the file.

@@ -1,5 +1,8 @@
 //! `link --manage` and the manager, with a real Headscale that starts from its example configuration.
 
+mod effective;
+mod restarts;
+
 use axum::http::StatusCode;
 use causeway_test_support::fixture;
 use serde_json::{Value, json};
@@ -46,10 +49,9 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
             .replace("disable_check_updates: false", "disable_check_updates: true")
             .replace("https://controlplane", "http://controlplane");
         fs::write(dir.join("config.yaml"), config)?;
-        for (name, program) in [("headscale", &program), ("causeway", &causeway)] {
-            write_program(&dir.join(name), &format!("#!/bin/sh\nHTTP_PROXY=http://{PROXY} exec {program:?} \"$@\""))?;
-        }
-        write_program(&dir.join("restart"), &format!("#!/bin/sh\n{STOP}\n{START}"))?;
+        std::os::unix::fs::symlink(&program, dir.join("headscale"))?;
+        write_program(&dir.join("causeway"), &format!("#!/bin/sh\nHTTP_PROXY=http://{PROXY} exec {causeway:?} \"$@\""))?;
+        write_program(&dir.join("restart"), &format!("#!/bin/sh\nexport HTTP_PROXY=http://{PROXY}\n{STOP}\n{START}"))?;
         let node = json!({ "Name": "1a", "RegionID": 1, "HostName": "public.invalid" });
         fs::write(dir.join("public"), json!({ "Regions": { "1": { "RegionID": 1, "Nodes": [node] } } }).to_string())?;
         let public = async move || fs::read_to_string(dir.join("public")).map_err(|_| StatusCode::BAD_GATEWAY);
@@ -118,6 +120,11 @@ impl Server {
         wait_for(initials, DEADLINE, is_served).await
     }
 
+    /// Waits until the manager has nothing that holds a map back.
+    async fn has_no_problem(&self) -> anyhow::Result<()> {
+        self.shell.until(STATUS, 0, r#""problem":null"#).await.map(drop)
+    }
+
     /// Counts Headscale's starts since the last call.
     async fn starts(&self) -> anyhow::Result<usize> {
         Ok(self.shell.run("cat starts; : >starts", 0, "").await?.len())
@@ -158,7 +165,12 @@ fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
     with_server(async |server, hs| {
         for (fault, cause, starts, repair) in [
             ("touch config.yaml", "edited after Headscale started", 0, "./restart"),
-            ("sed -i s,//127.0.0.1:8080,//hs.invalid:8080, config.yaml", "use an https", 0, "cp stock config.yaml; ./restart"),
+            (
+                "sed -i s,//127.0.0.1:8080,//hs.invalid:8080, config.yaml; ./restart",
+                "use an https",
+                1,
+                "cp stock config.yaml; ./restart",
+            ),
             (STOP, "is not running", 0, "./restart"),
             ("mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
             ("chmod -x restart", "command failed", 0, "chmod +x restart"),
@@ -217,8 +229,8 @@ fn the_manager_waits_for_the_operator_and_restores_the_last_good_map() -> anyhow
         .await?;
         let mut manager = server.manage("keep").await?;
         for (letter, fault, cause, starts, repair) in [
-            ("a", "echo 'mine: 1' >>config.yaml", "config.yaml was edited", 0, "./restart"),
-            ("b", "cp other.yaml old; echo [ >other.yaml", "other.yaml was edited", 0, "cp old other.yaml"),
+            ("a", "echo 'mine: 1' >>config.yaml", "config.yaml was edited after Headscale started (`mine`)", 0, "./restart"),
+            ("b", "cp other.yaml old; echo [ >other.yaml", "other.yaml, or remove it", 0, "cp old other.yaml"),
             ("c", r#"echo '{"hosts": {"a": "100.64.0.1"}}' >acl"#, "acl was edited", 0, "kill -HUP $(cat pid)"),
             ("d", "mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
             ("r", r#"echo '[{"name": 1}]' >records"#, "`name` is not a string", 0, "echo [] >records; ./restart"),

@@ -2,29 +2,43 @@
 
 use std::path::Path;
 
+use anyhow::ensure;
+
 use super::settings::{Settings, Undo};
 use crate::publish::headscale::config_text::with_setting;
 use crate::publish::headscale::local::{Config, is_public_map, is_same_file};
+use crate::publish::headscale::running::variable_name;
 
+const URLS: &str = "derp.urls";
+const PATHS: &str = "derp.paths";
+pub(super) const AUTO_UPDATE: &str = "derp.auto_update_enabled";
+pub(super) const KEYS: [&str; 3] = [URLS, PATHS, AUTO_UPDATE];
+
+/// As written in the file.
 #[derive(Clone)]
 pub(super) struct Derp {
     pub(super) urls: Vec<String>,
     pub(super) paths: Vec<String>,
     auto_update: Option<bool>,
+    /// `urls` is written even if it is empty, because a release of Headscale may have a default for it.
+    states_urls: bool,
 }
 
 impl Derp {
     pub(super) fn of(config: &Config) -> Self {
+        let config = config.as_written();
         Self {
-            urls: config.list("derp.urls"),
-            paths: config.list("derp.paths"),
-            auto_update: config.flag("derp.auto_update_enabled"),
+            urls: config.list(URLS),
+            paths: config.list(PATHS),
+            auto_update: config.flag(AUTO_UPDATE),
+            states_urls: config.is_from_file(URLS),
         }
     }
 
     /// The settings without the manager's edit, and with the operator's later ones.
     pub(super) fn unmanaged(config: &Config, settings: &Settings) -> Self {
         let mut derp = Self::of(config);
+        derp.states_urls = false;
         let Undo { urls, paths, auto_update } = &settings.undo;
         derp.paths.retain(|path| Path::new(path) != settings.listed_copy() && !paths.contains(path));
         derp.paths.extend_from_slice(paths);
@@ -42,9 +56,14 @@ impl Derp {
         let is_link_file = |path: &mut String| is_same_file(&config.locate(Path::new(path)), &settings.link_file);
         let paths = derp.paths.extract_if(.., is_link_file).collect();
         derp.paths.push(settings.listed_copy().display().to_string());
-        let urls = derp.urls.extract_if(.., |url| settings.drops_public_relays && is_public_map(url)).collect();
+        let is_dropped = |url: &mut String| settings.drops_public_relays && is_public_map(url);
+        let mut urls: Vec<String> = derp.urls.extract_if(.., is_dropped).collect();
+        // Those of a variable, or a default.
+        let mut implied = if config.is_from_file(URLS) { Vec::new() } else { config.list(URLS) };
+        urls.extend(implied.extract_if(.., is_dropped));
+        derp.states_urls = settings.drops_public_relays;
         // The map at a URL would go stale without updates.
-        let auto_update = derp.urls.is_empty() && derp.auto_update.replace(false) == Some(true);
+        let auto_update = derp.urls.is_empty() && implied.is_empty() && derp.auto_update.replace(false) == Some(true);
         (derp, Undo { urls, paths, auto_update })
     }
 
@@ -52,7 +71,7 @@ impl Derp {
     pub(super) fn write(&self, file: &Path, text: &str) -> anyhow::Result<String> {
         let old = Self::of(&Config::parse(file, text)?);
         let mut text = text.to_owned();
-        if self.urls != old.urls {
+        if self.urls != old.urls || self.states_urls && !old.states_urls {
             text = with_setting(file, &text, "urls", &self.urls.clone().into())?;
         }
         if self.paths != old.paths {
@@ -63,4 +82,36 @@ impl Derp {
         }
         Ok(text)
     }
+}
+
+/// Fails unless Headscale reads the manager's copy.
+pub(super) fn check_paths(config: &Config, settings: &Settings) -> anyhow::Result<()> {
+    if config.reads(&settings.copy()) == Some(true) {
+        return Ok(());
+    }
+    let copy = settings.listed_copy();
+    ensure!(
+        config.as_written().reads(&settings.copy()) == Some(true),
+        "`{PATHS}` in {} no longer lists {}: run `causeway link --manage`",
+        config.file.display(),
+        copy.display()
+    );
+    Err(overridden(config, PATHS).context(format!("Headscale does not serve {}", copy.display())))
+}
+
+/// Fails unless the whole edit has its effect.
+pub(super) fn check_effect(config: &Config, settings: &Settings) -> anyhow::Result<()> {
+    check_paths(config, settings)?;
+    if settings.drops_public_relays && config.list(URLS).iter().any(|url| is_public_map(url)) {
+        return Err(overridden(config, URLS).context("Headscale keeps Tailscale's public relays"));
+    }
+    Ok(())
+}
+
+fn overridden(config: &Config, key: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "it does not take `{key}` from {}. Remove {} from its variables or name its real file with --headscale-config, and restart it",
+        config.file.display(),
+        variable_name(key)
+    )
 }

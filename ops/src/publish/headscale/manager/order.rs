@@ -6,9 +6,11 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::abridged;
 use serde::{Deserialize, Serialize};
 
+use super::config_edit::AUTO_UPDATE;
 use super::server::Run;
 use super::shuffle::Shuffle;
 use crate::publish::headscale::local::{Config, is_public_map};
+use crate::publish::headscale::running::variable_name;
 
 /// One suffices, unless another map changes at the same time.
 const CORRECTIONS_MAX: u32 = 2;
@@ -87,11 +89,13 @@ impl Order {
 
     pub(super) fn problem(&self, config: &Config) -> Option<String> {
         let file = config.file.display();
-        if config.flag("derp.auto_update_enabled") == Some(true) {
-            let remedy = if config.list("derp.urls").iter().any(|url| is_public_map(url)) {
+        if config.flag(AUTO_UPDATE) == Some(true) {
+            let remedy = if config.as_written().flag(AUTO_UPDATE) == Some(false) && config.is_from_file(AUTO_UPDATE) {
+                format!("remove {} from its variables, or restart it after an edit of {file}", variable_name(AUTO_UPDATE))
+            } else if config.list("derp.urls").iter().any(|url| is_public_map(url)) {
                 "to give up Tailscale's public relays, run `causeway link --manage --public-relays drop`".to_owned()
             } else {
-                format!("set `derp.auto_update_enabled: false` in {file}, and restart it")
+                format!("set `{AUTO_UPDATE}` to false in {}, and restart it", config.origin(AUTO_UPDATE))
             };
             return Some(format!("Headscale reorders each region's entries whenever it refreshes its maps: {remedy}"));
         }
@@ -102,12 +106,12 @@ impl Order {
         }
         if let Some(error) = &self.page_error {
             return Some(format!(
-                "the served order cannot be verified ({error}): set `metrics_listen_addr` in {file}, or run `causeway link \
-                 --manage --headscale-metrics URL`; a container also needs TS_ALLOW_DEBUG_IP"
+                "the served order cannot be verified ({error}): use Headscale 0.27 or later, and set `metrics_listen_addr` in \
+                 {file} or run `causeway link --manage --headscale-metrics URL`; a container also needs TS_ALLOW_DEBUG_IP"
             ));
         }
         self.is_unpredictable.then(|| {
-            "this Headscale orders each region's entries unpredictably: check its HEADSCALE_* variables or upgrade Causeway, and \
+            "this Headscale orders each region's entries unpredictably: upgrade Causeway, and \
              run `causeway link --manage`"
                 .to_owned()
         })

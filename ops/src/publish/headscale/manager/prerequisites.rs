@@ -1,6 +1,7 @@
-//! Checks what Headscale needs in order to start, although it keeps running without.
+//! Checks what Headscale needs in order to start, but `headscale configtest` does not look at: its maps, its certificate and
+//! its extra records.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -14,7 +15,8 @@ use rustls::sign::CertifiedKey;
 use serde_json::{Map, Value};
 use url::Host;
 
-use super::edits::TLS_FILES;
+use super::edits::policy_file;
+use super::process::Process;
 use super::settings::Settings;
 use crate::base::{text, web};
 use crate::publish::headscale::local::{Config, is_public_map, read_map};
@@ -23,26 +25,64 @@ use crate::publish::other_regions::OtherRegion;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// As in Go.
 const REQUESTS_MAX: usize = 10;
+const TLS_FILES: [&str; 2] = ["tls_cert_path", "tls_key_path"];
+const RECORDS_FILE: &str = "dns.extra_records_path";
+const NOISE_KEY_FILE: &str = "noise.private_key_path";
 
-/// Returns the regions of `derp.urls`.
-pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Result<Vec<OtherRegion>> {
+/// The files that Headscale reads at a start, apart from its database and the manager's copy.
+pub(super) fn files(config: &Config, settings: &Settings) -> Vec<PathBuf> {
+    let mut files = config.other_map_files(&settings.copy());
+    files.extend(TLS_FILES.into_iter().chain([RECORDS_FILE, NOISE_KEY_FILE]).filter_map(|key| settings.file_of(config, key)));
+    files.extend(policy_file(config, settings));
+    files.push(config.file.clone());
+    files
+}
+
+/// Reads the files as Headscale's user, if that is possible.
+pub(super) async fn check_files(config: &Config, settings: &Settings, process: Option<&Process>) -> anyhow::Result<()> {
+    if let Some(process) = process {
+        let (config, settings) = (config.clone(), settings.clone());
+        let check = move |_: &Process| check_state(&config, &settings).and_then(|()| check_contents(&config, &settings));
+        if let Ok(result) = process.enter(check).await {
+            return result;
+        }
+    }
+    check_contents(config, settings)
+}
+
+/// Headscale would create these again, in `configtest` too, and so lose every machine.
+fn check_state(config: &Config, settings: &Settings) -> anyhow::Result<()> {
+    let has_sqlite = config.text("database.type").is_some_and(|kind| kind.starts_with("sqlite"));
+    let keys = [NOISE_KEY_FILE].into_iter().chain(has_sqlite.then_some("database.sqlite.path"));
+    for file in keys.filter_map(|key| settings.file_of(config, key)) {
+        file.metadata().with_context(|| format!("restore {}", file.display()))?;
+    }
+    Ok(())
+}
+
+fn check_contents(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     for file in config.other_map_files(&settings.copy()) {
         read_map(&file).with_context(|| format!("fix {}, or remove it from `derp.paths`", file.display()))?;
     }
-    // These files change without an operator, so they are validated instead of counting as pending edits.
-    if let [Some(chain), Some(key)] = TLS_FILES.map(|key| settings.file_of(config, key)) {
+    if config.text("tls_letsencrypt_hostname").is_none()
+        && let [Some(chain), Some(key)] = TLS_FILES.map(|key| settings.file_of(config, key))
+    {
         check_certificate(&chain, &key).with_context(|| format!("fix {} and {}", chain.display(), key.display()))?;
     }
-    if let Some(file) = settings.file_of(config, "dns.extra_records_path") {
+    if let Some(file) = settings.file_of(config, RECORDS_FILE) {
         check_records(&file).with_context(|| format!("fix {}", file.display()))?;
     }
-    if let Some(issuer) = config.text("oidc.issuer")
-        && config.flag("oidc.only_start_if_oidc_is_available") != Some(false)
-    {
-        let url = web::below(&issuer.parse().context("`oidc.issuer`")?, [".well-known", "openid-configuration"]);
-        fetch(url).await.context("wait for `oidc.issuer`, or set `oidc.only_start_if_oidc_is_available: false`")?;
+    Ok(())
+}
+
+/// Without its issuer, Headscale either exits, which `configtest` shows, or runs without OIDC until its next restart.
+pub(super) async fn check_issuer(config: &Config, is_tested: bool) -> anyhow::Result<()> {
+    let Some(issuer) = config.text("oidc.issuer") else { return Ok(()) };
+    if is_tested && config.flag("oidc.only_start_if_oidc_is_available") != Some(false) {
+        return Ok(());
     }
-    remote_regions(config).await
+    let url = web::below(&issuer.parse().context("`oidc.issuer`")?, [".well-known", "openid-configuration"]);
+    fetch(url).await.map(drop).context("wait for `oidc.issuer`")
 }
 
 fn check_certificate(chain: &Path, key: &Path) -> anyhow::Result<()> {

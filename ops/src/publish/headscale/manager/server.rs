@@ -1,33 +1,44 @@
 //! Observes and restarts Headscale's process.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use causeway_proto::derpmap::DerpMap;
+use causeway_secret_file::input;
 use reqwest::{Client, Url};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
+use super::configtest;
+use super::log::{LogFile, journal_error};
+use super::process::{Kind, Process};
 use super::settings::Settings;
 use crate::base::web;
 use crate::publish::headscale::debug_page::DebugPage;
+use crate::publish::headscale::embedded;
 use crate::publish::headscale::local::Config;
+use crate::publish::headscale::output::unknown_release;
 
+const UNIT: &str = "headscale.service";
 /// `reset-failed` clears systemd's start limit, which would otherwise leave Headscale down after five quick restarts.
 const SYSTEMD_RESTART: &str = "systemctl reset-failed headscale.service; systemctl restart headscale.service";
 /// More than the 90 s after which systemd kills a service that does not stop.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(100);
 /// Headscale's check for updates can hold up its start for 30 s.
 const START_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long a supervisor may take to start the next process.
+const SUPERVISOR_DELAY: Duration = Duration::from_secs(6);
 const START_INTERVAL: Duration = Duration::from_millis(100);
 /// Without the debug page, which opens last, a start counts once the main listener has been open for this long.
 const SETTLING: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_LEN_MAX: usize = 64 << 20;
+/// The start time in the metrics is based on the time of boot, which the kernel rounds down to a second.
+const BOOT_ROUNDING: Duration = Duration::from_secs(1);
 
 /// One process of Headscale.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,18 +49,30 @@ pub(super) struct Run {
 pub(super) struct Server {
     settings: Settings,
     listener: Option<Listener>,
+    /// The last one that was inspected.
+    instance: Option<Instance>,
+}
+
+/// What stays the same during a run.
+struct Instance {
+    run: Run,
+    /// Or why it is unknown.
+    process: Result<Process, String>,
+    kind: Option<Kind>,
+    log: Option<LogFile>,
+    release_warning: Option<String>,
 }
 
 /// Headscale's metrics listener.
 struct Listener {
     url: Url,
     client: Client,
-    map_page: DebugPage,
+    debug_page: DebugPage,
 }
 
 impl Server {
     pub(super) fn new(settings: &Settings) -> Self {
-        Self { settings: settings.clone(), listener: None }
+        Self { settings: settings.clone(), listener: None, instance: None }
     }
 
     /// `None` if Headscale is not running.
@@ -66,12 +89,60 @@ impl Server {
     async fn run_by_metrics(&mut self, config: &Config) -> Option<Run> {
         let metrics = self.page(config, "metrics").await?;
         let seconds: f64 = metrics.lines().find_map(|line| line.strip_prefix("process_start_time_seconds "))?.parse().ok()?;
-        // It is based on the time of boot, which the kernel rounds down to a second.
-        Some(Run { started: SystemTime::UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(seconds + 1.0).ok()?)? })
+        Some(Run {
+            started: SystemTime::UNIX_EPOCH
+                .checked_add(Duration::try_from_secs_f64(seconds + BOOT_ROUNDING.as_secs_f64()).ok()?)?,
+        })
+    }
+
+    /// Adds the settings that `run` uses to `config`.
+    pub(super) async fn inspect(&mut self, mut config: Config, run: Run) -> Config {
+        if let Ok(listener) = self.listener(&config) {
+            config.running = listener.debug_page.settings().await;
+        }
+        if self.instance.as_ref().is_none_or(|instance| instance.run != run) {
+            self.instance = Some(self.find_instance(&config, run).await);
+        }
+        if let Ok(process) = self.process() {
+            config.running.add_variables(|name| process.variable(name));
+            config.working_dir = process.uid().and_then(|_| process.entry("cwd").read_link().ok());
+        }
+        config
+    }
+
+    async fn find_instance(&self, config: &Config, run: Run) -> Instance {
+        let process = if self.settings.is_in_container {
+            Process::started_at(run.started - BOOT_ROUNDING).context("it runs in a container")
+        } else {
+            async { Process::of_socket(&connect(config).await?.peer_cred()?) }.await
+        };
+        let mut release = None;
+        if let Ok(process) = &process {
+            release = configtest::version(process).await;
+        }
+        if release.is_none() {
+            release = version_page(config).await;
+        }
+        Instance {
+            run,
+            kind: process.as_ref().ok().and_then(Process::kind),
+            log: process.as_ref().ok().and_then(LogFile::of),
+            release_warning: release.as_deref().and_then(unknown_release),
+            process: process.map_err(|why| format!("{why:#}")),
+        }
+    }
+
+    /// The process that was inspected last, or why it is unknown.
+    pub(super) fn process(&self) -> Result<&Process, &str> {
+        self.instance.as_ref().ok_or("it is not running")?.process.as_ref().map_err(String::as_str)
+    }
+
+    pub(super) fn release_warning(&self) -> Option<String> {
+        self.instance.as_ref()?.release_warning.clone()
     }
 
     pub(super) async fn served(&mut self, config: &Config) -> anyhow::Result<DerpMap> {
-        Ok(self.listener(config)?.map_page.served().await?)
+        Ok(self.listener(config)?.debug_page.served().await?)
     }
 
     /// The active policy. `/debug/policy` shows the file instead.
@@ -99,9 +170,12 @@ impl Server {
         command.process_group(0).stdin(Stdio::null()).stdout(std::io::stderr());
         let ended = timeout(COMMAND_TIMEOUT, command.status()).await.context("Headscale's restart command does not end")?;
         let status = ended.context("failed to run /bin/sh")?;
-        ensure!(status.success(), "Headscale's restart command failed ({status})");
+        if !status.success() {
+            return Err(self.with_own_error(format!("Headscale's restart command failed ({status})")).await);
+        }
 
         let deadline = Instant::now() + START_TIMEOUT;
+        let mut first_missing = None;
         while Instant::now() < deadline {
             if let Some(run) = self.run(config).await
                 && Some(run) != old
@@ -109,11 +183,56 @@ impl Server {
             {
                 return Ok(run);
             }
-            let has_exited = matches!(self.unit_state().await.as_deref(), Some("auto-restart" | "failed" | "dead"));
-            ensure!(!has_exited, "Headscale exited after its restart");
+            let has_exited = match self.unit_state().await {
+                Some(state) => matches!(state.as_str(), "auto-restart" | "failed" | "dead"),
+                None => self.lacks_process() && first_missing.get_or_insert_with(Instant::now).elapsed() >= SUPERVISOR_DELAY,
+            };
+            if has_exited {
+                return Err(self.with_own_error("Headscale exited after its restart".to_owned()).await);
+            }
             sleep(START_INTERVAL).await;
         }
         bail!("no new Headscale process answered within {} s of the restart", START_TIMEOUT.as_secs())
+    }
+
+    /// `false` if its processes are not visible from here.
+    fn lacks_process(&self) -> bool {
+        self.instance.as_ref().and_then(|instance| instance.kind.as_ref()).is_some_and(|kind| !kind.is_running())
+    }
+
+    async fn with_own_error(&self, what: String) -> anyhow::Error {
+        match self.own_error().await {
+            Some(error) => anyhow!("{what}, and Headscale says: {error}"),
+            None => anyhow!("{what}: see its log"),
+        }
+    }
+
+    /// Why it has exited, in its own words.
+    async fn own_error(&self) -> Option<String> {
+        match self.unit_state().await.as_deref() {
+            Some("auto-restart" | "failed") => journal_error(UNIT).await,
+            Some(_) => None,
+            None => self.instance.as_ref()?.log.as_ref()?.error(),
+        }
+    }
+
+    /// Describes a Headscale that is not running, with the remedy.
+    pub(super) async fn absence(&self, config: &Config) -> String {
+        if let Some(conflict) = embedded::taken_stun_port(config).filter(|_| !self.settings.is_in_container) {
+            return conflict;
+        }
+        if let Some(error) = self.own_error().await {
+            return format!("Headscale fails to start: fix what it reports: {error}");
+        }
+        if self.settings.is_in_container {
+            return "Headscale is not running, or its metrics listener is unreachable: start it, and see its log".to_owned();
+        }
+        let hint = if self.instance.is_some() {
+            ""
+        } else {
+            "; for a container, pass --headscale-metrics URL to `causeway link --manage`"
+        };
+        format!("Headscale is not running at {}: start it{hint}", socket(config).display())
     }
 
     async fn is_ready(&mut self, config: &Config, run: Run) -> bool {
@@ -128,13 +247,22 @@ impl Server {
         self.run(config).await == Some(run)
     }
 
-    /// `None` with a restart command.
+    /// The files that define the systemd unit and its variables. None with a restart command.
+    pub(super) async fn unit_files(&self) -> Vec<PathBuf> {
+        let shown = self.unit_properties("FragmentPath,DropInPaths,EnvironmentFiles").await.unwrap_or_default();
+        shown.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from).collect()
+    }
+
     async fn unit_state(&self) -> Option<String> {
+        self.unit_properties("SubState").await
+    }
+
+    /// `None` with a restart command.
+    async fn unit_properties(&self, names: &str) -> Option<String> {
         if self.settings.restart_command.is_some() {
             return None;
         }
-        let mut show = Command::new("systemctl");
-        let shown = show.args(["show", "--property=SubState", "--value", "headscale.service"]).output().await.ok()?;
+        let shown = Command::new("systemctl").args(["show", "--property", names, "--value", UNIT]).output().await.ok()?;
         Some(String::from_utf8_lossy(shown.stdout.trim_ascii()).into_owned())
     }
 
@@ -151,7 +279,7 @@ impl Server {
         };
         let listener = match self.listener.take() {
             Some(listener) if listener.url == url => listener,
-            _ => Listener { client: web::client(&url, None, REQUEST_TIMEOUT)?, map_page: DebugPage::new(&url)?, url },
+            _ => Listener { client: web::client(&url, None, REQUEST_TIMEOUT)?, debug_page: DebugPage::new(&url)?, url },
         };
         Ok(self.listener.insert(listener))
     }
@@ -161,16 +289,20 @@ fn socket(config: &Config) -> &Path {
     Path::new(config.text("unix_socket").unwrap_or("/var/run/headscale/headscale.sock"))
 }
 
-/// Headscale creates its socket at each start.
-async fn run_by_socket(config: &Config) -> Option<Run> {
-    let socket = config.locate(socket(config));
-    let started = socket.metadata().ok()?.modified().ok()?;
-    UnixStream::connect(&socket).await.ok().map(|_| Run { started })
+async fn connect(config: &Config) -> std::io::Result<UnixStream> {
+    UnixStream::connect(config.locate(socket(config))).await
 }
 
-pub(super) fn absence(config: &Config) -> String {
-    format!(
-        "Headscale is not running at {}: start it; for a container, pass --headscale-metrics URL to `causeway link --manage`",
-        socket(config).display()
-    )
+/// Headscale creates its socket at each start.
+async fn run_by_socket(config: &Config) -> Option<Run> {
+    let started = config.locate(socket(config)).metadata().ok()?.modified().ok()?;
+    connect(config).await.ok().map(|_| Run { started })
+}
+
+/// For a program that cannot be run from here.
+async fn version_page(config: &Config) -> Option<String> {
+    let url: Url = config.url()?.parse().ok()?;
+    let request = web::client(&url, None, REQUEST_TIMEOUT).ok()?.get(web::below(&url, ["version"]));
+    let (status, _, body) = web::send("Headscale", request, input::SMALL).await.ok()?;
+    status.is_success().then(|| String::from_utf8_lossy(&body).into_owned())
 }

@@ -20,6 +20,9 @@ pub(crate) struct Settings {
     pub(crate) metrics_url: Option<String>,
     /// For `sh -c`. Without it, systemd restarts Headscale.
     pub(crate) restart_command: Option<String>,
+    /// For `sh -c`, in place of `headscale configtest`.
+    #[serde(default)]
+    pub(crate) check_command: Option<String>,
     /// Headscale sees the directory of `config` as /etc/headscale, and no other file of this machine.
     pub(crate) is_in_container: bool,
     pub(crate) drops_public_relays: bool,

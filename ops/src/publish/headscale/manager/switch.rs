@@ -7,9 +7,9 @@ use anyhow::{Context, anyhow, ensure};
 use causeway_secret_file::{atomic_file, input};
 use similar::TextDiff;
 
-use super::config_edit::Derp;
+use super::config_edit::{self, Derp};
 use super::limit::Reason;
-use super::server::{self, Run, Server};
+use super::server::{Run, Server};
 use super::settings::Settings;
 use super::snapshot::{self, Snapshot};
 use super::{Manager, link_file, prerequisites, write_map};
@@ -17,7 +17,7 @@ use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
 use crate::publish::failover;
-use crate::publish::headscale::local::Config;
+use crate::publish::headscale::local::{CONFIG_DIR, Config};
 use crate::publish::headscale::manager_status::ManagerStatus;
 
 /// A change of Headscale's configuration.
@@ -32,27 +32,53 @@ impl Edit {
     /// Also records in `settings` how to undo it.
     pub(crate) async fn managing(settings: &mut Settings) -> anyhow::Result<Self> {
         let (old_text, old) = read(&settings.config)?;
-        prerequisites::check_clients_return(&old)?;
         settings.is_in_container = Server::new(settings).is_in_container(&old).await;
+        let (old, server) = inspect(settings, old).await;
+        prerequisites::check_clients_return(&old)?;
+        if let Ok(process) = server.process()
+            && settings.is_in_container
+        {
+            let dir = atomic_file::parent(&old.file);
+            ensure!(
+                process.sees(Path::new(CONFIG_DIR), dir),
+                "Headscale's container could not read {}: mount the directory {} as {CONFIG_DIR}, not only the file",
+                settings.copy().display(),
+                dir.display()
+            );
+        }
         let (derp, undo) = Derp::managed(&old, settings);
         settings.undo = undo;
-        let new_text = derp.write(&old.file, &old_text)?;
-        Ok(Self { new: Config::parse(&old.file, &new_text)?, old_text, new_text, old })
+        let edit = Self::new(derp.write(&old.file, &old_text)?, old_text, old)?;
+        config_edit::check_effect(&edit.new, settings)?;
+        Ok(edit)
     }
 
-    pub(crate) fn unmanaging(settings: &Settings, restores_public_relays: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn unmanaging(settings: &Settings, restores_public_relays: bool) -> anyhow::Result<Self> {
         let (old_text, old) = read(&settings.config)?;
+        let (old, server) = inspect(settings, old).await;
         let mut derp = Derp::unmanaged(&old, settings);
         derp.urls.retain(|url| restores_public_relays || !settings.undo.urls.contains(url));
         if derp.urls.is_empty() && derp.paths.is_empty() && old.flag("derp.server.enabled") != Some(true) {
             // Headscale does not start without a relay.
-            derp.paths.push(settings.link_file.display().to_string());
+            let file = &settings.link_file;
+            ensure!(
+                !settings.is_in_container || server.process().is_ok_and(|process| process.sees(file, file)),
+                "Headscale would have no map but {}, and its container is not running with that file: mount {} at the same path \
+                 and start it, or add another map to `derp.paths`",
+                file.display(),
+                atomic_file::parent(file).display()
+            );
+            derp.paths.push(file.display().to_string());
         }
         // The backup has the original layout, but lacks later edits.
         let backup = input::read_string(settings.backup()).unwrap_or_default();
         let is_backup_current = Derp::of(&old).write(&old.file, &backup).is_ok_and(|text| text == old_text);
         let new_text = derp.write(&old.file, if is_backup_current { &backup } else { &old_text })?;
-        Ok(Self { new: Config::parse(&old.file, &new_text)?, old_text, new_text, old })
+        Self::new(new_text, old_text, old)
+    }
+
+    fn new(new_text: String, old_text: String, old: Config) -> anyhow::Result<Self> {
+        Ok(Self { new: old.edited(&new_text, &config_edit::KEYS)?, old_text, new_text, old })
     }
 
     fn is_empty(&self) -> bool {
@@ -68,6 +94,21 @@ impl Edit {
                 "the edit to Headscale's `derp` settings:\n{}",
                 diff.unified_diff().context_radius(0).header(&file, &file)
             ));
+        }
+    }
+
+    /// Names the side effects of managing this Headscale.
+    pub(crate) fn warn(&self, settings: &Settings) {
+        if self.old.flag(config_edit::AUTO_UPDATE) == Some(true) && self.new.flag(config_edit::AUTO_UPDATE) != Some(true) {
+            for file in self.new.other_map_files(&settings.copy()) {
+                note(&format!("warning: from now on, Headscale reads {} only when it restarts", file.display()));
+            }
+        }
+        if self.new.flag("derp.server.enabled") == Some(true) {
+            note(
+                "warning: clients of Headscale's embedded relay have no failover, and reconnect at each restart; once the link is \
+                 set up, `derp.server.enabled: false` moves them to the fleet",
+            );
         }
     }
 
@@ -91,6 +132,15 @@ fn read(file: &Path) -> anyhow::Result<(String, Config)> {
     Ok((text, config))
 }
 
+/// Adds the settings of the running server, if there is one.
+async fn inspect(settings: &Settings, mut config: Config) -> (Config, Server) {
+    let mut server = Server::new(settings);
+    if let Some(run) = server.run(&config).await {
+        config = server.inspect(config, run).await;
+    }
+    (config, server)
+}
+
 impl Manager {
     pub(crate) const fn status(&self) -> &ManagerStatus {
         &self.status
@@ -103,13 +153,14 @@ impl Manager {
         settings_file: &Path,
         publish: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        let run = self.server.run(&edit.old).await.with_context(|| server::absence(&edit.old))?;
-        self.server.check_restartable().await?;
+        let Some(run) = self.server.run(&edit.old).await else {
+            return Err(anyhow!(self.server.absence(&edit.old).await).into());
+        };
         self.observe(&edit.old, run).await;
-        self.check_edits(&edit.old, run).await?;
         self.state.order.forgive();
         self.state.order.set_page(self.server.served(&edit.old).await.err().as_ref());
-        self.check_prerequisites(&edit.new).await?;
+        self.check_edit(edit, run).await?;
+        self.assess(&edit.new, run);
         self.status.problem = None;
 
         let Settings { link_file, status_file, state_file, .. } = &self.settings;
@@ -124,6 +175,13 @@ impl Manager {
             return Err(self.roll_back(edit, run, &snapshots, failure).await);
         }
         Ok(())
+    }
+
+    /// Fails unless `run` can be restarted with the edit.
+    async fn check_edit(&mut self, edit: &Edit, run: Run) -> anyhow::Result<()> {
+        self.server.inspect(edit.old.clone(), run).await;
+        self.check_edits(&edit.old, run).await?;
+        self.check_start(&edit.new, run).await
     }
 
     async fn install(
@@ -143,13 +201,15 @@ impl Manager {
         if edit.is_empty() && stored.is_some_and(|stored| stored.restart_command == self.settings.restart_command) {
             return Ok(());
         }
-        self.check_edits(&edit.old, run).await?;
+        self.check_edits(&edit.old.reloaded()?, run).await?;
         // The copy exists before the configuration names it.
         self.write_copy(&wanted)?;
         edit.apply(snapshots)?;
         self.deliver(&edit.new, &wanted, Reason::Change).await?;
         let run = self.server.run(&edit.new).await.context("Headscale exited after its restart")?;
-        self.observe(&edit.new, run).await;
+        let config = self.server.inspect(edit.new.as_written(), run).await;
+        self.observe(&config, run).await;
+        config_edit::check_effect(&config, &self.settings)?;
         self.check_served()
     }
 
@@ -161,8 +221,7 @@ impl Manager {
     ) -> Result<(), Failure> {
         let run = self.server.run(&edit.old).await;
         if let Some(run) = run.filter(|_| !edit.is_empty()) {
-            self.check_edits(&edit.old, run).await?;
-            let checked = self.check_prerequisites(&edit.new).await;
+            let checked = self.check_edit(edit, run).await;
             checked.context("nothing was changed (with `--public-relays drop`, Tailscale's URL is not restored)")?;
         }
         let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];

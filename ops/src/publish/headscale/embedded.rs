@@ -1,0 +1,49 @@
+//! Conflicts between the fleet and Headscale's embedded relay. A shared region ID is in `other_regions`.
+
+use causeway_proto::derpmap::DerpMap;
+use reqwest::Url;
+
+use super::local::Config;
+use crate::base::text;
+use crate::publish::verify::nodes;
+
+const ENABLED: &str = "derp.server.enabled";
+
+/// Clients dial the embedded relay at `server_url`. If a node of `map` has that address, a proxy sends them to that node.
+pub(crate) fn shared_address(config: &Config, map: &DerpMap) -> Option<String> {
+    if config.flag(ENABLED) != Some(true) {
+        return None;
+    }
+    let url = Url::parse(config.text("server_url")?).ok()?;
+    let (host, port) = (url.host_str()?.trim_matches(['[', ']']), url.port_or_known_default()?);
+    let is_shared =
+        nodes(map).any(|node| !node.stun_only && node.host_name.eq_ignore_ascii_case(host) && node.derp_port() == Some(port));
+    is_shared.then(|| {
+        format!(
+            "Headscale's embedded relay has the same address as a relay of the fleet ({host}:{port}), so its clients cannot fail \
+             over when that relay stops: set `{ENABLED}: false` in {}, and restart Headscale",
+            config.origin(ENABLED)
+        )
+    })
+}
+
+/// For an embedded relay that `config` enables, and that is not running. Headscale exits if its STUN port is taken.
+pub(crate) fn taken_stun_port(config: &Config) -> Option<String> {
+    if config.flag(ENABLED) != Some(true) {
+        return None;
+    }
+    let port: u16 = config.text("derp.server.stun_listen_addr")?.rsplit_once(':')?.1.parse().ok()?;
+    // Binding the port as a test could take it from a Headscale that is starting.
+    let suffix = format!(":{port:04X}");
+    let is_taken = ["/proc/net/udp", "/proc/net/udp6"].into_iter().any(|file| {
+        let table = text::read_at_most(file.as_ref(), 16 << 20).unwrap_or_default();
+        table.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|local| local.ends_with(&suffix))
+    });
+    is_taken.then(|| {
+        format!(
+            "Headscale cannot start its embedded relay, because another program, such as a Causeway node, has {port}/udp: set \
+             `{ENABLED}: false`, or another port in `derp.server.stun_listen_addr`, in {}",
+            config.file.display()
+        )
+    })
+}

@@ -1,0 +1,58 @@
+//! Reads Headscale's own account of why it has exited.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+
+use causeway_secret_file::input;
+use tokio::process::Command;
+
+use super::process::Process;
+use crate::publish::headscale::output::fatal_error;
+
+const TAIL_LEN: u64 = 64 << 10;
+
+/// The file that Headscale's standard error goes to.
+pub(super) struct LogFile {
+    path: PathBuf,
+    uid: u32,
+    /// Earlier errors are from earlier processes.
+    start: u64,
+}
+
+impl LogFile {
+    pub(super) fn of(process: &Process) -> Option<Self> {
+        let link = process.entry("fd/2");
+        let metadata = link.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some(Self { path: link.read_link().ok()?, uid: process.uid()?, start: metadata.len() })
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        let file = input::open(&self.path, usize::MAX).ok()?;
+        let metadata = file.metadata().ok()?;
+        // Headscale chooses this file, so root must not quote one that Headscale could not read itself.
+        if self.uid != 0 && metadata.uid() != self.uid && metadata.mode() & 0o004 == 0 {
+            return None;
+        }
+        // A new process may have truncated it.
+        fatal_error(&tail(&file, if metadata.len() < self.start { 0 } else { self.start }))
+    }
+}
+
+/// The end of `file`, but nothing before the offset `start`.
+pub(super) fn tail(file: &File, start: u64) -> String {
+    let len = file.metadata().map_or(0, |metadata| metadata.len());
+    let mut bytes = vec![0; TAIL_LEN as usize];
+    let read = file.read_at(&mut bytes, start.max(len.saturating_sub(TAIL_LEN))).unwrap_or(0);
+    String::from_utf8_lossy(&bytes[..read]).into_owned()
+}
+
+/// The error of the unit's last process.
+pub(super) async fn journal_error(unit: &str) -> Option<String> {
+    drop(Command::new("journalctl").arg("--sync").output().await);
+    // Unlike --unit, this leaves out systemd's own messages.
+    let only_headscale = format!("_SYSTEMD_UNIT={unit}");
+    let shown =
+        Command::new("journalctl").args(["--lines=20", "--output=cat", "--quiet", &only_headscale]).output().await.ok()?;
+    fatal_error(&String::from_utf8_lossy(&shown.stdout))
+}

@@ -1,0 +1,116 @@
+//! The settings that a running Headscale uses. Variables and defaults can make them differ from its file.
+
+use std::collections::BTreeMap;
+
+use reqwest::Url;
+use serde_json::Value;
+
+/// Each setting that Causeway depends on, and its place in `/debug/config`.
+const SETTINGS: [(&str, &str); 22] = [
+    ("server_url", "/ServerURL"),
+    ("listen_addr", "/Addr"),
+    ("tls_cert_path", "/TLS/CertPath"),
+    ("tls_key_path", "/TLS/KeyPath"),
+    ("tls_letsencrypt_hostname", "/TLS/LetsEncrypt/Hostname"),
+    ("noise.private_key_path", "/NoisePrivateKeyPath"),
+    ("database.sqlite.path", "/Database/Sqlite/Path"),
+    ("dns.base_domain", "/BaseDomain"),
+    ("dns.extra_records_path", "/DNSConfig/ExtraRecordsPath"),
+    ("oidc.issuer", "/OIDC/Issuer"),
+    ("oidc.only_start_if_oidc_is_available", "/OIDC/OnlyStartIfOIDCIsAvailable"),
+    ("policy.mode", "/Policy/Mode"),
+    ("policy.path", "/Policy/Path"),
+    ("derp.urls", "/DERP/URLs"),
+    ("derp.paths", "/DERP/Paths"),
+    ("derp.auto_update_enabled", "/DERP/AutoUpdate"),
+    ("derp.server.enabled", "/DERP/ServerEnabled"),
+    ("derp.server.automatically_add_embedded_derp_region", "/DERP/AutomaticallyAddEmbeddedDerpRegion"),
+    ("derp.server.region_id", "/DERP/ServerRegionID"),
+    ("derp.server.private_key_path", "/DERP/ServerPrivateKeyPath"),
+    ("derp.server.stun_listen_addr", "/DERP/STUNAddr"),
+    ("database.type", "/Database/Type"),
+];
+
+/// By the keys of the configuration file.
+#[derive(Clone, Default)]
+pub(crate) struct Running {
+    shown: BTreeMap<&'static str, Value>,
+    variables: BTreeMap<&'static str, Value>,
+}
+
+impl Running {
+    /// Reads `/debug/config`. A setting that the page lacks stays unknown.
+    pub(crate) fn from_page(json: &[u8]) -> Self {
+        let page: Value = serde_json::from_slice(json).unwrap_or_default();
+        let mut shown = BTreeMap::new();
+        for (key, pointer) in SETTINGS {
+            let value = match page.pointer(pointer) {
+                Some(Value::Array(urls)) if key == "derp.urls" => urls.iter().map(url_text).collect(),
+                other => other.cloned(),
+            };
+            shown.extend(value.map(|value| (key, value)));
+        }
+        Self { shown, variables: BTreeMap::new() }
+    }
+
+    /// Adds the variables of Headscale's process. It ignores empty ones.
+    pub(crate) fn add_variables<'a>(&mut self, variable: impl Fn(&str) -> Option<&'a str>) {
+        for (key, _) in SETTINGS {
+            let value = variable(&variable_name(key)).filter(|value| !value.is_empty());
+            self.variables.extend(value.map(|value| (key, value.into())));
+        }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+        self.shown.get(key).or_else(|| self.variables.get(key))
+    }
+
+    /// The name of the variable that overrides `key`, if one is known to.
+    pub(super) fn variable(&self, key: &str) -> Option<String> {
+        self.variables.contains_key(key).then(|| variable_name(key))
+    }
+
+    /// Lets the file decide `key`, unless a variable overrides it.
+    pub(super) fn forget(&mut self, key: &str) {
+        self.shown.remove(key);
+    }
+}
+
+pub(crate) fn variable_name(key: &str) -> String {
+    format!("HEADSCALE_{}", key.replace('.', "_").to_ascii_uppercase())
+}
+
+/// The page shows the fields of Go's `url.URL`. `None` for a URL with credentials, which it hides.
+fn url_text(shown: &Value) -> Option<Value> {
+    if shown.is_string() {
+        return Some(shown.clone());
+    }
+    let part = |name: &str| shown[name].as_str().filter(|part| !part.is_empty());
+    let mut url = Url::parse(&format!("{}://{}", part("Scheme")?, part("Host")?)).ok()?;
+    url.set_path(part("RawPath").or_else(|| part("Path")).unwrap_or_default());
+    url.set_query(part("RawQuery"));
+    shown["User"].is_null().then(|| url.as_str().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_list_with_hidden_credentials_stays_unknown() {
+        let url = json!({ "Scheme": "https", "Host": "a.example", "Path": "/map", "User": {} });
+        let running = Running::from_page(json!({ "DERP": { "URLs": [url], "Paths": null } }).to_string().as_bytes());
+        assert_eq!([running.get("derp.urls"), running.get("derp.paths")], [None, Some(&Value::Null)]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_url_is_put_together_again(host in "[a-w]{1,9}\\.example(:8[1-9])?", path in "(/[a-z]{1,5}){1,3}", query in "[a-z]=[0-9]") {
+            let url = json!({ "Scheme": "https", "Host": host, "Path": path, "RawPath": "", "RawQuery": query, "User": null });
+            let running = Running::from_page(json!({ "DERP": { "URLs": [url] } }).to_string().as_bytes());
+            assert_eq!(running.get("derp.urls"), Some(&json!([format!("https://{host}{path}?{query}")])));
+        }
+    }
+}
