@@ -137,6 +137,20 @@ tests:
           - { labels: '{alertname="CausewayMapBehind", network="behind"}', value: 1 }
           - { labels: '{alertname="CausewayMapLinkProblem"}', value: 1 }
 
+  - name: a network has no relay and a job keeps failing, but a short fault does not count
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_health_finding{instance="a", code="map_without_relay", severity="warning"}', values: 1x12 }
+      - { series: 'causeway_health_finding{instance="a", code="job_failing", node_name="bad"}', values: 1x12 }
+      - { series: 'causeway_health_finding{instance="a", code="job_failing", node_name="good"}', values: _x8 1x4 }
+    promql_expr_test:
+      - expr: count by (alertname, node_name) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="CausewayMapWithoutRelay"}', value: 1 }
+          - { labels: '{alertname="CausewayJobFailing", node_name="bad"}', value: 1 }
+
   - name: a certificate expires soon, and 0 means that there is none
     interval: 1m
     input_series:

@@ -68,6 +68,20 @@ groups:
         annotations:
           summary: "The health check {{ $labels.code }} fails for {{ or $labels.node_name \"the fleet\" }}"
           description: Run causeway cluster status, which has the details and the remedy.
+      - alert: CausewayMapWithoutRelay
+        expr: max(causeway_health_finding{code="map_without_relay"})
+        for: 5m
+        labels: { severity: critical, code: map_without_relay }
+        annotations:
+          summary: The clients of a network have no working relay of the fleet in their map
+          description: Run causeway status, which names the network and the remedy.
+      - alert: CausewayJobFailing
+        expr: max by (node_name) (causeway_health_finding{code="job_failing"})
+        for: 10m
+        labels: { severity: warning, code: job_failing }
+        annotations:
+          summary: "A background job keeps failing on {{ $labels.node_name }}"
+          description: Run causeway status, which names the job and its error.
       - alert: CausewayMapLinkDead
         expr: max by (network) (causeway_map_link{state="dead"})
         for: 5m
@@ -87,7 +101,7 @@ groups:
         for: 10m
         labels: { severity: warning, code: map_link_problem }
         annotations:
-          summary: A link cannot publish a part of the map
+          summary: A link cannot publish a part of the map or the names, or its regions were overwritten
           description: Run causeway status, which names the network and the remedy.
       - alert: CausewayCertificateExpiring
         # Let's Encrypt's six-day certificates are renewed with two days left. Raise this for longer lifetimes.

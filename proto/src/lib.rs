@@ -46,6 +46,8 @@ pub mod link;
 pub mod netcheck;
 #[doc(hidden)]
 pub mod network;
+#[doc(hidden)]
+pub mod outage;
 pub mod packet;
 mod pasted;
 pub mod presence;

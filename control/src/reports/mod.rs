@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Report};
+use causeway_rpc::wire::tokens::Host;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use parking_lot::Mutex;
 
@@ -106,6 +107,7 @@ pub(crate) struct Reports {
     pub(crate) admits: Mutex<Admits>,
     pub(crate) previous_entries: Mutex<Vec<RelayEndpoint>>,
     pub(crate) has_mesh_address: Mutex<bool>,
+    pub(crate) host: Mutex<Option<Host>>,
     pub(crate) admission_sequence: Mutex<u64>,
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::peer::{Admission, Admits, Probe};
+use causeway_rpc::wire::tokens::Host;
 
 use super::Status;
 use crate::derpmap::build::{endpoint, new_node, published_entry};
@@ -86,6 +87,17 @@ impl Status {
     pub fn set_addresses(&self, previous_entries: &[Node], has_mesh_address: bool) {
         *self.fleet.reports.previous_entries.lock() = previous_entries.iter().map(endpoint).collect();
         *self.fleet.reports.has_mesh_address.lock() = has_mesh_address;
+    }
+
+    /// Reports where this node runs.
+    pub fn set_host(&self, host: Option<Host>) {
+        *self.fleet.reports.host.lock() = host;
+    }
+
+    /// Where a node runs. `None` if it is down, or its release does not report that.
+    #[must_use]
+    pub fn host_of(&self, node: NodeId) -> Option<Host> {
+        if node == self.own() { *self.fleet.reports.host.lock() } else { self.fleet.report_of(node)?.condition.host }
     }
 
     /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.

@@ -101,6 +101,7 @@ pub(super) fn add_mesh_key(health: &Health, status: &Status) {
 
 /// Makes what is wrong with the certificate count by what it means for clients.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
+    health.add_job(&certificate.update);
     for cause in [Cause::Certificate, Cause::UnseenCertificate] {
         let (certificate, standing) = (Arc::clone(certificate), certificate.standing());
         health.add(cause, move || {

@@ -116,6 +116,7 @@ impl Entries {
     }
 
     pub(super) fn report_to(&self, health: &Health) {
+        health.add_job(&self.file.saving);
         let findings = self.findings.subscribe();
         health.add_findings(move || findings.borrow().clone());
     }

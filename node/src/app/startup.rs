@@ -50,6 +50,7 @@ use crate::base::lifecycle::health::{Cause, Health};
 use crate::base::lifecycle::ready_file::{self, Ready};
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::export::EXPORTING_TRACES;
 use crate::base::telemetry::exporter::{Exporter, registry};
 use crate::base::telemetry::grpc::TraceLayer;
 use crate::dataplane::clients::Registry;
@@ -373,7 +374,7 @@ impl Startup<'_> {
             plain_serves_derp: config.derp.plain_http_serves_derp,
             trusted_proxies: config.http.trusted_proxies.clone(),
             debug: self.debug_endpoint(core),
-            bootstrap_dns: self.bootstrap_dns(),
+            bootstrap_dns: self.bootstrap_dns(&core.health),
             derp_map: DerpMapDocument::new(core.control.derp_map.clone(), move || status.doors()),
             challenges: core.identity.certificate.challenges(),
             clock: wall_clock,
@@ -403,9 +404,10 @@ impl Startup<'_> {
     }
 
     /// Starts resolving the configured names for clients without DNS.
-    fn bootstrap_dns(&self) -> Arc<BootstrapDns> {
+    fn bootstrap_dns(&self, health: &Health) -> Arc<BootstrapDns> {
         let dns = BootstrapDns::new(self.metrics.bootstrap_dns().clone());
         if let Some(names) = &self.config.bootstrap_dns {
+            health.add_job(&dns.refreshing);
             let resolver = SystemResolver::new(&names.servers);
             let refresh = Arc::clone(&dns).keep_fresh(names.clone(), resolver, self.tasks.cancel.clone());
             self.tasks.spawn_on(self.runtimes.control(), refresh);
@@ -540,6 +542,7 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
         fleet.quorum && !findings.iter().any(|finding| finding.code == Code::RaftFault && finding.node == Some(own))
     });
     aside::add_certificate(&health, certificate);
+    health.add_job(&EXPORTING_TRACES);
     health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
     let policy = Arc::clone(policy);
     health.add_findings(move || policy.findings());

@@ -30,9 +30,18 @@ pub(crate) fn below<'a>(base: &Url, path: impl IntoIterator<Item = &'a str>) -> 
 
 /// A client for the API at `base` that follows no redirect. Without `trust`, it uses the system's roots.
 pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
+    build_client(base.host_str().is_some_and(is_loopback), trust, timeout)
+}
+
+/// As [`client`], but it never uses a proxy.
+pub(crate) fn direct_client(timeout: Duration) -> Result<Client, Failure> {
+    build_client(true, None, timeout)
+}
+
+fn build_client(is_direct: bool, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
     let trust = trust.map_or_else(Trust::system, Ok).context("failed to load the system's root certificates")?;
     let mut client = Client::builder().tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
-    if base.host_str().is_some_and(is_loopback) {
+    if is_direct {
         client = client.no_proxy();
     }
     let client = client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));

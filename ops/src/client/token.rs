@@ -9,7 +9,7 @@ use causeway_client::{Endpoint, token};
 use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, NodeAddress};
 use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
-use causeway_rpc::wire::tokens::{Answer, GetMap, MapReport, Request, request};
+use causeway_rpc::wire::tokens::{Answer, GetMap, Host, MapReport, Request, request};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use prost::Message;
@@ -72,7 +72,7 @@ impl TokenClient {
     }
 
     pub(crate) async fn get_map(&self, report: Option<MapReport>) -> Result<Answer, Failure> {
-        self.call(|| request::Kind::GetMap(GetMap { report: report.clone() })).await
+        self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: Host::local() })).await
     }
 
     /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.

@@ -1,6 +1,7 @@
 //! The health of a fleet, as every `status` command reports it and the installers wait for it.
 
 pub(crate) mod causes;
+pub(crate) mod links;
 pub(crate) mod relays;
 
 use std::time::Duration;

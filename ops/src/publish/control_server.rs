@@ -1,7 +1,7 @@
 //! What a link knows about the control server that it supplies.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use causeway_proto::derpmap::DerpMap;
 use causeway_rpc::wire::tokens::{self, Delivery};
@@ -11,10 +11,14 @@ use super::headscale::unmanaged::Unmanaged;
 use super::other_regions::OtherRegion;
 
 const MANAGER_STOPPED: &str = "the service that restarts Headscale is not running, so new maps do not reach clients: run `causeway link --manage` on Headscale's machine";
+const MANAGER_SILENT: &str =
+    "the service that restarts Headscale is not reporting: if that lasts, run `causeway link --manage` on Headscale's machine";
+/// A manager whose status is older has missed two heartbeats.
+const AGE_LATE: Duration = Duration::from_secs(AGE_MAX.as_secs() / 3);
 
 pub(super) enum ControlServer<'a> {
     Tailscale,
-    Managed { status_file: &'a Path, status: Option<ManagerStatus>, is_stopped: bool, started: Instant },
+    Managed { status_file: &'a Path, status: Option<ManagerStatus>, is_late: bool, is_stopped: bool, started: Instant },
     Unmanaged(Box<Unmanaged<'a>>),
 }
 
@@ -29,19 +33,20 @@ pub(super) enum Order<'a> {
 
 impl<'a> ControlServer<'a> {
     pub(super) fn managed(status_file: &'a Path) -> Self {
-        Self::Managed { status_file, status: None, is_stopped: false, started: Instant::now() }
+        Self::Managed { status_file, status: None, is_late: true, is_stopped: false, started: Instant::now() }
     }
 
     pub(super) async fn observe(&mut self, written: &DerpMap) {
         match self {
             Self::Tailscale => {}
-            Self::Managed { status_file, status, is_stopped, started } => match ManagerStatus::read(status_file) {
+            Self::Managed { status_file, status, is_late, is_stopped, started } => match ManagerStatus::read(status_file) {
                 Ok((read, age)) => {
                     *status = Some(read);
+                    *is_late = age > AGE_LATE;
                     // After a reboot, the link may start first.
                     *is_stopped = age.min(started.elapsed()) > AGE_MAX;
                 }
-                Err(_) => *is_stopped = started.elapsed() > AGE_MAX,
+                Err(_) => (*is_late, *is_stopped) = (true, started.elapsed() > AGE_MAX),
             },
             Self::Unmanaged(headscale) => headscale.observe(written).await,
         }
@@ -75,17 +80,24 @@ impl<'a> ControlServer<'a> {
         }
     }
 
-    /// Whether it serves `written`, and the entries that it is known to serve.
-    pub(super) fn delivery(&self, written: &DerpMap) -> (Delivery, Option<DerpMap>) {
-        match self {
-            Self::Tailscale => (Delivery::Current, Some(written.clone())),
-            Self::Managed { status: Some(ManagerStatus { served: Some(served), .. }), .. } => {
-                let delivery = if served.regions == written.regions { Delivery::Current } else { Delivery::Behind };
-                (delivery, Some(served.clone()))
-            }
-            Self::Managed { .. } => (Delivery::Unknown, None),
-            Self::Unmanaged(headscale) => headscale.delivery(written),
-        }
+    /// Whether it serves `written`, and the entries that it is known to serve. `in_policy` are those read in a tailnet policy.
+    pub(super) fn delivery(&self, written: &DerpMap, in_policy: Option<&DerpMap>) -> (Delivery, Option<DerpMap>) {
+        let served = match self {
+            Self::Tailscale => in_policy,
+            Self::Managed { status, .. } => status.as_ref().and_then(|status| status.served.as_ref()),
+            Self::Unmanaged(headscale) => return headscale.delivery(written),
+        };
+        let delivery = match served {
+            Some(served) if served.regions == written.regions => Delivery::Current,
+            Some(_) => Delivery::Behind,
+            None => Delivery::Unknown,
+        };
+        (delivery, served.cloned())
+    }
+
+    /// Why a new map might not be delivered now, with the remedy.
+    pub(super) fn obstacle(&self) -> Option<&str> {
+        self.problem().or(matches!(self, Self::Managed { is_late: true, .. }).then_some(MANAGER_SILENT))
     }
 
     pub(super) fn problem(&self) -> Option<&str> {

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::SystemTime;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::derpmap::DerpMap;
@@ -13,7 +14,8 @@ use similar::TextDiff;
 use super::failover::is_retired;
 use super::headscale::{HEADER, for_headscale};
 use super::tailscale::api::Api;
-use super::tailscale::policy::{conflicts, lost_values, other_ids, regions_of, with_regions};
+use super::tailscale::observed::Observed;
+use super::tailscale::policy::{conflicts, lost_values, other_ids, own_regions, with_regions};
 use crate::base::failure::Failure;
 use crate::base::map_file::MapFile;
 use crate::base::output::note;
@@ -24,7 +26,7 @@ const POLICY_ATTEMPTS: usize = 3;
 
 pub(super) enum Destination<'a> {
     Headscale(&'a Path),
-    Tailscale(Tailnet<'a>),
+    Tailscale(Box<Tailnet<'a>>),
 }
 
 pub(super) struct Tailnet<'a> {
@@ -33,6 +35,7 @@ pub(super) struct Tailnet<'a> {
     pub(super) fleet: &'a str,
     /// A region whose ID is in use is left out. Otherwise it is an error, and nothing is published.
     pub(super) skips_conflicts: bool,
+    pub(super) observed: Observed,
 }
 
 /// The result of a write.
@@ -59,21 +62,34 @@ pub(super) struct Published {
 
 impl Destination<'_> {
     /// The fleet's regions, as they were last published here.
-    pub(super) async fn read(&self) -> Result<DerpMap, Failure> {
+    pub(super) async fn read(&mut self) -> Result<DerpMap, Failure> {
         let map = match self {
             Self::Headscale(file) => {
                 let text = read_map(file).ok().filter(|text| text.starts_with(HEADER));
                 text.and_then(|text| MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok())
             }
-            Self::Tailscale(tailnet) => regions_of(&tailnet.api.log_in().await?.policy().await?.text, tailnet.fleet),
+            Self::Tailscale(tailnet) => {
+                let policy = tailnet.api.log_in().await?.policy().await.inspect_err(|_| tailnet.api.log_out())?;
+                let found = own_regions(&policy.text, tailnet.fleet, &DerpMap::default());
+                tailnet.observed.record(found.clone(), &found, SystemTime::now());
+                Some(found)
+            }
         };
         Ok(map.unwrap_or_default())
     }
 
-    pub(super) async fn write(&self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
+    pub(super) async fn write(&mut self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
         match self {
             Self::Headscale(file) => Ok((Written { map: map.clone(), ..Written::default() }, write_file(file, map, dry_run)?)),
-            Self::Tailscale(tailnet) => tailnet.update(map, dry_run).await,
+            Self::Tailscale(tailnet) => tailnet.update(map, dry_run).await.inspect_err(|_| tailnet.api.log_out()),
+        }
+    }
+
+    /// `None` for a file.
+    pub(super) fn observed(&self) -> Option<&Observed> {
+        match self {
+            Self::Headscale(_) => None,
+            Self::Tailscale(tailnet) => Some(&tailnet.observed),
         }
     }
 }
@@ -103,10 +119,12 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
 }
 
 impl Tailnet<'_> {
-    async fn update(&self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
+    async fn update(&mut self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
+        self.observed.invalidate();
         let session = self.api.log_in().await?;
         for _ in 0..POLICY_ATTEMPTS {
             let policy = session.policy().await?;
+            let is_overwritten = self.observed.record(own_regions(&policy.text, self.fleet, map), map, SystemTime::now());
             let mut written = Written { map: map.clone(), conflicts: Vec::new(), other_ids: other_ids(&policy.text, self.fleet) };
             let conflicts = conflicts(&policy.text, self.fleet, map);
             if self.skips_conflicts && conflicts.len() < map.regions.len() {
@@ -118,10 +136,21 @@ impl Tailnet<'_> {
             }
             let new = with_regions(&policy.text, self.fleet, &written.map)
                 .map_err(|why| Failure::Usage(format!("tailnet policy: {why}")))?;
+            if is_overwritten && let Ok(fragment) = with_regions("{}", self.fleet, &written.map) {
+                note(&format!("the tailnet policy has lost relays of the fleet. Add this `derpMap` to its source:\n{fragment}"));
+            }
             if new != policy.text {
                 session.validate(&new).await?;
-                if !dry_run && !session.replace(&policy, &new).await? {
-                    continue;
+                if !dry_run {
+                    if !session.replace(&policy, &new).await? {
+                        continue;
+                    }
+                    match session.policy().await {
+                        Ok(saved) => {
+                            self.observed.record(own_regions(&saved.text, self.fleet, map), map, SystemTime::now());
+                        }
+                        Err(_) => self.observed.invalidate(),
+                    }
                 }
             }
             lost_values(&policy.text, &written.map).iter().for_each(|loss| note(loss));

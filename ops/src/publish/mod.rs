@@ -5,6 +5,7 @@ mod destination;
 mod failover;
 mod feed;
 pub(crate) mod headscale;
+mod job;
 mod names;
 pub(crate) mod other_regions;
 mod publisher;

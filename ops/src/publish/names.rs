@@ -9,6 +9,7 @@ use causeway_rpc::wire::tokens::request::Kind;
 use tokio::time::{Instant, sleep};
 
 use super::headscale::api::Api;
+use super::job::Job;
 use crate::base::failure::Failure;
 use crate::base::output::News;
 use crate::client::api::explain;
@@ -21,6 +22,8 @@ use crate::client::token::TokenClient;
 const POLL_PAUSE: Duration = Duration::from_secs(10);
 /// A long list is polled less often: the pause is at least this many times as long as Headscale took.
 const PAUSE_FACTOR: u32 = 50;
+
+const NOT_UPDATED: &str = "the machines' names are not updated";
 
 pub(super) struct NamePusher<'a> {
     pub(super) headscale: Api,
@@ -55,7 +58,7 @@ impl NamePusher<'_> {
 
     /// Pushes the whole list when it changes, and after each `interval`, which supplies new nodes. Never ends, because that would
     /// stop the map too.
-    pub(super) async fn keep_pushing(&self, interval: Duration) -> Infallible {
+    pub(super) async fn keep_pushing(&self, interval: Duration, job: &Job) -> Infallible {
         let mut news = News::default();
         let retrying = |failure: Failure| format!("{}; retrying", printable(&failure.to_string()));
         let mut pushed = Vec::new();
@@ -67,14 +70,21 @@ impl NamePusher<'_> {
             match listed {
                 Ok(mut machines) => {
                     machines.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-                    if machines != pushed || asked_at >= due {
+                    if machines != pushed || asked_at >= due || job.is_failing() {
                         pushed.clone_from(&machines);
                         due = asked_at + interval;
-                        news.tell(self.send(machines).await.unwrap_or_else(retrying));
+                        let sent = self.send(machines).await;
+                        match &sent {
+                            // A node that is down has its own finding.
+                            Ok(_) | Err(Failure::Unreachable(_)) => job.succeeded(),
+                            Err(failure) => job.failed(NOT_UPDATED, failure),
+                        }
+                        news.tell(sent.unwrap_or_else(retrying));
                     }
                     sleep(pause).await;
                 }
                 Err(failure) => {
+                    job.failed(NOT_UPDATED, &failure);
                     news.tell(retrying(failure));
                     sleep(interval).await;
                 }

@@ -1,6 +1,6 @@
 //! Decides which map a control server gets, writes it, and describes the result for the fleet.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use causeway_client::Endpoint;
 use causeway_proto::derpmap::DerpMap;
@@ -11,10 +11,13 @@ use super::destination::{Destination, Published, Written};
 use super::failover::{add_substitutes, is_cross_listed, is_retired, move_last, remove_substitutes};
 use super::source::Fetched;
 use super::suffix::without_suffixes;
+use super::tailscale::observed::Observed;
 use crate::base::failure::Failure;
 
-/// How often a tailnet policy is read while the map does not change. Its API has rate limits.
-const POLICY_RECHECK: Duration = Duration::from_secs(600);
+/// An unchanged tailnet policy is read no more often than this, because its API has rate limits.
+const POLICY_RECHECK: Duration = Duration::from_secs(30);
+
+const FAILOVER_OFF: &str = "its link publishes no failover map: run `causeway link --failover` on the link's machine";
 
 pub(super) struct Publisher<'a> {
     destination: Destination<'a>,
@@ -65,7 +68,7 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// After this time an unchanged map is written again, which restores regions that were edited by hand.
+    /// After this time an unchanged map is written again, which restores regions that something else has changed.
     pub(super) fn recheck_period(&self, interval: Duration) -> Duration {
         match self.destination {
             Destination::Headscale(_) => interval,
@@ -124,7 +127,12 @@ impl<'a> Publisher<'a> {
         Ok(published)
     }
 
-    pub(super) fn report(&self, interval: Duration, mut problems: Vec<String>) -> MapReport {
+    /// `failure` is that of the latest attempt to publish.
+    pub(super) fn report(&self, interval: Duration, mut problems: Vec<String>, failure: Option<&str>) -> MapReport {
+        let observed = self.destination.observed();
+        let off = (!self.wants_failover).then_some(FAILOVER_OFF);
+        let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off);
+        problems.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));
         let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
@@ -132,12 +140,13 @@ impl<'a> Publisher<'a> {
             server: self.server.kind().into(),
             interval_ms: interval.as_millis().try_into().unwrap_or(u32::MAX),
             failover: self.wants_failover && self.is_order_kept(),
+            failover_obstacle: Some(obstacle.unwrap_or_default().to_owned()),
             problems,
             other_region_ids: other_ids.map(|id| id.0).collect(),
             ..MapReport::default()
         };
         if !self.written.map.regions.is_empty() {
-            let (delivery, served) = self.server.delivery(&self.written.map);
+            let (delivery, served) = self.server.delivery(&self.written.map, observed.and_then(Observed::regions));
             report.written = self.written().to_json().into();
             report.set_delivery(delivery);
             if let Some(served) = served {

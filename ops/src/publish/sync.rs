@@ -13,11 +13,13 @@ use super::control_server::ControlServer;
 use super::destination::{Destination, Tailnet};
 use super::feed::Feed;
 use super::headscale::unmanaged::Unmanaged;
+use super::job::Job;
 use super::names::NamePusher;
 use super::publisher::Publisher;
 use super::roots::Roots;
 use super::source::Sources;
 use super::tailscale::api::Api;
+use super::tailscale::observed::Observed;
 use super::{headscale, watch};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
@@ -108,6 +110,10 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     let token = std::env::var(LINK_TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
     let token = token.map(|token| TokenClient::new(Kind::Link, &token)).transpose()?;
     let names = args.names.as_deref().map(headscale).transpose()?;
+    // A link's service must keep publishing the map after its machine's address has changed.
+    if token.is_none() {
+        names.iter().try_for_each(headscale::api::Api::check_address)?;
+    }
     let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings, token: token.as_ref() });
     let roots = match trust("--tls-ca", &args.tls_ca)? {
         Some(ca) => Roots::Given(ca),
@@ -120,10 +126,12 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     if args.watch {
         // Side by side, so that an outage of Headscale's API does not hold up the map.
         let stop = interrupted()?;
+        let pushing = Job::default();
+        let push = names.as_ref().map(|names| names.keep_pushing(args.interval, &pushing));
         return tokio::select! {
             () = stop.cancelled() => Ok(()),
-            failure = watch::run(feed, publisher, link, args.interval, output) => Err(failure),
-            Some(never) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => match never {},
+            failure = watch::run(feed, publisher, link, args.interval, &pushing, output) => Err(failure),
+            Some(never) = OptionFuture::from(push) => match never {},
         };
     }
     publisher.load().await?;
@@ -134,7 +142,7 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
     if let Some(link) = link
         && !args.dry_run
-        && let Err(failure) = link.get_map(Some(publisher.report(Duration::ZERO, plan.problems()))).await
+        && let Err(failure) = link.get_map(Some(publisher.report(Duration::ZERO, plan.problems(), None))).await
     {
         note(&format!("warning: the fleet has no report of this map: {failure}"));
     }
@@ -147,8 +155,8 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
 fn publisher<'a>(args: &'a SyncArgs, is_link: bool, settings: &Settings) -> Result<Publisher<'a>, Failure> {
     let Some(file) = &args.headscale else {
         let api = Api::from_environment(settings.timeout)?;
-        let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch };
-        return Ok(Publisher::new(Destination::Tailscale(tailnet), ControlServer::Tailscale, args.failover));
+        let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch, observed: Observed::default() };
+        return Ok(Publisher::new(Destination::Tailscale(Box::new(tailnet)), ControlServer::Tailscale, args.failover));
     };
     // `link` has checked it as root. Its service must start without access to the file, and during an edit.
     if let Some(config) = &args.headscale_config

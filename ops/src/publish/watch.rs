@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::feed::Feed;
+use super::job::Job;
 use super::publisher::{Plan, Publisher};
 use super::source::Fetched;
 use super::{failover, silence};
@@ -33,6 +34,9 @@ struct Link {
     /// `None` until every node has been probed. Otherwise a restarted link would move a silent node back to the front.
     silent: watch::Sender<Option<Vec<Endpoint>>>,
     report: watch::Sender<MapReport>,
+    fetching: Job,
+    /// Fails while an unchanged map cannot be checked or restored.
+    rechecking: Job,
 }
 
 /// The latest attempt to publish.
@@ -41,6 +45,8 @@ struct Attempt {
     map: DerpMap,
     repeat_at: Option<Instant>,
     failure: Option<String>,
+    /// `map` has been published, so a failure to repeat that keeps nothing from clients yet.
+    is_published: bool,
     has_ever_succeeded: bool,
 }
 
@@ -49,13 +55,15 @@ pub(super) async fn run(
     mut publisher: Publisher<'_>,
     token: Option<&TokenClient>,
     interval: Duration,
+    pushing_names: &Job,
     output: &mut Output<'_>,
 ) -> Failure {
     let mut failures = News::default();
     while let Err(failure) = publisher.load().await {
         if let Some(token) = token {
             // The fleet should name this cause, and not take the link for dead.
-            drop(token.get_map(Some(publisher.report(interval, vec![retrying(&failure)]))).await);
+            let why = retrying(&failure);
+            drop(token.get_map(Some(publisher.report(interval, vec![why.clone()], Some(&why)))).await);
         }
         if matches!(failure, Failure::Usage(_)) {
             return failure;
@@ -68,12 +76,14 @@ pub(super) async fn run(
         interval,
         fetched: watch::Sender::new(None),
         silent: watch::Sender::new(if reorders { None } else { Some(Vec::new()) }),
-        report: watch::Sender::new(publisher.report(interval, Vec::new())),
+        report: watch::Sender::new(publisher.report(interval, Vec::new(), None)),
+        fetching: Job::default(),
+        rechecking: Job::default(),
     };
     let written = publisher.written();
     tokio::select! {
         failure = link.keep_fetching(feed, written, token.is_some(), reorders) => failure,
-        failure = link.keep_publishing(publisher, output) => failure,
+        failure = link.keep_publishing(publisher, pushing_names, output) => failure,
         never = silence::keep_probing(&link.fetched, token, &link.silent), if reorders => match never {},
     }
 }
@@ -99,11 +109,17 @@ impl Link {
                 Ok(fetched) => {
                     known.clone_from(&fetched.map);
                     self.fetched.send_replace(Some(fetched));
+                    self.fetching.succeeded();
                     failures = News::default();
                 }
                 Err(usage @ Failure::Usage(_)) if is_first => return usage,
                 Err(failure) => {
                     failures.tell(retrying(&failure));
+                    match failure {
+                        // The fleet has its own findings for that.
+                        Failure::Unreachable(_) => self.fetching.succeeded(),
+                        _ => self.fetching.failed("the map is not updated", &failure),
+                    }
                     self.forget_verdicts();
                     if is_first && reorders && !known.regions.is_empty() {
                         self.fetched.send_replace(Some(failover::recover(&known)));
@@ -117,7 +133,7 @@ impl Link {
         }
     }
 
-    async fn keep_publishing(&self, mut publisher: Publisher<'_>, output: &mut Output<'_>) -> Failure {
+    async fn keep_publishing(&self, mut publisher: Publisher<'_>, pushing_names: &Job, output: &mut Output<'_>) -> Failure {
         let mut maps = self.fetched.subscribe();
         let mut silences = self.silent.subscribe();
         let mut attempt = Attempt::default();
@@ -133,10 +149,16 @@ impl Link {
                 if let Err(failure) = self.publish_if_due(&mut publisher, &plan, &mut attempt, output).await {
                     return failure;
                 }
-                problems = attempt.failure.clone().map_or_else(|| plan.problems(), |failure| vec![failure]);
+                problems = attempt
+                    .failure
+                    .clone()
+                    .filter(|_| !attempt.is_published)
+                    .map_or_else(|| plan.problems(), |failure| vec![failure]);
                 remarks.extend(fetched.warnings);
             }
-            let report = publisher.report(self.interval, problems);
+            remarks.extend(attempt.failure.clone().filter(|_| attempt.is_published));
+            problems.extend([&self.rechecking, &self.fetching, pushing_names].into_iter().filter_map(Job::problem));
+            let report = publisher.report(self.interval, problems, attempt.failure.as_deref());
             remarks.extend(report.problems.iter().cloned());
             for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
                 note(remark);
@@ -160,18 +182,27 @@ impl Link {
         if last.map == plan.map && last.repeat_at.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
-        last.map.clone_from(&plan.map);
+        if last.map != plan.map {
+            last.map.clone_from(&plan.map);
+            last.is_published = false;
+            self.rechecking.succeeded();
+        }
         match publisher.publish(plan, false).await {
             Ok(published) => {
                 if published.changed || !last.has_ever_succeeded {
                     output.event(&published, || published.to_string())?;
                 }
                 last.has_ever_succeeded = true;
+                last.is_published = true;
                 last.failure = None;
+                self.rechecking.succeeded();
                 last.repeat_at = Some(Instant::now() + publisher.recheck_period(self.interval));
             }
             Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded => return Err(usage),
             Err(failure) => {
+                if last.is_published {
+                    self.rechecking.failed("the published map cannot be checked or restored", &failure);
+                }
                 last.failure = Some(retrying(&failure));
                 last.repeat_at = Some(Instant::now() + self.interval);
             }

@@ -23,6 +23,8 @@ export interface Health {
 
 export interface MapLink extends Record<"network" | "token" | "address" | "server" | "state" | "served", string> {
   failover: boolean;
+  failover_map: boolean;
+  no_failover_because: string;
   no_working_entry: boolean;
 }
 

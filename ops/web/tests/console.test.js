@@ -176,6 +176,7 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
     json.nodes.length = 1;
     json.health.map_links = [
       { network: "acme", server: "headscale", address: "192.0.2.1", state: "dead", served: "behind", no_working_entry: true },
+      { network: "lab", server: "tailscale", state: "alive", served: "current", no_failover_because: "it has one relay" },
     ];
     json.nodes[0].region.latitude = null;
     json.nodes[0].stats.certificate.expires_us = Date.UTC(9999, 0) * 1000;
@@ -184,6 +185,7 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
   await open("", /Healthy/);
   await see(page.locator("main"), /^(?!.*Voters).* Uptime .* Anyone can relay through a-1\./);
   await see(card("Map delivery").locator("tbody"), /acme Headscale 192\.0\.2\.1 Dead Behind No working relay No/);
+  await see(page.locator("main"), /network acme have no working relay .* lab is not assured, because it has one relay/);
   await see(card("DERP map").locator("tbody"), /^a-1\.causeway\.test 127\.\S+ \S+ 901 \d+ \d+ /);
   await open("node?name=a-1", /a-1/);
   await see(card("Details"), /Certificate Does not expire Maintenance/);

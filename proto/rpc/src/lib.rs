@@ -6,6 +6,7 @@
 pub mod audit;
 mod calls;
 pub mod convert;
+mod host;
 #[doc(hidden)]
 pub mod invitations;
 #[doc(hidden)]

@@ -239,7 +239,7 @@ catalogue! {
         "a network's control server serves an older map than the fleet's",
         "restart Headscale, or let `causeway link --manage` do that; otherwise see the log of `causeway-link@NETWORK`";
     MapLinkProblem, "map_link_problem", Warning,
-        "a network's `causeway link` cannot publish a part of the map",
+        "a network's `causeway link` cannot publish a part of the map or the machines' names, or its regions were overwritten",
         "take the step that `causeway status` names";
     AddressesMissing, "addresses_missing", Warning,
         "the DERP map has only a node's name, so a client whose DNS runs through the tailnet cannot reconnect",
@@ -268,4 +268,10 @@ catalogue! {
     InvitationOrphaned, "invitation_orphaned", Warning,
         "a node lacks the network of a valid invitation, and applies the default network's limits",
         "if the network was removed, run `causeway tunnel revoke NAME`; otherwise add it to the policy or to the node's file";
+    MapWithoutRelay, "map_without_relay", Warning,
+        "the map that a network's clients get has no working relay of the fleet; a failure in `causeway status`",
+        "take the step that `causeway status` names";
+    JobFailing, "job_failing", Warning,
+        "a node's background job keeps failing, such as reloading its certificate or saving a file",
+        "fix what the message names; the node retries by itself";
 }

@@ -65,7 +65,9 @@ impl Fleet {
         };
         let endpoint = Endpoint::at(self.cluster.node("a-1").listeners.derp.parse()?, "a-1.causeway.test");
         let mut session = token::connect(&endpoint, self.ticket.secret()).await?;
-        session.send(&Request { kind: Some(request::Kind::GetMap(GetMap { report: Some(report) })) }.encode_to_vec()).await?;
+        session
+            .send(&Request { kind: Some(request::Kind::GetMap(GetMap { report: Some(report), host: None })) }.encode_to_vec())
+            .await?;
         let answer = Answer::decode(&session.receive().await?[..])?;
         ensure!(answer.error.is_empty(), "{}", answer.error);
         Ok(())

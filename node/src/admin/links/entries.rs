@@ -1,11 +1,13 @@
 //! Compares the entries that clients hold with the fleet's.
 
 use causeway_control::status::ProbeTarget;
-use causeway_control::{balancer_entry, derp_map_entry};
+use causeway_control::{Status, derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
+
+use super::failover::Relay;
 
 /// Whether a client that holds the entry `held` reaches the relay whose entry is now `current`. Names and regions do not matter.
 pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
@@ -37,15 +39,26 @@ pub(super) fn have_same_relays(written: &DerpMap, fleet: &DerpMap) -> bool {
         && relays(written).all(|held| relays(fleet).any(|current| leads_to(held, current)))
 }
 
-/// The entries of the nodes that accept clients, listed or not, and those of the balancers.
-pub(super) fn in_service(cluster: &v1::ClusterStatus, findings: &[Finding], fleet: &DerpMap) -> Vec<Node> {
-    // A node behind a broken mesh link is not heard, but runs.
-    let is_running = |node: &v1::NodeSummary| {
-        let id = node.node.as_ref().map(|record| NodeId(record.node_id));
-        node.heard || findings.iter().any(|finding| finding.code == Code::LinkDown && finding.node == id)
+/// The nodes that accept clients, listed or not.
+pub(super) fn in_service(status: &Status, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Relay> {
+    let (targets, failing) = (status.probe_targets(), status.failing_listeners());
+    let relay = |summary: &v1::NodeSummary| {
+        let record = summary.node.as_ref()?;
+        let id = NodeId(record.node_id);
+        let target = targets.iter().find(|target| target.node == id)?;
+        // A node behind a broken mesh link is not heard, but runs.
+        let has_broken_link = findings.iter().any(|finding| finding.code == Code::LinkDown && finding.node == Some(id));
+        let is_serving = (summary.heard || has_broken_link) && !summary.unusable && summary.verdict() != v1::Verdict::Maintenance;
+        is_serving.then(|| Relay {
+            name: record.name.clone(),
+            entries: derp_map_entry(record)
+                .into_iter()
+                .chain([target.entry.clone()])
+                .chain(target.previous_entries.clone())
+                .collect(),
+            host: status.host_of(id),
+            can_take_over: target.is_open && !has_broken_link && !failing.contains(&id),
+        })
     };
-    let serving =
-        cluster.nodes.iter().filter(|node| is_running(node) && !node.unusable && node.verdict() != v1::Verdict::Maintenance);
-    let balancers = fleet.regions.keys().filter_map(|region| balancer_entry(fleet, *region));
-    serving.filter_map(|node| derp_map_entry(node.node.as_ref()?)).chain(balancers.cloned()).collect()
+    cluster.nodes.iter().filter_map(relay).collect()
 }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::records::{FORMAT, Record, Records};
+use crate::base::lifecycle::job::Job;
 use crate::base::lifecycle::tasks::spawn_blocking;
 
 pub(super) const NAME: &str = "links";
@@ -55,9 +56,8 @@ fn read(file: &Path) -> io::Result<LinkRecords> {
 }
 
 /// Writes the file after each essential change, and once more when cancelled. A node that has seen no link writes none.
-pub(super) async fn keep_saved(file: PathBuf, mut records: watch::Receiver<Records>, cancel: CancellationToken) {
+pub(super) async fn keep_saved(file: PathBuf, mut records: watch::Receiver<Records>, job: Job, cancel: CancellationToken) {
     let mut saved = Vec::new();
-    let mut is_failing = false;
     loop {
         let is_last = cancel.run_until_cancelled(records.wait_for(|records| essence(records) != saved)).await.is_none();
         let current = essence(&records.borrow());
@@ -70,10 +70,10 @@ pub(super) async fn keep_saved(file: PathBuf, mut records: watch::Receiver<Recor
         let written = written.unwrap_or_else(|error| Err(error.into()));
         match &written {
             Ok(()) => saved = current,
-            Err(_) if is_failing => {}
+            Err(_) if job.is_failing() => {}
             Err(error) => tracing::warn!(file = %file.display(), %error, "failed to save the links' reports; retrying"),
         }
-        is_failing = written.is_err();
+        job.record(&written);
         if is_last {
             return;
         }

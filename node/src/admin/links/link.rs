@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding};
-use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::derpmap::DerpMap;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::tokens::{ControlServer, Delivery};
 
-use super::entries::relays;
-use super::leads_to;
+use super::failover::{Relay, missing_substitute, names};
 use super::records::Record;
 
 /// How long a change may take after the link's next poll. That covers the manager's limit on restarts.
 const DELIVERY_TIME: Duration = Duration::from_secs(120);
+
+const NOT_RESTARTED: &str = "Headscale does not serve the current map: restart it (`systemctl restart headscale`) with the link's \
+    file in `derp.paths`, or let `causeway link --manage` do that";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
@@ -165,31 +167,42 @@ impl Link {
         format!("causeway-link@{}", self.network.key)
     }
 
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    /// `relays` are those in service. All findings are warnings, so that one network's map stops no drain or rollout.
+    pub(crate) fn findings(&self, relays: &[Relay]) -> Vec<Finding> {
         let finding = |code: Code, text: &str| code.of_fleet(format!("network `{}`: {text}", self.network.name));
-        if !self.is_alive {
-            let (code, fault) = match (self.state, self.progress) {
-                (State::Dead, _) => (Code::MapLinkDead, "its link has stopped fetching the map"),
-                (_, Progress::NotWritten) => (Code::MapBehind, "the map has changed since it was published"),
-                _ => return Vec::new(),
-            };
-            let ending = format!("If that link is no longer needed, run `causeway token revoke {}`", self.token);
-            return vec![finding(code, &format!("{fault}: {}. {ending}", self.next_step()))];
+        // If no relay is in service, the nodes' findings say why, and no map would help.
+        let is_cut_off = !relays.is_empty() && self.has_no_working_entry(relays);
+        let mut findings = Vec::from_iter(is_cut_off.then(|| finding(Code::MapWithoutRelay, &self.lack_of_relays())));
+        if self.is_alive {
+            let problems = self.record.report.message.problems.iter();
+            findings.extend(problems.map(|problem| finding(Code::MapLinkProblem, &format!("its link reports: {problem}"))));
+            findings.extend(self.lag().filter(|_| !is_cut_off).map(|lag| finding(Code::MapBehind, &lag)));
+            return findings;
         }
-        let problems = self.record.report.message.problems.iter();
-        let problems = problems.map(|problem| finding(Code::MapLinkProblem, &format!("its link reports: {problem}")));
-        problems.chain(self.lag().map(|lag| finding(Code::MapBehind, &lag))).collect()
+        let (code, fault) = match (self.state, self.progress) {
+            (State::Dead, _) => (Code::MapLinkDead, "its link has stopped fetching the map"),
+            (_, Progress::NotWritten) => (Code::MapBehind, "the map has changed since it was published"),
+            _ => return findings,
+        };
+        let ending = format!("If that link is no longer needed, run `causeway token revoke {}`", self.token);
+        findings.push(finding(code, &format!("{fault}: {}. {ending}", self.next_step())));
+        findings
+    }
+
+    fn lack_of_relays(&self) -> String {
+        let effect = if self.other_region_ids().is_empty() { "" } else { ", and depend on the map's other regions" };
+        let step = match (self.server, self.progress) {
+            (ControlServer::Headscale, Progress::NotServed) => NOT_RESTARTED.to_owned(),
+            _ => self.next_step(),
+        };
+        format!("its clients have no working relay of the fleet in their map{effect}; {step}")
     }
 
     /// Why a running link is behind, unless one of its problems explains that.
     fn lag(&self) -> Option<String> {
         let see_log = format!("see `journalctl -u 'causeway-*@{}'` on {}", self.network.key, self.record.contact.address);
         match self.progress {
-            Progress::NotServed if self.server == ControlServer::Headscale => Some(
-                "Headscale does not serve the current map: restart it (`systemctl restart headscale`) with the link's file in \
-                 `derp.paths`, or let `causeway link --manage` do that"
-                    .to_owned(),
-            ),
+            Progress::NotServed if self.server == ControlServer::Headscale => Some(NOT_RESTARTED.to_owned()),
             _ if self.has_problems => None,
             Progress::NotServed => Some(format!("its control server does not serve the current map: {see_log}")),
             Progress::NotWritten => Some(format!("its link has not written the fleet's current map: {see_log}")),
@@ -197,18 +210,76 @@ impl Link {
         }
     }
 
-    /// Whether the control server is known to have none of the entries `in_service`.
-    fn has_no_working_entry(&self, in_service: &[Node]) -> bool {
-        let works = |map: &DerpMap| relays(map).any(|held| in_service.iter().any(|current| leads_to(held, current)));
+    /// Whether the control server is known to list none of `relays`.
+    fn has_no_working_entry(&self, relays: &[Relay]) -> bool {
+        let works = |map: &DerpMap| map.regions.values().any(|region| relays.iter().any(|relay| relay.is_in(region)));
         match (&self.served, &self.written) {
             // It may have read the written map since the last report.
-            (Some(served), Some(written)) if !self.is_alive => !works(served) && !works(written),
+            (Some(served), Some(written)) if !self.is_alive || !self.record.polls() => !works(served) && !works(written),
             (Some(map), _) | (None, Some(map)) => !works(map),
             (None, None) => false,
         }
     }
 
-    pub(crate) fn summary(&self, in_service: &[Node]) -> MapLink {
+    /// Why no new map would reach clients within seconds, with the remedy.
+    fn failover_obstacle(&self) -> Option<String> {
+        let (report, address) = (&self.record.report.message, &self.record.contact.address);
+        if !self.record.polls() {
+            return Some(format!("no link keeps its map current: run `causeway link` on {address}"));
+        }
+        if self.record.is_late() {
+            return Some(format!("its link is not reporting: check `systemctl status {}` on {address}", self.service()));
+        }
+        if !self.record.has_report() {
+            return Some(format!("its link sends no reports: upgrade Causeway on {address}"));
+        }
+        if self.server == ControlServer::Headscale {
+            return Some(format!(
+                "nothing gives Headscale a new map when a relay fails: run `causeway link --manage` on {address}"
+            ));
+        }
+        // A link of 0.4.0 does not say which of its problems hold maps back.
+        let reported = report.failover_obstacle.as_ref().or(report.problems.first()).filter(|why| !why.is_empty());
+        if reported.is_some() {
+            return reported.cloned();
+        }
+        if !report.failover {
+            return Some(format!("its link publishes no failover map: run `causeway link --failover` on {address}"));
+        }
+        (self.progress == Progress::NotServed).then(|| format!("new maps do not reach its clients: {}", self.next_step()))
+    }
+
+    /// Why the failure of some one server would now leave clients waiting, with the remedy.
+    fn no_failover_because(&self, relays: &[Relay]) -> Option<String> {
+        if let Some(obstacle) = self.failover_obstacle() {
+            return Some(obstacle);
+        }
+        let Some(served) = &self.served else {
+            return Some(format!("the served map is unknown at the moment: if that lasts, see the log of {}", self.service()));
+        };
+        if self.has_no_working_entry(relays) {
+            return Some("the served map has no working relay".to_owned());
+        }
+        let gap = missing_substitute(served, relays);
+        let contact = &self.record.contact;
+        let beside = names(relays.iter().filter(|relay| relay.is_beside(contact.host, &contact.address)));
+        if beside.is_empty() {
+            return gap;
+        }
+        let sender = if self.server == ControlServer::Tailscale { "the link" } else { "Headscale" };
+        let shared = format!(
+            "{sender} runs on the server of {beside}: if that loses power, nothing can send a new map, and its clients wait up \
+             to two minutes. To avoid that, run {sender} on a server without a relay"
+        );
+        Some(match gap {
+            Some(gap) => format!("{gap}. Also, {shared}"),
+            None => format!("{shared}. The clients of the other relays do fail over"),
+        })
+    }
+
+    /// `relays` are those in service.
+    pub(crate) fn summary(&self, relays: &[Relay]) -> MapLink {
+        let no_failover_because = self.no_failover_because(relays);
         let server = match self.server {
             _ if !self.record.has_report() => "unknown",
             ControlServer::Headscale => "headscale",
@@ -234,8 +305,10 @@ impl Link {
             server: server.to_owned(),
             state: state.to_owned(),
             served: served.to_owned(),
-            failover: self.record.report.message.failover,
-            no_working_entry: self.has_no_working_entry(in_service),
+            failover: no_failover_because.is_none(),
+            failover_map: self.record.report.message.failover,
+            no_failover_because: no_failover_because.unwrap_or_default(),
+            no_working_entry: self.has_no_working_entry(relays),
             fetched_at_us: self.record.contact.at_us,
             next_step: self.next_step(),
         }

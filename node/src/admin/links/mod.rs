@@ -2,6 +2,7 @@
 //! of each link token, outside Raft.
 
 mod entries;
+mod failover;
 mod file;
 mod link;
 mod records;
@@ -21,7 +22,7 @@ use causeway_proto::checks::Finding;
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer::link_sync_server::LinkSyncServer;
-use causeway_rpc::wire::tokens::MapReport;
+use causeway_rpc::wire::tokens::{GetMap, Host};
 use causeway_rpc::wire::v1;
 use futures::future::join;
 use tokio::sync::watch;
@@ -30,11 +31,13 @@ use tokio::time::Instant;
 use crate::admin::fanout::OtherNodes;
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::health::Health;
+use crate::base::lifecycle::job::Job;
 use crate::dataplane::networks::Networks;
 use crate::server::admission::Policy;
 use crate::server::certificates::previous::is_pinned;
 use crate::server::protocol::context::NodeContext;
 pub(crate) use entries::{leads_to, leads_to_node, relays};
+use failover::Relay;
 pub(crate) use link::Link;
 use records::{Reception, Records};
 use report::Report;
@@ -77,7 +80,10 @@ impl Links {
             fleet_map: control.derp_map.clone(),
         };
         let work = join(Arc::clone(&links.replica).run(), links.clone().keep_time(node.health.clone()));
-        let saving = file::keep_saved(path, links.records.subscribe(), node.tasks.cancel.clone());
+        control.status.set_host(Host::local());
+        let job = Job::saving(&path);
+        node.health.add_job(&job);
+        let saving = file::keep_saved(path, links.records.subscribe(), job, node.tasks.cancel.clone());
         let both = join(node.tasks.cancel.clone().run_until_cancelled_owned(work), saving);
         node.tasks.spawn_on(&node.control, async move {
             both.await;
@@ -92,9 +98,16 @@ impl Links {
     }
 
     /// Records that the holder of a link token has asked this node for the map.
-    pub(crate) fn record_request(&self, token: &str, address: IpAddr, report: Option<&MapReport>) {
-        let report = report.map(Report::sanitised);
-        self.records.send_modify(|records| records.record_request(token, address, report, wall_clock_us()));
+    pub(crate) fn record_request(&self, token: &str, address: IpAddr, request: &GetMap) {
+        let report = request.report.as_ref().map(Report::sanitised);
+        self.records.send_modify(|records| records.record_request(token, address, request.host, report, wall_clock_us()));
+    }
+
+    /// The names of the relays in service that share a server with the sender of a request.
+    pub(crate) fn relays_beside(&self, address: IpAddr, request: &GetMap) -> Vec<String> {
+        let (cluster, findings) = self.status.cluster_with_findings();
+        let relays = self.relays_in_service(&cluster, &findings).into_iter();
+        relays.filter(|relay| relay.is_beside(request.host, &address.to_string())).map(|relay| relay.name).collect()
     }
 
     /// Empty if the network is not linked.
@@ -155,15 +168,9 @@ impl Links {
         steps.into_iter().collect()
     }
 
-    /// The entries by which clients can connect now.
-    pub(crate) fn entries_in_service(&self, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Node> {
-        let mut entries = entries::in_service(cluster, findings, &self.fleet_map());
-        for node in self.status.probe_targets() {
-            if entries.contains(&node.entry) {
-                entries.extend(node.previous_entries);
-            }
-        }
-        entries
+    /// The relays to which clients can connect now.
+    pub(crate) fn relays_in_service(&self, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Relay> {
+        entries::in_service(&self.status, cluster, findings)
     }
 
     /// Whether each link's map has the pin of this node's certificate, or no entry for its port. `None` without a pin or a link.

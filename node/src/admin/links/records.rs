@@ -11,7 +11,7 @@ use std::time::Duration;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::network::clean_name;
 use causeway_rpc::wire::peer::{LinkContact, LinkRecord, LinkRecords};
-use causeway_rpc::wire::tokens::{Delivery, MapReport};
+use causeway_rpc::wire::tokens::{Delivery, Host, MapReport};
 
 use super::entries::have_same_relays;
 use super::report::Report;
@@ -64,6 +64,11 @@ impl Record {
 
     pub(super) fn is_silent(&self) -> bool {
         self.contact.silent_ms > self.silence_max_ms()
+    }
+
+    /// Whether it has missed a poll. That happens long before it counts as silent.
+    pub(super) fn is_late(&self) -> bool {
+        self.contact.silent_ms > self.interval_ms() + MARGIN_MS
     }
 
     pub(super) fn is_dead(&self) -> bool {
@@ -124,7 +129,14 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn record_request(&mut self, token: &str, address: IpAddr, report: Option<Report>, now_us: u64) {
+    pub(super) fn record_request(
+        &mut self,
+        token: &str,
+        address: IpAddr,
+        host: Option<Host>,
+        report: Option<Report>,
+        now_us: u64,
+    ) {
         self.requests += 1;
         let record = self.by_token.entry(token.to_owned()).or_default();
         // The random step keeps two nodes with slow clocks from choosing the same revision.
@@ -140,7 +152,7 @@ impl Records {
             record.count_request_without_report();
         }
         record.contact =
-            LinkContact { at_us: now_us, address: address.to_string(), silent_ms: 0, missed_ms: 0, ..record.contact };
+            LinkContact { at_us: now_us, address: address.to_string(), host, silent_ms: 0, missed_ms: 0, ..record.contact };
     }
 
     pub(super) fn advance(&mut self, step: Duration, reception: Reception, fleet_map: &DerpMap) {

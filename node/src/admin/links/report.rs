@@ -39,8 +39,9 @@ impl Report {
             delivery: delivery.into(),
             served: if served.is_some() { Bytes::copy_from_slice(&sent.served) } else { Bytes::new() },
             failover: sent.failover,
-            problems: sent.problems.iter().take(PROBLEMS_MAX).map(|problem| cut(&one_line(cut(problem))).to_owned()).collect(),
+            problems: sent.problems.iter().take(PROBLEMS_MAX).map(String::as_str).map(bounded).collect(),
             other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
+            failover_obstacle: sent.failover_obstacle.as_deref().map(bounded),
         };
         Self { message, written, served }
     }
@@ -59,6 +60,10 @@ fn parse(json: &[u8]) -> Option<Arc<DerpMap>> {
     }
     map.validate().ok()?;
     Some(Arc::new(map))
+}
+
+fn bounded(text: &str) -> String {
+    cut(&one_line(cut(text))).to_owned()
 }
 
 fn cut(text: &str) -> &str {

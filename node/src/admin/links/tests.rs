@@ -8,9 +8,10 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer::LinkRecords;
-use causeway_rpc::wire::tokens::{ControlServer, Delivery, MapReport};
+use causeway_rpc::wire::tokens::{ControlServer, Delivery, Host, MapReport};
 use proptest::prelude::*;
 
+use super::failover::Relay;
 use super::link::Network;
 use super::records::{Reception, Records};
 use super::report::{MAP_LEN_MAX, PROBLEM_LEN_MAX, PROBLEMS_MAX, Report};
@@ -39,7 +40,41 @@ fn report(written: &str, served: &str) -> MapReport {
     }
 }
 
+const fn server(kernel: u64) -> Host {
+    Host { kernel, namespace: 0 }
+}
+
+/// The link runs on server 0.
+fn relay(name: &str, on: u64) -> Relay {
+    Relay { name: name.to_owned(), entries: vec![entry(name)], host: Some(server(on)), can_take_over: true }
+}
+
+/// A managed Headscale serves these regions, as in "a b | b a".
+fn failover_report(regions: &str) -> MapReport {
+    let region = |(id, hosts): (u64, &str)| {
+        let region_id = RegionId(id);
+        let nodes =
+            hosts.split_whitespace().map(|host| Node { name: format!("{host}@{id}"), region_id, ..entry(host) }).collect();
+        (region_id, Region { region_id, region_code: id.to_string(), nodes, ..Region::default() })
+    };
+    let served = DerpMap { regions: (901..).zip(regions.split('|')).map(region).collect(), ..DerpMap::default() };
+    MapReport {
+        server: ControlServer::ManagedHeadscale.into(),
+        served: served.to_json().into(),
+        failover: true,
+        failover_obstacle: Some(String::new()),
+        ..report("new", "new")
+    }
+}
+
 impl Records {
+    /// An empty `reason` means failover.
+    #[track_caller]
+    fn expect_failover(&self, relays: &[Relay], reason: &str) {
+        let summary = self.link().unwrap().summary(relays);
+        assert!(summary.failover == reason.is_empty() && summary.no_failover_because.contains(reason), "{summary:?}");
+    }
+
     fn with(report: &MapReport) -> Self {
         let mut records = Self::default();
         records.poll(Some(report));
@@ -47,7 +82,7 @@ impl Records {
     }
 
     fn poll(&mut self, report: Option<&MapReport>) {
-        self.record_request("t", ADDRESS, report.map(Report::sanitised), 0);
+        self.record_request("t", ADDRESS, Some(server(0)), report.map(Report::sanitised), 0);
     }
 
     fn keep_polling(&mut self, polls: usize, report: Option<&MapReport>) {
@@ -70,7 +105,7 @@ impl Records {
     fn expect(&self, state: &str, served: &str, codes: &[Code]) {
         let link = self.link().unwrap();
         let summary = link.summary(&[]);
-        let found: Vec<Code> = link.findings().iter().map(|finding| finding.code).collect();
+        let found: Vec<Code> = link.findings(&[]).iter().map(|finding| finding.code).collect();
         assert_eq!((&*summary.state, &*summary.served, &*found), (state, served, codes));
     }
 }
@@ -139,7 +174,7 @@ fn a_delay_is_reported_once_it_needs_the_operator() {
         let mut records = Records::with(&sent);
         records.keep_polling(4, Some(&sent));
         records.expect("alive", "updating", &[]);
-        assert!(records.link().unwrap().summary(&[entry("new")]).no_working_entry);
+        assert!(records.link().unwrap().summary(&[relay("new", 1)]).no_working_entry);
         records.keep_polling(2, Some(&sent));
         records.expect("alive", "behind", &[Code::MapBehind]);
         records.poll(Some(&MapReport { problems: vec!["why".to_owned()], ..sent }));
@@ -155,7 +190,7 @@ fn only_a_link_from_the_same_address_replaces_a_silent_one() {
     assert!(!new.link().unwrap().replaces(&old.link().unwrap()));
     old.wait(200, Reception::Full);
     assert!(new.link().unwrap().replaces(&old.link().unwrap()));
-    new.record_request("t", [192, 0, 2, 1].into(), None, 0);
+    new.record_request("t", [192, 0, 2, 1].into(), None, None, 0);
     assert!(!new.link().unwrap().replaces(&old.link().unwrap()));
 }
 
@@ -163,7 +198,7 @@ fn only_a_link_from_the_same_address_replaces_a_silent_one() {
 fn a_request_at_a_node_that_lacks_the_report_does_not_erase_it() {
     let mut first = Records::with(&report("new", "new"));
     let mut second = Records::default();
-    second.record_request("t", ADDRESS, None, u64::MAX / 2);
+    second.record_request("t", ADDRESS, None, None, u64::MAX / 2);
     first.merge(&second.update_for(&first.outline()));
     first.expect("alive", "current", &[]);
     first.wait(200, Reception::Full);
@@ -190,13 +225,84 @@ fn an_oversized_map_is_unknown() {
     Records::with(&MapReport { served: padded.into(), ..report("new", "new") }).expect("alive", "unknown", &[]);
 }
 
+#[test]
+fn failover_needs_a_working_substitute_on_another_server_in_every_region() {
+    let full = Relay { can_take_over: false, ..relay("b", 2) };
+    for (served, relays, reason) in [
+        ("a b | b a", vec![relay("a", 1), relay("b", 2)], ""),
+        ("a b", vec![relay("a", 1), relay("b", 2)], ""),
+        ("a b c | b c a | c a b", vec![relay("a", 1), relay("b", 2)], ""),
+        ("a", vec![relay("a", 1)], "could replace `a`:"),
+        ("a b | b a", vec![relay("a", 1)], "could replace `a`:"),
+        ("a b | b a", vec![relay("a", 1), full], "could replace `a`:"),
+        ("a b | b a", vec![relay("a", 1), relay("b", 1)], "could replace `a`, `b`:"),
+        ("a b | b", vec![relay("a", 1), relay("b", 2)], "substitute for `b` in region 902:"),
+        ("a b | b a", vec![relay("a", 1), relay("b", 0)], "Headscale runs on the server of `b`:"),
+        ("a b | b a", vec![relay("c", 1)], "no working relay"),
+    ] {
+        Records::with(&failover_report(served)).expect_failover(&relays, reason);
+    }
+}
+
+#[test]
+fn failover_needs_a_link_that_can_deliver_a_map_now() {
+    let (relays, good) = ([relay("a", 1), relay("b", 2)], || failover_report("a b | b a"));
+    let names = || vec!["no names".to_owned()];
+    for (sent, reason) in [
+        (MapReport { problems: names(), ..good() }, ""),
+        (MapReport { problems: names(), failover_obstacle: None, ..good() }, "no names"),
+        (MapReport { failover_obstacle: None, ..good() }, ""),
+        (MapReport { failover_obstacle: Some("held back".to_owned()), ..good() }, "held back"),
+        (MapReport { server: ControlServer::Headscale.into(), ..good() }, "--manage"),
+        (MapReport { failover: false, ..good() }, "--failover"),
+        (MapReport { delivery: Delivery::Unknown.into(), ..good() }, "unknown"),
+        (MapReport { interval_ms: 0, ..good() }, "no link"),
+    ] {
+        Records::with(&sent).expect_failover(&relays, reason);
+    }
+    let mut records = Records::with(&good());
+    records.wait(60, Reception::Full);
+    records.expect_failover(&relays, "not reporting");
+    assert!(records.link().unwrap().summary(&relays).failover_map);
+}
+
+#[test]
+fn addresses_decide_who_shares_a_server_only_for_older_releases() {
+    let inside = |namespace| Some(Host { namespace, ..server(1) });
+    let relay = Relay { host: inside(7), ..relay("192.0.2.1", 1) };
+    for (link, address, is_beside) in [
+        (inside(7), "10.0.0.2", true),
+        (inside(0), "10.0.0.2", true),
+        (inside(8), "10.0.0.2", false),
+        (Some(server(2)), "192.0.2.1", false),
+        (None, "192.0.2.1", true),
+        (None, "192.0.2.2", false),
+    ] {
+        assert_eq!(relay.is_beside(link, address), is_beside, "{link:?} at {address}");
+    }
+}
+
+#[test]
+fn a_map_without_a_relay_is_one_finding_unless_the_report_may_be_outdated() {
+    let codes = |sent: &MapReport| -> Vec<Code> {
+        Records::with(sent).link().unwrap().findings(&[relay("new", 1)]).iter().map(|finding| finding.code).collect()
+    };
+    assert_eq!(codes(&report("new", "old")), [Code::MapWithoutRelay]);
+    assert_eq!(
+        codes(&MapReport { served: DerpMap::default().to_json().into(), ..report("new", "old") }),
+        [Code::MapWithoutRelay]
+    );
+    assert_eq!(codes(&MapReport { interval_ms: 0, ..report("new", "old") }), [Code::MapBehind]);
+    assert_eq!(codes(&MapReport { delivery: Delivery::Unknown.into(), ..report("new", "old") }), []);
+}
+
 proptest! {
     #[test]
     fn the_latest_report_wins_whatever_the_clocks_say(requests in prop::collection::vec((0..2usize, 0..1u64 << 60, "[ab]"), 1..20)) {
         let mut nodes = [Records::default(), Records::default()];
         let mut stale = LinkRecords::default();
         for (at, now_us, host) in requests {
-            nodes[at].record_request("t", ADDRESS, Some(Report::sanitised(&report(&host, &host))), now_us);
+            nodes[at].record_request("t", ADDRESS, None, Some(Report::sanitised(&report(&host, &host))), now_us);
             let update = nodes[at].update_for(&nodes[1 - at].outline());
             nodes[1 - at].merge(&update);
             nodes[1 - at].merge(&stale);

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::job::Job;
 pub(super) use observer::observe;
 pub(super) use replication::replicate;
 
@@ -91,6 +92,7 @@ pub(crate) struct EventLog {
     node_name: String,
     origin: String,
     file: PathBuf,
+    pub(super) saving: Job,
     events: watch::Sender<Events>,
 }
 
@@ -98,7 +100,8 @@ impl EventLog {
     /// Loads the stored events, and records the start of this process. Blocks.
     pub(crate) fn open(data_dir: &Path, node_name: &str) -> Self {
         let (file, origin) = (data_dir.join(store::FILE_NAME), format!("{:016x}", rand::random::<u64>()));
-        let log = Self { node_name: node_name.to_owned(), origin, file, events: watch::Sender::default() };
+        let log =
+            Self { node_name: node_name.to_owned(), origin, saving: Job::saving(&file), file, events: watch::Sender::default() };
         log.merge(store::load(&log.file));
         let message = format!("node `{node_name}` started, with version {}", crate::VERSION);
         log.record(Event { node: node_name.to_owned(), ..info("started", message) });

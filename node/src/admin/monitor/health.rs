@@ -37,8 +37,9 @@ impl Snapshot {
     pub(super) fn complete(status: &Status, links: &Links, invitations: Option<&Invitations>) -> Self {
         let mut snapshot = Self::take(status);
         for link in links.all() {
-            snapshot.findings.extend(link.findings());
-            snapshot.map_links.push(link.summary(&links.entries_in_service(&snapshot.cluster, &snapshot.findings)));
+            let relays = links.relays_in_service(&snapshot.cluster, &snapshot.findings);
+            snapshot.findings.extend(link.findings(&relays));
+            snapshot.map_links.push(link.summary(&relays));
         }
         for link in links.orphaned() {
             let message = format!("network `{}` admits no client, but has a link. {}", link.network.name, link.steps_to_move());

@@ -72,6 +72,7 @@ impl Monitor {
         events: EventLog,
         links: Links,
     ) -> MonitorService {
+        node.health.add_job(&events.saving);
         let monitor = Arc::new(Self {
             name: node.site.node_name.clone(),
             started: Instant::now(),

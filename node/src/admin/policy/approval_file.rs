@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::TICK;
 use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::job::Job;
 use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::server::admission::approvals::{Approvals, Unsaved};
 
@@ -32,6 +33,7 @@ const BYTES_PER_SECOND: u64 = 256 << 10;
 pub(super) struct ApprovalFile {
     path: PathBuf,
     approvals: Arc<Approvals>,
+    pub(super) saving: Job,
 }
 
 impl ApprovalFile {
@@ -52,7 +54,7 @@ impl ApprovalFile {
                 tracing::warn!(file = %path.display(), %error, "failed to load the stored approvals; starting without them")
             }
         }
-        Self { path, approvals }
+        Self { saving: Job::saving(&path), path, approvals }
     }
 
     /// Writes the file after changes, and once more when cancelled.
@@ -83,7 +85,9 @@ impl ApprovalFile {
 
     /// Returns the length of the file. Blocks.
     fn save(&self, unsaved: Unsaved) -> Option<u64> {
-        let error = match atomic_file::replace_with(&self.path, Mode::Masked(0o600), |file| self.write(file)) {
+        let written = atomic_file::replace_with(&self.path, Mode::Masked(0o600), |file| self.write(file));
+        self.saving.record(&written);
+        let error = match written {
             Ok(len) => return Some(len),
             Err(error) => error,
         };

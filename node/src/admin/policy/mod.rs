@@ -27,6 +27,7 @@ use super::usage::Usage;
 use crate::base::config::{Check, Files};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::job::Job;
 use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::clients::Registry;
 use crate::dataplane::limits::config::Limits;
@@ -148,6 +149,7 @@ pub(crate) struct Enforcer {
     /// The last draft that was interpreted under `enforced`, and when. It saves parsing the key lists again.
     draft: Mutex<Option<(Instant, Enforced)>>,
     faults: Mutex<Faults>,
+    saving_approvals: OnceLock<Job>,
 }
 
 impl Enforcer {
@@ -179,9 +181,11 @@ impl Enforcer {
             changing: Mutex::default(),
             draft: Mutex::default(),
             faults: Mutex::default(),
+            saving_approvals: OnceLock::new(),
         });
         enforcer.take_successor();
         let approvals = approval_file::ApprovalFile::load(data_dir, Arc::clone(&enforcer.admission.approvals));
+        enforcer.saving_approvals.get_or_init(|| approvals.saving.clone());
         tasks.spawn_on(runtime, approvals.keep_current(control.status.clone(), tasks.cancel.clone()));
         let (this, cancel) = (Arc::clone(&enforcer), tasks.cancel.clone());
         tasks.spawn_on(runtime, async move {
@@ -416,6 +420,7 @@ impl Enforcer {
         let differences = faults.difference.clone().into_iter().chain(is_edited.then(|| ignored.to_owned()));
 
         let mut findings = self.admission.findings();
+        findings.extend(self.saving_approvals.get().and_then(Job::finding));
         findings.extend(failure.map(|why| Code::PolicyMissing.of_fleet(why)));
         findings.extend(
             warnings

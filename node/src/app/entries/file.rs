@@ -11,6 +11,7 @@ use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
 use super::served::Served;
+use crate::base::lifecycle::job::Job;
 
 const NAME: &str = "entries.json";
 const VERSION: u32 = 1;
@@ -29,7 +30,7 @@ pub(super) struct Content {
 pub(super) struct File {
     pub(super) path: PathBuf,
     saved: Option<Content>,
-    is_failing: bool,
+    pub(super) saving: Job,
 }
 
 impl File {
@@ -42,7 +43,7 @@ impl File {
             tracing::warn!(file = %path.display(), %error, "failed to read the node's previous entries; serving only the current one");
         }
         let saved = read.ok();
-        (Self { path, saved: saved.clone(), is_failing: false }, saved.unwrap_or_default())
+        (Self { saving: Job::saving(&path), path, saved: saved.clone() }, saved.unwrap_or_default())
     }
 
     /// Whether `init` or `join` is testing the proxy of the configured entry.
@@ -60,15 +61,16 @@ impl File {
     pub(super) fn save(&mut self, current: Option<Served>, previous: Vec<Served>) {
         let content = Content { version: VERSION, current, previous };
         if self.saved.as_ref() == Some(&content) {
+            self.saving.succeeded();
             return;
         }
         let written = on_disk(|| atomic_file::replace(&self.path, &serde_json::to_vec(&content)?, Mode::Masked(0o600)));
         match &written {
             Ok(()) => self.saved = Some(content),
-            Err(_) if self.is_failing => {}
+            Err(_) if self.saving.is_failing() => {}
             Err(error) => tracing::warn!(file = %self.path.display(), %error, "failed to save the node's entry; retrying"),
         }
-        self.is_failing = written.is_err();
+        self.saving.record(&written);
     }
 }
 

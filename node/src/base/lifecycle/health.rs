@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use causeway_proto::checks::{Code, Finding};
 use parking_lot::RwLock;
 
+use super::job::Job;
+
 /// What can be amiss. The list is closed, because each entry decides whether the node goes on taking clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -131,6 +133,12 @@ impl Health {
     /// unhealthy, but the node keeps serving.
     pub(crate) fn add_findings(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
         self.warnings.write().push(Box::new(check));
+    }
+
+    /// Warns while `job` keeps failing.
+    pub(crate) fn add_job(&self, job: &Job) {
+        let job = job.clone();
+        self.add_findings(move || Vec::from_iter(job.finding()));
     }
 
     /// What degrades the service to clients, and what refuses new clients although the node has no fault.

@@ -9,6 +9,7 @@ pub mod descriptors;
 pub mod file_stamp;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod health;
+pub(crate) mod job;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod leash;
 pub mod ready_file;

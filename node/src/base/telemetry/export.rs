@@ -1,12 +1,20 @@
 //! An exporter that logs each cause of an outage once, and its end. The library would log every batch.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use causeway_proto::checks::Code;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
+
+use crate::base::lifecycle::job::Job;
+
+/// A process has one exporter, which starts before its node.
+pub(crate) static EXPORTING_TRACES: LazyLock<Job> =
+    LazyLock::new(|| Job::remote(Code::JobFailing, "export traces to otlp.endpoint"));
 
 /// Per outage, in case every error has a different text.
 const CAUSES_MAX: usize = 8;
@@ -35,6 +43,7 @@ impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
         if self.abandoned.is_cancelled() {
             return Ok(());
         }
+        EXPORTING_TRACES.record(&exported.as_ref().map_err(|_| "see the node's log"));
         let mut causes = self.causes.lock();
         match exported.map_err(|error| error.to_string()) {
             Err(error) if causes.len() < CAUSES_MAX && !causes.contains(&error) => {

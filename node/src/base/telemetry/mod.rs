@@ -2,7 +2,7 @@
 
 pub(crate) mod collector;
 pub(crate) mod config;
-mod export;
+pub(crate) mod export;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod exporter;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]

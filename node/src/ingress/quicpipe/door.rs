@@ -23,6 +23,7 @@ use super::metrics::QuicpipeMetrics;
 use super::registrations::Registrations;
 use super::tls::Tls;
 use super::xdp::Xdp;
+use crate::base::lifecycle::job::Job;
 use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::server::listener::addresses::reached_at;
 use crate::server::listener::tcp::BindError;
@@ -120,8 +121,10 @@ impl Door for QuicpipeDoor {
         };
         let (cancel, followed) = (node.tasks.cancel.clone(), endpoint.clone());
         if read.is_some() {
+            let job = Job::local("reload quicpipe.client_ca_file, and keeps the previous CAs");
+            node.health.add_job(&job);
             node.tasks.spawn_on(&node.control, async move {
-                cancel.run_until_cancelled(tls.follow(followed, read)).await;
+                cancel.run_until_cancelled(tls.follow(followed, read, job)).await;
             });
         }
         let gate = ConnectionGate::new(connections);

@@ -17,6 +17,7 @@ use rustls_pki_types::pem::PemObject;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::job::Job;
 
 /// From the first packet of a connection to its last answer.
 pub(super) const CONNECTION_TIME: Duration = Duration::from_secs(10);
@@ -56,21 +57,25 @@ impl Tls {
     }
 
     /// Takes up the file whenever it changes from what it was at `read`. Who is registered stays until that ends.
-    pub(super) async fn follow(self, endpoint: Endpoint, mut read: Option<FileStamp>) {
+    pub(super) async fn follow(self, endpoint: Endpoint, mut read: Option<FileStamp>, job: Job) {
         let mut ticks = interval(LOOK_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let now = self.stamp();
-            if now == read {
+            let has_changed = std::mem::replace(&mut read, now) != now;
+            // A new owner or mode fixes a file without changing its stamp.
+            if !has_changed && !job.is_failing() {
                 continue;
             }
-            read = now;
-            match self.config() {
+            let config = self.config();
+            job.record(&config);
+            match config {
                 Ok(config) => {
                     endpoint.set_server_config(Some(config));
                     tracing::info!("reloaded quicpipe.client_ca_file");
                 }
+                Err(_) if !has_changed => {}
                 Err(error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(error, "failed to reload quicpipe.client_ca_file; keeping the current CAs");

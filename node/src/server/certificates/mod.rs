@@ -14,6 +14,7 @@ mod files;
 mod generate;
 mod leaf;
 pub(crate) mod previous;
+mod reload;
 mod renewal;
 pub(crate) mod selection;
 pub(crate) mod self_signed;
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use causeway_proto::checks::Code;
 use causeway_proto::key::NodePublic;
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
@@ -37,6 +39,7 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::job::Job;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::server::listener::metrics::IngressMetrics;
 use acme::records::Records;
@@ -155,6 +158,8 @@ pub struct ServerCertificate {
     is_retry_requested: AtomicBool,
     /// Why the last order failed.
     problem: Mutex<Option<String>>,
+    /// Reloads the files, or renews by ACME.
+    pub(crate) update: Job,
     expected: Mutex<Expected>,
     shown: Mutex<Shown>,
     selection: Selection,
@@ -218,6 +223,12 @@ impl ServerCertificate {
         let certificate = Self {
             current: ArcSwap::from(with_meta_cert(pair, &meta)?),
             meta,
+            update: match source {
+                Source::Acme(_) => Job::remote(Code::CertificateRenewalFailing, "renew its certificate"),
+                Source::Files(..) | Source::SelfSigned(_) => {
+                    Job::local("load its changed certificate, and serves the previous one")
+                }
+            },
             source,
             challenges: Arc::default(),
             placeholder: AtomicBool::new(placeholder),
@@ -447,8 +458,7 @@ impl ServerCertificate {
             ticks.tick().await;
             match &self.source {
                 Source::Files(files, first) => {
-                    let seen = seen.get_or_insert(Seen { stamp: *first, refused: None });
-                    self.look_at_files(files, seen, metrics, clock());
+                    self.reload(files, seen.get_or_insert(*first), metrics, clock());
                 }
                 Source::Acme(client) => {
                     let is_requested = self.is_retry_requested.swap(false, Ordering::Relaxed);
@@ -462,45 +472,6 @@ impl ServerCertificate {
                 Source::SelfSigned(_) => return,
             }
         }
-    }
-
-    /// Takes up changed files, unless clients can do more with the certificate in use; then the new one waits for its time.
-    fn look_at_files(&self, files: &Files, seen: &mut Seen, metrics: &IngressMetrics, now: SystemTime) {
-        let file = files.cert.display();
-        let stamp = files.stamp();
-        if stamp == seen.stamp {
-            if let Some(pair) = seen.refused.take_if(|pair| self.worse(pair, now).is_none()) {
-                self.take_up(pair, now);
-                tracing::info!(%file, "loaded the previously rejected certificate, which is now no worse than the current one");
-            }
-            return;
-        }
-        *seen = Seen { stamp, refused: None };
-        let pair = match files.load().and_then(|pair| with_meta_cert(pair, &self.meta)) {
-            Ok(pair) => pair,
-            Err(error) => {
-                // One of the two may not have been written yet; the next change is looked at again.
-                metrics.certificate_reloaded("refused");
-                tracing::warn!(%error, "failed to reload the certificate; keeping the current one");
-                return;
-            }
-        };
-        if let Some(fault) = self.worse(&pair, now) {
-            metrics.certificate_reloaded("refused");
-            tracing::error!(%file, %fault, "the changed certificate is worse than the current one; keeping the current one");
-            seen.refused = Some(pair);
-        } else {
-            metrics.certificate_reloaded("ok");
-            self.take_up(pair, now);
-            tracing::info!(%file, "reloaded the certificate");
-        }
-    }
-
-    /// What is wrong with another certificate, if clients can do more with the one in use.
-    fn worse(&self, other: &CertifiedKey, now: SystemTime) -> Option<Fault> {
-        let expected = self.expected.lock();
-        let trial = self.shown.lock().trial(now);
-        expected.worse(&Leaf::of(&other.cert)?, &self.leaf()?, now, trial)
     }
 
     fn take_up(&self, pair: Arc<CertifiedKey>, now: SystemTime) {
@@ -532,6 +503,7 @@ impl ServerCertificate {
             Ok(pair) => {
                 self.placeholder.store(false, Ordering::Release);
                 *self.problem.lock() = None;
+                self.update.succeeded();
                 self.take_up(pair, clock());
                 renewal.succeeded(clock(), self.leaf().map(|leaf| leaf.validity));
                 metrics.certificate_renewed("ok");
@@ -541,6 +513,10 @@ impl ServerCertificate {
                 renewal.failed(clock());
                 let wait = renewal.leave_alone(client.wants_to_be_left_alone());
                 *self.problem.lock() = Some(error.to_string());
+                // The lack of a first certificate has its own finding.
+                if !self.placeholder.load(Ordering::Acquire) {
+                    self.update.failed(&error);
+                }
                 metrics.certificate_renewed("failed");
                 tracing::warn!(%error, retry_s = wait.as_secs(), "failed to obtain a new certificate; keeping the current one");
             }
@@ -554,13 +530,6 @@ impl ServerCertificate {
         let leaf = leaf.filter(|leaf| client.domains().iter().all(|domain| leaf.is_for(domain)));
         leaf.map_or(SystemTime::UNIX_EPOCH, |leaf| renewal::due(&leaf.validity))
     }
-}
-
-/// What is known of the operator's files.
-struct Seen {
-    stamp: [FileStamp; 2],
-    /// Read, and worse than what is in use.
-    refused: Option<Arc<CertifiedKey>>,
 }
 
 fn looks() -> Interval {

@@ -228,6 +228,33 @@ async fn changed_files_are_taken_up_and_bad_ones_leave_the_old_pair_in_use() {
     kept.end().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn files_that_stay_unusable_are_a_finding_until_they_load_even_with_the_same_stamp() {
+    let dir = tempfile::tempdir().unwrap();
+    write_pair(dir.path(), "first.example");
+    let certificate = load(&files(dir.path()), &[]).unwrap();
+    let job = certificate.update.clone();
+    let kept = Kept::following(certificate, SystemTime::now);
+    write_pair(dir.path(), "second.example");
+    let key_file = dir.path().join("key.pem");
+    let key = fs::read(&key_file).unwrap();
+    // As with `chown`, the time, the length and the inode stay.
+    let replace_key = |content: &[u8]| {
+        fs::write(&key_file, content).unwrap();
+        fs::File::open(&key_file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    };
+    replace_key(&vec![b'x'; key.len()]);
+    kept.next_look().await;
+    assert_eq!(job.finding(), None);
+    tokio::time::sleep(causeway_proto::outage::LOCAL_GRACE).await;
+    assert!(job.finding().unwrap().message.contains("tls.key_file"));
+
+    replace_key(&key);
+    kept.next_look().await;
+    assert_eq!((job.finding(), &*kept.served().await), (None, "second.example"));
+    kept.end().await;
+}
+
 /// A certificate for `name` that counts from one day of 2030 to another.
 fn write_dated(dir: &Path, name: &str, days: std::ops::Range<u8>) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();

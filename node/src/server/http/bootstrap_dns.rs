@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use causeway_proto::checks::Code;
 use causeway_secret_file::input;
 use futures::future::BoxFuture;
 use hickory_resolver::TokioResolver;
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::debug::is_loopback;
 use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::job::Job;
 use crate::server::listener::metrics::BootstrapDnsMetrics;
 
 /// Between two rounds of questions.
@@ -153,6 +155,7 @@ pub struct BootstrapDns {
     answers: ArcSwap<Answers>,
     queried: Mutex<HashSet<String>>,
     metrics: BootstrapDnsMetrics,
+    pub(crate) refreshing: Job,
 }
 
 impl BootstrapDns {
@@ -160,7 +163,9 @@ impl BootstrapDns {
     #[must_use]
     pub fn new(metrics: BootstrapDnsMetrics) -> Arc<Self> {
         let answers = Answers { published: Addresses::new(), document: Bytes::new(), unpublished: BTreeMap::new() };
-        Arc::new(Self { answers: ArcSwap::from_pointee(answers), queried: Mutex::default(), metrics })
+        let refreshing =
+            Job::remote(Code::JobFailing, "resolve the names in [bootstrap_dns], and keeps their previous addresses");
+        Arc::new(Self { answers: ArcSwap::from_pointee(answers), queried: Mutex::default(), metrics, refreshing })
     }
 
     /// The JSON for a client that asks for `query`: that name alone if it is unpublished and rolled out to this client, else all that
@@ -223,6 +228,7 @@ impl BootstrapDns {
     async fn refresh(&self, names: &config::BootstrapDns, resolver: &impl Resolve) {
         let last = self.answers.load_full();
         let (mut published, mut unpublished) = (last.published.clone(), last.unpublished.clone());
+        let failures = self.metrics.failures.get();
         let round = async {
             for name in &names.names {
                 if let Some(addresses) = self.resolve(name, resolver).await {
@@ -242,6 +248,8 @@ impl BootstrapDns {
             self.metrics.failures.inc();
             tracing::warn!("bootstrap DNS refresh timed out; unresolved names keep their previous addresses");
         }
+        // The names stay out of the finding, because some are unpublished.
+        self.refreshing.record(&if self.metrics.failures.get() == failures { Ok(()) } else { Err("see the node's log") });
         let document = if published.is_empty() { Bytes::new() } else { document(&published) };
         self.answers.store(Arc::new(Answers { published, document, unpublished }));
     }

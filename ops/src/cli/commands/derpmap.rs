@@ -120,7 +120,8 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     if MapSettings::names_plain_mode(&text)
         && let Ok((_, health)) = operator.cluster_health().await
     {
-        for link in health.map_links.iter().filter(|link| link.failover) {
+        // A node of 0.4.0 sets only `failover`.
+        for link in health.map_links.iter().filter(|link| link.failover_map || link.failover) {
             note(&format!(
                 "the link of network `{}` keeps publishing a failover map until you run `causeway link --no-failover` on {}",
                 link.network, link.address

@@ -12,6 +12,7 @@ use crate::base::output::{Output, Table, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::observe::health::causes::{self, Cause};
+use crate::observe::health::links::{fail_without_relay, failover_notes};
 use crate::observe::health::relays::{Relay, relay};
 use crate::observe::health::{State, Summary};
 
@@ -45,11 +46,15 @@ pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
 
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = open(settings).await?;
-    let health = settled_health(&mut operator).await?;
+    let mut health = settled_health(&mut operator).await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
     let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings)).collect();
+    let accepts_clients = relays.iter().any(|relay| relay.accepts_clients);
+    if accepts_clients {
+        fail_without_relay(&mut health.findings, &health.map_links);
+    }
     let view = View {
-        ok: health.state != State::Failing && relays.iter().any(|relay| relay.accepts_clients),
+        ok: health.state != State::Failing && accepts_clients && !is_cut_off(&health),
         open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
         machines: health.cluster.clients,
@@ -60,13 +65,18 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
 }
 
+/// Whether some network's clients have no relay of the fleet.
+fn is_cut_off(health: &Summary) -> bool {
+    health.map_links.iter().any(|link| link.no_working_entry)
+}
+
 /// Waits briefly for a node that has just started, as after an upgrade.
 async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
     let uptime = Duration::from_millis(operator.node_status().await?.uptime_ms);
     let deadline = Instant::now() + START_TIME.saturating_sub(uptime);
     loop {
         let health = Summary::of_node(operator).await?;
-        if health.state != State::Failing || Instant::now() >= deadline {
+        if (health.state != State::Failing && !is_cut_off(&health)) || Instant::now() >= deadline {
             return Ok(health);
         }
         sleep(RETRY_PAUSE).await;
@@ -127,7 +137,8 @@ impl View {
             1 => format!("\n1 machine is connected.{remark}\n"),
             machines => format!("\n{machines} machines are connected.{remark}\n"),
         };
-        format!("{}\n\n{table}{machines}{links}{}", self.headline(), self.findings.iter().map(Cause::text).collect::<String>())
+        let findings: String = self.findings.iter().map(Cause::text).collect();
+        format!("{}\n\n{table}{machines}{links}{findings}{}", self.headline(), failover_notes(&self.links))
     }
 
     fn link_table(&self) -> Table {

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
+use causeway_rpc::wire::tokens::Answer;
 
 use super::LinkArgs;
 use super::files::{Dirs, Files};
@@ -31,6 +32,8 @@ pub(super) struct Link {
     pub(super) units: Option<Units>,
     /// The manager's stored settings.
     pub(super) managed: Option<Settings>,
+    /// The names of the relays that run on this server.
+    pub(super) local_relays: Vec<String>,
     is_rerun: bool,
 }
 
@@ -46,7 +49,7 @@ impl Link {
         }
         let dirs = Dirs::new(args.dir.as_deref())?;
         let fleet = typed.map_or_else(|| stored_token(&dirs, args), Ok)?;
-        let (files, map) = find_link(&fleet, &dirs, args).await?;
+        let (files, answer) = find_link(&fleet, &dirs, args).await?;
         let mut publisher = Publisher::read(&files);
         let managed = files.manager_settings.exists().then(|| Settings::read(&files.manager_settings)).transpose()?;
 
@@ -67,7 +70,7 @@ impl Link {
 
         let is_new = other.is_some() || publisher.get(LINK_TOKEN_VARIABLE).is_none() || args.manage && managed.is_none();
         // A map has `home_params` once the operator has applied map settings.
-        let has_no_settings = map.is_some_and(|map| map.home_params.is_none());
+        let has_no_settings = DerpMap::from_json(&answer.map).is_ok_and(|map| map.home_params.is_none());
         if args.failover || args.no_failover {
             publisher.set(FAILOVER_VARIABLE, args.failover);
         } else if is_new && has_no_settings && publisher.get(FAILOVER_VARIABLE).is_none() {
@@ -77,7 +80,7 @@ impl Link {
         publisher.set(LINK_TOKEN_VARIABLE, fleet.ticket.expose_text());
         set_variables(&mut publisher, args)?;
         let units = if args.dir.is_none() { Units::of(&files.network) } else { None };
-        Ok(Self { dirs, files, publisher, units, managed, is_rerun })
+        Ok(Self { dirs, files, publisher, units, managed, local_relays: answer.on_same_server, is_rerun })
     }
 
     pub(super) fn headscale(&self) -> Config {
@@ -102,7 +105,15 @@ impl Link {
         if let Some(url) = &args.names {
             return self.use_names(url).await;
         }
-        if args.token.is_none() || self.publisher.is_tailscale || self.publisher.get(NO_NAMES_VARIABLE).is_some() {
+        if self.publisher.is_tailscale || self.publisher.get(NO_NAMES_VARIABLE).is_some() {
+            return Ok(());
+        }
+        if args.token.is_none() {
+            if let Some(url) = self.publisher.names.clone()
+                && let Err(failure) = self.use_names(&url).await
+            {
+                note(&format!("warning: the machines' names are not updated: {failure}"));
+            }
             return Ok(());
         }
         let mut failure = anyhow!("Headscale's configuration is not on this machine").into();
@@ -165,20 +176,22 @@ fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
     Err(Failure::Usage(problem))
 }
 
-/// The files of the token's network, and the fleet's map. A rerun finds the files even if the token's relays are gone.
-async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<(Files, Option<DerpMap>), Failure> {
+/// The files of the token's network, and the fleet's answer. A rerun finds the files even if the token's relays are gone.
+async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<(Files, Answer), Failure> {
     let known = dirs.links().into_iter().find(|files| has_token(&Publisher::read(files), &fleet.ticket));
     if let Some(published) = known.as_ref().and_then(|files| link_file::read(&files.map).ok()) {
         fleet.learn(&published);
     }
     let answer = match (fleet.get_map(None).await, known) {
-        (Err(failure), Some(files)) if args.unmanage || matches!(failure, Failure::Unreachable(_)) => return Ok((files, None)),
+        (Err(failure), Some(files)) if args.unmanage || matches!(failure, Failure::Unreachable(_)) => {
+            return Ok((files, Answer::default()));
+        }
         (answer, _) => answer?,
     };
     if answer.network.is_empty() || !answer.network.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
         return Err(anyhow!("the fleet has sent an invalid network name").into());
     }
-    Ok((dirs.link(&answer.network), DerpMap::from_json(&answer.map).ok()))
+    Ok((dirs.link(&answer.network), answer))
 }
 
 fn has_token(publisher: &Publisher, ticket: &Ticket) -> bool {

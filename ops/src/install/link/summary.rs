@@ -3,10 +3,11 @@
 use std::io;
 
 use super::choices::Link;
-use crate::base::output::Output;
+use crate::base::output::{Output, one_line};
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager_status::ManagerStatus;
 use crate::publish::sync::FAILOVER_VARIABLE;
+use crate::publish::tailscale::ORDER_UNKNOWN;
 
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
     Tailscale does not support custom relays for features across tailnets, such as shared machines.";
@@ -42,6 +43,8 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
     let has_failover = choice == Some("true") && obstacle.is_none();
     if has_failover {
         lines.push("Failover is on: each region also lists the nodes of other regions, after its own.".to_owned());
+        lines.extend(shared_server(link));
+        lines.extend(is_tailscale.then(|| ORDER_UNKNOWN.to_owned()));
     } else if choice != Some("false") {
         lines.push(obstacle.unwrap_or_else(|| NOT_CHOSEN.to_owned()));
     }
@@ -51,8 +54,20 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
         "map_file": (!is_tailscale).then_some(&link.files.map),
         "managed": manager.is_some(),
         "failover": has_failover,
+        "on_same_server": link.local_relays,
     });
     output.event(&linked, || lines.join("\n"))
+}
+
+/// The exception to failover, if a relay runs on this server.
+fn shared_server(link: &Link) -> Option<String> {
+    (!link.local_relays.is_empty()).then(|| {
+        format!(
+            "It does not cover a power cut of this server, which also runs {}: nothing could send a new map, so that relay's \
+             clients would wait up to two minutes. `causeway status` therefore shows `FAILOVER no`.",
+            one_line(&link.local_relays.join(", "))
+        )
+    })
 }
 
 /// Says what keeps the map current.

@@ -37,6 +37,7 @@ impl Cause {
                     | Code::PreviousEntryLost
                     | Code::MapBehind
                     | Code::MapLinkProblem
+                    | Code::MapWithoutRelay
             )
         );
         let line = format!("\n{}: {}\n", self.severity, one_line(&self.message));

@@ -1,5 +1,6 @@
 //! Reads the names of machines from Headscale's API. Its key may do everything, so only the CLI holds it, never a node.
 
+use std::net::IpAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::anyhow;
@@ -22,6 +23,8 @@ const RESPONSE_LEN_MAX: usize = 512 << 20;
 pub(crate) struct Api {
     client: Client,
     nodes: Url,
+    /// The address of a plain HTTP listener, unless it is loopback.
+    plain_address: Option<IpAddr>,
     key: Zeroizing<String>,
 }
 
@@ -56,14 +59,36 @@ impl Api {
 
     pub(crate) fn new(url: &str, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
         let usage = |problem: &str| Failure::Usage(format!("--names: {problem}"));
-        let base =
-            web::secure_url(url).ok_or_else(|| usage("expected Headscale's https URL, such as https://headscale.example.com"))?;
+        let invalid = || usage("expected Headscale's https URL, such as https://headscale.example.com");
+        let (base, plain_address) = match web::secure_url(url) {
+            Some(base) => (base, None),
+            None => {
+                let base = Url::parse(url).ok().filter(|base| base.scheme() == "http").ok_or_else(invalid)?;
+                let address = base.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).ok_or_else(invalid)?;
+                (base, Some(address))
+            }
+        };
         let key = Some(Zeroizing::new(key.trim().to_owned())).filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| usage(&format!("set {KEY_VARIABLE} to a key from `headscale apikeys create`")))?;
-        Ok(Self { client: web::client(&base, trust, timeout)?, nodes: web::below(&base, ["api", "v1", "node"]), key })
+        let client = if plain_address.is_some() { web::direct_client(timeout)? } else { web::client(&base, trust, timeout)? };
+        Ok(Self { client, nodes: web::below(&base, ["api", "v1", "node"]), plain_address, key })
+    }
+
+    /// Fails if the key would leave this machine unencrypted. Its addresses can change, so each request checks that.
+    pub(crate) fn check_address(&self) -> Result<(), Failure> {
+        // A successful bind is no proof, because of `ip_nonlocal_bind`.
+        let is_own = |address: &IpAddr| if_addrs::get_if_addrs().iter().flatten().any(|interface| interface.ip() == *address);
+        match self.plain_address.filter(|address| !is_own(address)) {
+            Some(address) => Err(Failure::Usage(format!(
+                "--names: {address} is not an address of this machine: expected Headscale's https URL, such as \
+                 https://headscale.example.com"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn machines(&self) -> Result<Vec<Machine>, Failure> {
+        self.check_address()?;
         let (status, _, body) =
             web::send(API, self.client.get(self.nodes.clone()).bearer_auth(&**self.key), RESPONSE_LEN_MAX).await?;
         // The body can hold pre-auth keys, so no part of it goes into an error.
@@ -72,9 +97,10 @@ impl Api {
             StatusCode::OK => {
                 parse(&body).ok_or_else(|| anyhow!("{API}: the response is not a list of nodes; check --names").into())
             }
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err(Failure::Usage(format!("{API} rejects {KEY_VARIABLE}: it may have expired; run `headscale apikeys create`")))
-            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Usage(format!(
+                "{API} rejects {KEY_VARIABLE}: it may have expired; run `headscale apikeys create --expiration 3650d`, and \
+                     repeat `causeway link` or `causeway derpmap sync` with the new key in that variable"
+            ))),
             _ => Err(anyhow!("{API}: HTTP {status}").into()),
         }
     }
@@ -107,6 +133,19 @@ fn expires_us(expiry: Option<&str>) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plain_http_is_only_for_this_machines_addresses() {
+        let check = |url: &str| Api::new(url, "key", None, Duration::from_secs(1))?.check_address();
+        for interface in if_addrs::get_if_addrs().expect("the interfaces") {
+            let url = format!("http://{}", std::net::SocketAddr::new(interface.ip(), 8080));
+            assert!(check(&url).is_ok(), "{url}");
+        }
+        for url in ["http://198.51.100.77:8080", "http://0.0.0.0", "http://224.0.0.1", "http://hs.example.com", "ftp://127.0.0.1"]
+        {
+            assert!(matches!(check(url), Err(Failure::Usage(_))), "{url}");
+        }
+    }
 
     #[test]
     fn an_expiry_is_a_time_or_never_or_unknown() {

@@ -1,6 +1,6 @@
 //! The policy file endpoints of Tailscale's API. The variables are those of Tailscale's Terraform provider.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, ETAG, HeaderValue, IF_MATCH};
@@ -14,6 +14,8 @@ use crate::base::web;
 const BASE_URL: &str = "https://api.tailscale.com";
 const HUJSON: &str = "application/hujson";
 const RESPONSE_LEN_MAX: usize = 16 << 20;
+/// How long an access token is reused. It lasts an hour.
+const TOKEN_REUSE: Duration = Duration::from_secs(1800);
 
 enum Credentials {
     ApiKey(String),
@@ -25,6 +27,8 @@ pub(crate) struct Api {
     base: Url,
     tailnet: String,
     credentials: Credentials,
+    /// The last OAuth token, and when it was issued.
+    token: Option<(String, Instant)>,
 }
 
 /// An [`Api`] with an access token, which lasts an hour.
@@ -61,19 +65,27 @@ impl Api {
         let base =
             base.ok_or_else(|| Failure::Usage(format!("TAILSCALE_BASE_URL: expected an https URL, such as {BASE_URL}")))?;
         let tailnet = variable("TAILSCALE_TAILNET").unwrap_or("-".to_owned());
-        Ok(Self { client: web::client(&base, None, timeout)?, base, tailnet, credentials })
+        Ok(Self { client: web::client(&base, None, timeout)?, base, tailnet, credentials, token: None })
     }
 
-    pub(crate) async fn log_in(&self) -> Result<Session<'_>, Failure> {
-        let token = match &self.credentials {
-            Credentials::ApiKey(key) => key.clone(),
-            Credentials::OAuth { id, secret } => {
+    pub(crate) async fn log_in(&mut self) -> Result<Session<'_>, Failure> {
+        let token = match (&self.credentials, &self.token) {
+            (Credentials::ApiKey(key), _) => key.clone(),
+            (_, Some((token, issued))) if issued.elapsed() < TOKEN_REUSE => token.clone(),
+            (Credentials::OAuth { id, secret }, _) => {
                 let form = [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret)];
                 let response = send(self.request(Method::POST, &["oauth", "token"]).form(&form)).await?.success("log in")?;
-                response.field("access_token").context("Tailscale's API returned no access token")?
+                let token = response.field("access_token").context("Tailscale's API returned no access token")?;
+                self.token = Some((token.clone(), Instant::now()));
+                token
             }
         };
         Ok(Session { api: self, token })
+    }
+
+    /// Makes the next login ask for a new token.
+    pub(crate) fn log_out(&mut self) {
+        self.token = None;
     }
 
     fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {

@@ -55,13 +55,16 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
     Ok(root.to_string())
 }
 
-/// Returns the regions of `policy` that are marked as those of `fleet`.
-pub(crate) fn regions_of(policy: &str, fleet: &str) -> Option<DerpMap> {
-    let root = CstRootNode::parse(policy, &ParseOptions::default()).ok()?;
-    let mut regions = region_properties(&root)?;
-    regions.retain(|region| is_marked(region, fleet));
+/// The regions of `policy` that are marked as those of `fleet`, or that `map` would adopt. Some tools drop comments.
+pub(crate) fn own_regions(policy: &str, fleet: &str, map: &DerpMap) -> DerpMap {
+    let root = CstRootNode::parse(policy, &ParseOptions::default()).ok();
+    let mut regions = root.as_ref().and_then(region_properties).unwrap_or_default();
+    regions.retain(|property| {
+        let wanted = id_of(property).and_then(|id| map.regions.get(&id));
+        is_marked(property, fleet) || wanted.is_some_and(|region| is_up_to_date(property, region, &marker(fleet)).is_ok())
+    });
     let regions = regions.iter().filter_map(region_in).map(|region| (region.region_id, region));
-    Some(DerpMap { regions: regions.collect(), ..DerpMap::default() })
+    DerpMap { regions: regions.collect(), ..DerpMap::default() }
 }
 
 /// The IDs of the regions of `policy` that are not marked as those of `fleet`.

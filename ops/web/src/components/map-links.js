@@ -1,11 +1,20 @@
 import { html } from "htm/preact";
 import { capitalise } from "../format.js";
-import { Badge, Card } from "./basics.js";
+import { Badge, Card, Notice, Prose } from "./basics.js";
 import { Table } from "./table.js";
 
 /** @import { MapLink } from "../types.d.ts" */
 
 const TONES = new Map(Object.entries({ alive: "ok", current: "ok", dead: "warning", behind: "warning" }));
+
+const ORDER_UNKNOWN =
+  "Failover assumes that Tailscale serves each region's nodes in the policy's order, which has never been observed. " +
+  "Check it with `tailscale debug derp-map` on a client.";
+
+/** @param {string} text */
+function note(text) {
+  return html`<${Notice} tone="info"><${Prose} text=${text} /><//>`;
+}
 
 /** @param {string} state */
 function badge(state) {
@@ -34,5 +43,10 @@ const COLUMNS = [
  * @param {{ links: MapLink[] }} props
  */
 export function MapLinks({ links }) {
-  return html`<${Card} title="Map delivery"><${Table} label="Linked networks" limited columns=${COLUMNS} rows=${links} /><//>`;
+  const exposed = links.filter((link) => link.no_failover_because && !link.no_working_entry);
+  return html`<${Card} title="Map delivery">
+    <${Table} label="Linked networks" limited columns=${COLUMNS} rows=${links} />
+    ${exposed.map((link) => note(`Failover of network ${link.network} is not assured, because ${link.no_failover_because}.`))}
+    ${links.some((link) => link.server === "tailscale" && link.failover_map) && note(ORDER_UNKNOWN)}
+  <//>`;
 }

@@ -60,6 +60,7 @@ export function Overview({ fleet }) {
   const partial = silent > 0 && `on ${nodes.length - silent} of ${nodes.length} nodes`;
   const hasGeography = regions.length > 1 || regions.some(({ region }) => hasCoordinates(region));
   const open = nodes.filter((node) => node.stats?.open).map((node) => node.name);
+  const cutOff = new Set(health.map_links.filter((link) => link.no_working_entry).map((link) => link.network));
   return html`
     <div class="summary">
       <${Verdict} health=${health} />
@@ -74,6 +75,12 @@ export function Overview({ fleet }) {
         ${compact(Math.round(total(nodes, "packets_per_second")))} packets/s
       <//>
     </div>
+    ${
+      cutOff.size > 0 &&
+      html`<${Notice} tone="failure">
+        The clients of network ${[...cutOff].join(", ")} have no working relay of the fleet in their map.
+      <//>`
+    }
     ${
       open.length > 0 &&
       html`<${Notice} tone="info">

@@ -1,4 +1,4 @@
-//! The failover map of a link to Tailscale, and regions whose IDs other maps use.
+//! A running link: its failover map for Tailscale, regions whose IDs other maps use, and the faults that it reports.
 
 use std::cell::Cell;
 use std::fs;
@@ -7,9 +7,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use axum::http::StatusCode;
 use causeway_proto::derpmap::Region;
 use causeway_proto::derpmap::lint::read_file;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpListener;
@@ -62,6 +64,16 @@ impl Site {
         let mut command = self.sync();
         command.args(["--tailscale", "--failover", "--watch", "--interval=1s"]).stdout(Stdio::null());
         Ok(command.env("TAILSCALE_BASE_URL", &self.api).env("TAILSCALE_API_KEY", "token").spawn()?)
+    }
+
+    /// Waits until `causeway status` exits with `code`, and its output passes `test`.
+    async fn until_status(&self, code: i32, test: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+        let status = async || anyhow::Ok(outcome(&self.cluster.causeway("a-1", &["status"]).await?));
+        let waited = wait_for("the status", 3 * DEADLINE, async || {
+            let (exit, printed) = status().await?;
+            Ok((exit == Some(code) && test(&printed)).then_some(()))
+        });
+        waited.await.context(status().await?.1)
     }
 
     fn entries(&self) -> String {
@@ -171,4 +183,41 @@ async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<(
         Ok((code == Some(0) && printed.contains("regions 902, 905") && !printed.contains("in use")).then_some(()))
     };
     wait_for("the new ID", DEADLINE, is_resolved).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_push_that_removes_the_regions_is_reported_and_repaired() -> anyhow::Result<()> {
+    let site = Site::new(1, "{}").await?;
+    let _link = site.link()?;
+    site.until_status(0, |status| status.contains(" current ") && status.contains("tailscale debug derp-map")).await?;
+
+    *site.tailnet.lock() = Tailnet { policy: "{}".to_owned(), rejection: Some("locked"), ..Tailnet::default() };
+    site.until_status(1, |status| status.contains("no working relay") && !status.contains(" current ")).await?;
+    site.tailnet.lock().rejection = None;
+    site.until_status(0, |status| status.contains(" current ") && status.contains("Git or Terraform")).await?;
+    ensure!(site.entries() == "a-1");
+    site.cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_api_key_is_a_finding_until_headscale_accepts_it() -> anyhow::Result<()> {
+    let site = Site::new(1, "").await?;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let mut link = site.sync();
+    link.args(["--watch", "--interval=1s", "--names", &format!("http://{}", listener.local_addr()?), "--headscale"]);
+    let _link = link.arg(site.cluster.dir().join("map.yaml")).env("HEADSCALE_API_KEY", "key").stdout(Stdio::null()).spawn()?;
+    let (answer, answers) = tokio::sync::watch::channel(StatusCode::UNAUTHORIZED);
+    let headscale = axum::Router::new().fallback(async move || (*answers.borrow(), r#"{"nodes": []}"#));
+    let is_reported = |status: &str| status.contains("names are not updated") && status.contains("headscale apikeys create");
+    let scenario = async {
+        site.until_status(0, |status| status.contains(" alive ") && !is_reported(status)).await?;
+        site.until_status(0, is_reported).await?;
+        answer.send(StatusCode::OK)?;
+        site.until_status(0, |status| !is_reported(status)).await
+    };
+    tokio::select! {
+        done = scenario => done?,
+        ended = axum::serve(listener, headscale) => anyhow::bail!("the API has stopped: {ended:?}"),
+    }
+    site.cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -9,14 +9,16 @@ use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
 use prost::Message;
+use serde_json::{Value, json};
 
-use super::{Ports, Shell, VERIFIED, spare_port, word};
+use super::{Network, Ports, Shell, VERIFIED, netns, spare_port, word};
 
 const NODE: &str = "causewayd --config node/causewayd.toml";
 const STATUS: &str = "causeway status | tr -s ' '";
 
 async fn get_map(link_token: &str, port: u16, report: Option<&MapReport>) -> anyhow::Result<Answer> {
-    ask(&Ticket::parse(Kind::Link, link_token)?, port, request::Kind::GetMap(GetMap { report: report.cloned() })).await
+    ask(&Ticket::parse(Kind::Link, link_token)?, port, request::Kind::GetMap(GetMap { report: report.cloned(), host: None }))
+        .await
 }
 
 pub(super) async fn ask(ticket: &Ticket, port: u16, request: request::Kind) -> anyhow::Result<Answer> {
@@ -45,7 +47,8 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
         MapReport { failover: true, other_region_ids: vec![902], ..current_report(&link, fra_ports.derp, 30_000).await? };
     fra.run(STATUS, 0, "alive unknown").await?;
     get_map(&link, fra_ports.derp, Some(&report)).await?;
-    fra.run(STATUS, 0, "alive current yes").await?;
+    fra.run(STATUS, 0, "alive current no").await?;
+    fra.run(STATUS, 0, "nothing gives Headscale a new map when a relay fails: run `causeway link --manage`").await?;
     fra.run("causeway token ls | grep 'link .*:'", 0, "default").await?;
     fra.run("echo 'mode = \"plain\"' | causeway derpmap apply --dry-run -", 0, "--no-failover").await?;
     ensure!(!fra.run("echo '# defaults' | causeway derpmap apply --dry-run -", 0, "").await?.contains("--no-failover"));
@@ -68,6 +71,14 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
     nyc.until("causeway cluster status", 0, "[map_behind]").await?;
     let metrics = format!("curl -fsS http://{}:{}", own_loopback(), nyc_ports.metrics);
     nyc.until(&format!("{metrics}/readyz; {metrics}/metrics"), 0, r#"state="alive",served="behind"} 1"#).await?;
+
+    // Headscale restarts without the link's file. That fails `status`, but nothing that a rollout or a drain depends on.
+    get_map(&link, fra_ports.derp, Some(&MapReport { served: "{}".into(), ..report.clone() })).await?;
+    nyc.until("causeway status", 1, "failure: network `default`: its clients have no working relay").await?;
+    nyc.run("causeway status -o json | tr -d ' '", 0, r#""ok":false"#).await?;
+    nyc.until("causeway cluster status", 0, "[map_without_relay]").await?;
+    get_map(&link, fra_ports.derp, Some(&report)).await?;
+    nyc.until("causeway status", 0, "Clients can connect").await?;
 
     fra.stop(first).await?;
     nyc.until(STATUS, 0, "network `default` have none of them in their map").await?;
@@ -99,7 +110,7 @@ async fn a_lone_node_that_has_moved_reports_its_dead_link_until_that_is_replaced
 
     fra.run(&format!("sed -i s/:{}/:{new_port}/ node/causewayd.toml; rm node/data/entries.json", old.derp), 0, "").await?;
     let (node, _) = fra.start(NODE, "serving").await?;
-    let status = fra.until("causeway status", 0, "systemctl status causeway-link@default").await?;
+    let status = fra.until("causeway status", 1, "its link has stopped fetching the map").await?;
     ensure!(status.contains("`causeway token link`") && status.contains("none of them in their map"), "{status}");
 
     let link = word(&fra.run("causeway token link", 0, "").await?, "cwl1:")?;
@@ -107,4 +118,46 @@ async fn a_lone_node_that_has_moved_reports_its_dead_link_until_that_is_replaced
     let status = fra.until("causeway status", 0, "Clients can connect").await?;
     ensure!(!status.contains("causeway-link@"), "{status}");
     fra.stop(node).await
+}
+
+/// The manager is played by its status file.
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_follows_the_manager_and_the_server_on_which_the_link_runs() -> anyhow::Result<()> {
+    const LINK: &str = "causeway derpmap sync --watch --failover --headscale map.yaml --manager-status status.json";
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let (fra, fra_ip) = Shell::on(network)?;
+    let (nyc, _) = Shell::on(network)?;
+    let (hs, _) = Shell::on(network)?;
+    let (_first, printed) = fra.start(&format!("causeway init {fra_ip} --region fra --open --dir node"), "foreground").await?;
+    let (_second, _) =
+        nyc.start(&format!("causeway join {} --region nyc --dir node", word(&printed, "cwj1:")?), VERIFIED).await?;
+    let token = word(&printed, "cwl1:")?;
+    fra.until("causeway derpmap -o json", 0, "nyc-1").await?;
+    fra.run("echo 'mode = \"cross-listed\"' | causeway derpmap apply -", 0, "").await?;
+    let served: Value = serde_json::from_str(&fra.until("causeway derpmap -o json", 0, "nyc-1@901").await?)?;
+    let report = |shell: &Shell, problem: Option<&str>| {
+        let status = json!({ "version": 1, "served": served, "problem": problem, "other_regions": [] });
+        std::fs::write(shell.dir.path().join("status.json"), status.to_string())
+    };
+    let link = format!("env CAUSEWAY_LINK_TOKEN={token} {LINK}");
+
+    report(&hs, None)?;
+    let (linked, _) = hs.start(&link, "regions 901, 902").await?;
+    nyc.until(STATUS, 0, "alive current yes").await?;
+    report(&hs, Some("restarts are held back"))?;
+    nyc.until("causeway status", 0, "failover is not assured, because restarts are held back").await?;
+    report(&hs, None)?;
+    hs.run("touch -d '1 minute ago' status.json", 0, "").await?;
+    nyc.until("causeway status", 0, "the service that restarts Headscale is not reporting").await?;
+    hs.stop(linked).await?;
+
+    // A shared server is no fault.
+    report(&nyc, None)?;
+    let (linked, _) = nyc.start(&link, "regions 901, 902").await?;
+    fra.until("causeway status", 0, "Headscale runs on the server of `nyc-1`").await?;
+    fra.run("causeway status -o json | tr -d ' ' >said; ! grep map_link said; cat said", 0, r#""failover":false"#).await?;
+    nyc.stop(linked).await
 }

@@ -144,7 +144,8 @@ fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
 
         hs.stop(hs.start(&format!("{link} {MANAGE}"), "no failover between regions").await?.0).await?;
         hs.run(DEBUG_PAGE, 0, "public.invalid").await?;
-        let (linked, _) = hs.start(&format!("{link} --manage --public-relays drop"), "Failover is on").await?;
+        let (linked, printed) = hs.start(&format!("{link} --manage --public-relays drop"), "Failover is on").await?;
+        ensure!(printed.contains("a power cut of this server, which also runs fra-1, nyc-1"), "{printed}");
         server.serves("901", "fn").await?;
         server.serves("902", "nf").await?;
         hs.run("cmp stock config.yaml.before-causeway; stat -c %u:%g:%a config.yaml", 0, "7:8:640").await?;

@@ -36,17 +36,18 @@ pub(super) fn load(file: &Path) -> Vec<Event> {
 impl EventLog {
     /// Writes the log after each change until cancelled, and then once more if it has changed.
     pub(in crate::admin::monitor) async fn keep_saved(&self, cancel: &CancellationToken) {
-        let (mut changes, mut is_failing) = (self.events.subscribe(), false);
+        let mut changes = self.events.subscribe();
         loop {
             let is_last = cancel.is_cancelled();
             let stored = StoredEvents { format: FORMAT, events: changes.borrow_and_update().all.clone() };
             let file = self.file.clone();
             let saved = spawn_blocking(move || atomic_file::replace(&file, &stored.encode_to_vec(), Mode::Masked(0o600))).await;
-            let error = saved.unwrap_or_else(|error| Err(error.into())).err();
-            if let Some(error) = error.as_ref().filter(|_| !is_failing) {
+            let saved = saved.unwrap_or_else(|error| Err(error.into()));
+            if let Some(error) = saved.as_ref().err().filter(|_| !self.saving.is_failing()) {
                 tracing::warn!(file = %self.file.display(), %error, "failed to save the event log; retrying");
             }
-            is_failing = error.is_some();
+            self.saving.record(&saved);
+            let is_failing = saved.is_err();
             let next = async {
                 sleep(if is_failing { RETRY_INTERVAL } else { SAVE_INTERVAL }).await;
                 if !is_failing {

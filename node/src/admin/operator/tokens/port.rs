@@ -107,7 +107,7 @@ impl TokenPort {
         if let Some(Kind::GetMap(get_map)) = &request.kind
             && !token.network.is_empty()
         {
-            self.parts.handle::<Links>()?.record_request(&token.id, address, get_map.report.as_ref());
+            self.parts.handle::<Links>()?.record_request(&token.id, address, get_map);
         }
         if let Some(Kind::IsEvicted(node)) = request.kind
             && token.network.is_empty()
@@ -138,7 +138,10 @@ impl TokenPort {
             (_, "") | (Some(Kind::Join(_) | Kind::IsEvicted(_)) | None, _) => {
                 Err(Status::permission_denied("this token does not allow the request"))
             }
-            (Some(Kind::GetMap(_)), network) => self.map_for(network),
+            (Some(Kind::GetMap(get_map)), network) => {
+                let on_same_server = self.parts.handle::<Links>()?.relays_beside(address, &get_map);
+                Ok(Answer { on_same_server, ..self.map_for(network)? })
+            }
             (Some(Kind::Names(list)), key) => {
                 let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
                 let network =

@@ -1,0 +1,71 @@
+//! Which servers' failure a served map would not cover. No I/O.
+
+use std::collections::BTreeSet;
+
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_rpc::wire::tokens::Host;
+
+use super::leads_to;
+
+/// A node that accepts clients.
+#[derive(Debug, Clone)]
+pub(crate) struct Relay {
+    pub(super) name: String,
+    /// All that lead to it: its own, its balancer's, and previous ones.
+    pub(super) entries: Vec<Node>,
+    pub(super) host: Option<Host>,
+    /// It has room for another relay's clients, passes its probes, and has all its mesh links.
+    pub(super) can_take_over: bool,
+}
+
+impl Relay {
+    pub(super) fn is_in(&self, region: &Region) -> bool {
+        region.nodes.iter().any(|held| self.entries.iter().any(|current| leads_to(held, current)))
+    }
+
+    /// Whether it shares a server with the link that connects from `address`. Only that can tell if either is older than 0.5.0.
+    pub(super) fn is_beside(&self, host: Option<Host>, address: &str) -> bool {
+        match (self.host, host) {
+            (Some(own), Some(other)) => own.shares_server_with(&other),
+            _ => self.entries.iter().any(|entry| [&entry.host_name, &entry.ipv4, &entry.ipv6].iter().any(|own| *own == address)),
+        }
+    }
+
+    fn can_replace(&self, failed: &Self) -> bool {
+        let shares_server = self.host.zip(failed.host).is_some_and(|(own, other)| own.shares_server_with(&other));
+        self.can_take_over && self.name != failed.name && !shares_server
+    }
+}
+
+/// Why some relay's clients would find no other in their region, with the remedy.
+pub(super) fn missing_substitute(served: &DerpMap, relays: &[Relay]) -> Option<String> {
+    let mut exposed = Vec::new();
+    let mut regions = BTreeSet::new();
+    for (id, region) in &served.regions {
+        let listed: Vec<&Relay> = relays.iter().filter(|relay| relay.is_in(region)).collect();
+        for relay in listed.iter().filter(|relay| !listed.iter().any(|other| other.can_replace(relay))) {
+            exposed.push(*relay);
+            regions.insert(id.to_string());
+        }
+    }
+    if exposed.is_empty() {
+        return None;
+    }
+    let names = names(exposed.iter().copied());
+    if exposed.iter().all(|relay| !relays.iter().any(|other| other.can_replace(relay))) {
+        return Some(format!(
+            "no other server has a working relay that could replace {names}: add one with `causeway join`, or return one to service"
+        ));
+    }
+    Some(format!(
+        "the served map has no working substitute for {names} in region {}: if the map is current, check that region's `mode` in \
+         `causeway derpmap settings`",
+        Vec::from_iter(regions).join(", ")
+    ))
+}
+
+/// As in "`a`, `b`".
+pub(super) fn names<'a>(relays: impl Iterator<Item = &'a Relay>) -> String {
+    let names: BTreeSet<String> = relays.map(|relay| format!("`{}`", relay.name)).collect();
+    Vec::from_iter(names).join(", ")
+}

@@ -1,0 +1,35 @@
+//! Whether two processes run on one server. Addresses cannot tell: NAT hides a server's own, and gives several servers the same.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+
+use crate::wire::tokens::Host;
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const NAMESPACE: &str = "/proc/self/ns/net";
+/// Only the machine's own network namespace has this setting.
+const ROOT_NAMESPACE_SETTING: &str = "/proc/sys/net/core/netdev_max_backlog";
+
+impl Host {
+    /// Where this process runs. `None` without Linux's /proc.
+    #[must_use]
+    pub fn local() -> Option<Self> {
+        // The first three groups of a UUID.
+        let mut boot_id = [0; 18];
+        File::open(BOOT_ID).ok()?.read_exact(&mut boot_id).ok()?;
+        let kernel = u64::from_str_radix(&str::from_utf8(&boot_id).ok()?.replace('-', ""), 16).ok()?;
+        if Path::new(ROOT_NAMESPACE_SETTING).exists() {
+            return Some(Self { kernel, namespace: 0 });
+        }
+        let namespace = fs::read_link(NAMESPACE).ok()?.to_str()?.strip_prefix("net:[")?.strip_suffix(']')?.parse().ok()?;
+        Some(Self { kernel, namespace })
+    }
+
+    /// A container shares the server of its host. Two containers with their own networks count as two servers, because they may
+    /// be virtual private servers.
+    #[must_use]
+    pub const fn shares_server_with(&self, other: &Self) -> bool {
+        self.kernel == other.kernel && (self.namespace == other.namespace || self.namespace == 0 || other.namespace == 0)
+    }
+}
