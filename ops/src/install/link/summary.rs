@@ -4,10 +4,10 @@ use std::io;
 
 use super::choices::Link;
 use crate::base::output::{Output, one_line};
+use crate::observe::health::links::ORDER_UNKNOWN;
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager_status::ManagerStatus;
 use crate::publish::sync::FAILOVER_VARIABLE;
-use crate::publish::tailscale::ORDER_UNKNOWN;
 
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
     Tailscale does not support custom relays for features across tailnets, such as shared machines.";

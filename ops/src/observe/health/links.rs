@@ -4,7 +4,11 @@ use causeway_proto::checks::{Code, Severity};
 use causeway_rpc::wire::monitor::{Finding, MapLink};
 
 use crate::base::output::one_line;
-use crate::publish::tailscale::ORDER_UNKNOWN;
+
+/// What a link with failover assumes about hosted Tailscale.
+pub(crate) const ORDER_UNKNOWN: &str = "Failover assumes that Tailscale serves each region's nodes in the policy's order, which has \
+    never been observed. Run `tailscale debug derp-map` on a client: if a region starts with a node whose name has an `@`, run \
+    `causeway link --no-failover`.";
 
 /// Makes it a failure that a network's clients have no relay. Nodes only warn, because rollouts and drains must go on.
 pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink]) {

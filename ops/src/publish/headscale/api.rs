@@ -60,13 +60,12 @@ impl Api {
     pub(crate) fn new(url: &str, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
         let usage = |problem: &str| Failure::Usage(format!("--names: {problem}"));
         let invalid = || usage("expected Headscale's https URL, such as https://headscale.example.com");
-        let (base, plain_address) = match web::secure_url(url) {
-            Some(base) => (base, None),
-            None => {
-                let base = Url::parse(url).ok().filter(|base| base.scheme() == "http").ok_or_else(invalid)?;
-                let address = base.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).ok_or_else(invalid)?;
-                (base, Some(address))
-            }
+        let (base, plain_address) = if let Some(base) = web::secure_url(url) {
+            (base, None)
+        } else {
+            let base = Url::parse(url).ok().filter(|base| base.scheme() == "http").ok_or_else(invalid)?;
+            let address = base.host_str().and_then(|host| host.trim_matches(['[', ']']).parse().ok()).ok_or_else(invalid)?;
+            (base, Some(address))
         };
         let key = Some(Zeroizing::new(key.trim().to_owned())).filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| usage(&format!("set {KEY_VARIABLE} to a key from `headscale apikeys create`")))?;
