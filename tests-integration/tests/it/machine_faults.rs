@@ -116,6 +116,7 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
         .line("FlushWorker failed: No space left on device")
         .line("Raft has stopped on this node")
         .line("failed to save the event log")
+        .line("job_failing: it keeps failing to save")
         .line("usage is not being saved")
         .line("UnexpectedEof")
         .line("ChunkedWal shutdown failed: Failed to send");
