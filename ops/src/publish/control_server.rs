@@ -100,6 +100,15 @@ impl<'a> ControlServer<'a> {
         self.problem().or(matches!(self, Self::Managed { is_late: true, .. }).then_some(MANAGER_SILENT))
     }
 
+    /// What the operator should know, although maps are delivered.
+    pub(super) fn warnings(&self) -> &[String] {
+        match self {
+            Self::Tailscale | Self::Managed { status: None, .. } => &[],
+            Self::Managed { status: Some(status), .. } => &status.warnings,
+            Self::Unmanaged(headscale) => &headscale.warnings,
+        }
+    }
+
     pub(super) fn problem(&self) -> Option<&str> {
         match self {
             Self::Managed { is_stopped: true, .. } => Some(MANAGER_STOPPED),

@@ -135,6 +135,7 @@ impl<'a> Publisher<'a> {
         problems.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));
+        problems.extend_from_slice(self.server.warnings());
         let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
         let mut report = MapReport {
             server: self.server.kind().into(),
