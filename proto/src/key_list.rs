@@ -41,10 +41,24 @@ impl Purpose {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Entry<'a> {
-    Title { line: usize },
-    Header { portable: Option<String> },
-    Comment { line: usize, has_key: bool },
-    Row { row: Row<'a>, resembles_comment: bool },
+    Title {
+        line: usize,
+    },
+    Header {
+        portable: Option<String>,
+    },
+    Comment {
+        line: usize,
+        has_key: bool,
+    },
+    Row {
+        row: Row<'a>,
+        resembles_comment: bool,
+    },
+    /// A line of an allow list that may be a comment. Its key is not admitted.
+    Doubtful {
+        line: usize,
+    },
 }
 
 impl<'a> Entry<'a> {
@@ -109,6 +123,9 @@ pub fn portable(text: &str, purpose: Purpose) -> String {
             Entry::Header { portable: Some(header) } => header + &line_breaks(written),
             // A comment would confirm that the list is meant to be empty.
             Entry::Title { .. } if is_vacant => line_breaks(written),
+            Entry::Doubtful { .. } if !comments::starts_with_hash(written) => {
+                written.split_inclusive(['\r', '\n']).map(mark_doubtful).collect()
+            }
             Entry::Title { .. } | Entry::Comment { .. } if !comments::starts_with_hash(written) => {
                 written.split_inclusive(['\r', '\n']).map(comment_out).collect()
             }
@@ -118,6 +135,10 @@ pub fn portable(text: &str, purpose: Purpose) -> String {
         copied = span.end;
     }
     result + &text[copied..]
+}
+
+fn mark_doubtful(line: &str) -> String {
+    if line.trim().is_empty() { line.to_owned() } else { format!("{}{line}", comments::STORED_DOUBT) }
 }
 
 fn comment_out(line: &str) -> String {

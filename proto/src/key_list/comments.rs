@@ -1,4 +1,7 @@
-//! Recognises comments: those with `#`, and those in the styles of other languages.
+//! Recognises comments, and lines that only resemble one.
+//!
+//! The comment styles are `#`, `//`, `;`, `/* */` and `<!-- -->`. Release 0.4.0 has more, and release 0.3.0 only `#`. A key behind
+//! one of the others is therefore reported, and is admitted only if the mark can be a machine's name.
 
 use std::ops::Range;
 
@@ -7,10 +10,26 @@ use crate::network::{as_name, beside_key};
 
 /// What spreadsheets put into a cell whose formula fails.
 const FORMULA_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#NUM!", "#DIV/0!", "#ERROR!"];
-const MARKS: [&str; 7] = ["//", "\\\\ ", "＃", "~~", ":: ", "' ", "rem "];
+const BLOCKS: [(&str, &str); 2] = [("/*", "*/"), ("<!--", "-->")];
+const DOUBTFUL_BLOCKS: [(&str, &str); 3] = [("<#", "#>"), ("(*", "*)"), ("{#", "#}")];
+const DOUBTFUL_MARKS: [&str; 6] = ["\\\\ ", "＃", "~~", ":: ", "' ", "REM "];
 /// Alone in a cell, these are a value.
-const SIGNS: [&str; 3] = ["--", "%", "!"];
-const BLOCKS: [(&str, &str); 5] = [("/*", "*/"), ("<!--", "-->"), ("<#", "#>"), ("(*", "*)"), ("{#", "#}")];
+const DOUBTFUL_SIGNS: [&str; 3] = ["--", "%", "!"];
+/// Starts a doubtful line in a stored list: every release ignores its key, and this one still reports it.
+pub(super) const STORED_DOUBT: &str = "#? ";
+/// As in `(***)`.
+const FOOTNOTE_LEN_MAX: usize = 6;
+
+/// Whether a line is commented out, other than by `#`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Commented {
+    No,
+    /// The key counts, and is reported.
+    Perhaps,
+    /// The key is not admitted, and is reported.
+    Probably,
+    Yes,
+}
 
 fn is_padding(c: char) -> bool {
     c.is_whitespace() || matches!(c, '"' | '\u{feff}' | '\u{200b}')
@@ -25,21 +44,37 @@ pub(super) fn starts_with_hash(line: &str) -> bool {
     text.starts_with('#') && !FORMULA_ERRORS.iter().any(|error| text.starts_with(error))
 }
 
-/// Whether `text` starts a line comment, other than by `#` or `;`.
-pub(super) fn starts_with_mark(text: &str) -> bool {
+/// Judges the start of `text`, which must end before any key.
+fn leading_mark(text: &str) -> Commented {
     let text = text.trim_start_matches(is_padding);
-    if SIGNS.iter().any(|sign| text.starts_with(sign)) {
-        let rest = text.trim_start_matches(['-', '%', '!', '"', ' ']);
-        return !rest.starts_with(is_separator);
+    let has_sign = DOUBTFUL_SIGNS.iter().any(|sign| text.starts_with(sign))
+        && !text.trim_start_matches(['-', '%', '!', '"', ' ']).starts_with(is_separator);
+    if text.starts_with("//") {
+        Commented::Yes
+    } else if text.starts_with('!') && text.trim_start_matches('!').starts_with(char::is_alphanumeric) {
+        Commented::Perhaps
+    } else if has_sign || DOUBTFUL_MARKS.iter().any(|mark| text.starts_with(mark)) {
+        Commented::Probably
+    } else if text.get(.."rem ".len()).is_some_and(|start| start.eq_ignore_ascii_case("rem ")) {
+        Commented::Perhaps
+    } else {
+        Commented::No
     }
-    MARKS.iter().any(|mark| text.get(..mark.len()).is_some_and(|start| start.eq_ignore_ascii_case(mark)))
 }
 
-/// Whether such a comment starts the line, or precedes the key in its cell.
-pub(super) fn is_marked(line: &str) -> bool {
+/// Whether `text` may start a line comment, other than by `#` or `;`.
+pub(super) fn starts_with_mark(text: &str) -> bool {
+    leading_mark(text) != Commented::No
+}
+
+/// Judges the start of the line, and what precedes the key in its cell.
+pub(super) fn mark_of(line: &str) -> Commented {
     let [before, _] = beside_key(line);
     let cell = before.rsplit(is_separator).next().unwrap_or_default();
-    starts_with_mark(line) || starts_with_mark(cell) || cell.contains(" //")
+    if cell.contains(" //") {
+        return Commented::Yes;
+    }
+    leading_mark(if before.is_empty() { line } else { before }).max(leading_mark(cell))
 }
 
 /// This is either a comment or an empty first cell.
@@ -57,22 +92,33 @@ pub(super) fn column_between_semicolons(line: &str) -> Option<usize> {
     Some(unquoted(line).filter(|(at, byte)| *at < before.len() && *byte == b';').count())
 }
 
-/// The block comments of a list, in order.
-pub(super) struct Blocks(Vec<Range<usize>>);
+/// The length of a footnote mark such as `(*)` at the start of `text`, where `close` would end a block.
+fn footnote_len(text: &str, close: &str) -> Option<usize> {
+    let mut word = text.bytes().take(FOOTNOTE_LEN_MAX).take_while(u8::is_ascii_graphic);
+    word.position(|byte| close.as_bytes().last() == Some(&byte)).map(|end| end + 1)
+}
+
+/// The block comments of a list. Both lists are in order.
+#[derive(Default)]
+pub(super) struct Blocks {
+    blocks: Vec<(Range<usize>, Commented)>,
+    /// What would be a block, had it opened at the start of a line.
+    unopened: Vec<Range<usize>>,
+}
 
 impl Blocks {
-    /// A block without an end counts only at the start of a line, where it cannot be part of a name.
+    /// Only a block that opens at the start of a line extends to further lines.
     pub(super) fn of(text: &str) -> Self {
         // The search for one character is much faster.
-        let used = BLOCKS.into_iter().filter(|(open, _)| text.contains(&open[..1]) && text.contains(open));
+        let used = BLOCKS.into_iter().chain(DOUBTFUL_BLOCKS).filter(|(open, _)| text.contains(&open[..1]) && text.contains(open));
         let used: Vec<_> = used.map(|(open, close)| (open, close, text.rfind(close))).collect();
-        let mut blocks: Vec<Range<usize>> = Vec::new();
+        let mut found = Self::default();
         if used.is_empty() {
-            return Self(blocks);
+            return found;
         }
         let (mut starts_line, mut starts_word, mut is_line_comment) = (true, true, false);
         for (at, c) in text.char_indices() {
-            if blocks.last().is_some_and(|block| at < block.end) {
+            if found.blocks.last().is_some_and(|(block, _)| at < block.end) {
                 continue;
             }
             if matches!(c, '\n' | '\r') {
@@ -86,27 +132,51 @@ impl Blocks {
             is_line_comment |= c == '#' || (starts_line && (c == ';' || starts_with_mark(rest)));
             if starts_word
                 && !is_line_comment
-                && let Some((open, close, last_close)) = used.iter().find(|(open, ..)| rest.starts_with(open))
+                && (starts_line || found.unopened.last().is_none_or(|span| at >= span.end))
+                && let Some(style) = used.iter().find(|(open, ..)| rest.starts_with(open))
             {
-                let inside = at + open.len();
-                match last_close.filter(|last| *last >= inside).and_then(|_| text[inside..].find(close)) {
-                    Some(len) => blocks.push(at..inside + len + close.len()),
-                    None if starts_line => blocks.push(at..text.len()),
-                    None => {}
-                }
+                found.add(text, at, *style, starts_line);
             }
             (starts_line, starts_word) = (false, is_separator(c));
         }
-        Self(blocks)
+        found
+    }
+
+    /// `text` has `open` at `at`, and its last `close` at `last_close`.
+    fn add(&mut self, text: &str, at: usize, (open, close, last_close): (&str, &str, Option<usize>), starts_line: bool) {
+        let is_doubtful = DOUBTFUL_BLOCKS.contains(&(open, close));
+        if is_doubtful && let Some(len) = footnote_len(&text[at..], close) {
+            // It covers no key, but a line that explains the footnote is a comment.
+            self.blocks.push((at..at + len, Commented::Probably));
+            return;
+        }
+        let inside = at + open.len();
+        let len = last_close.filter(|last| *last >= inside).and_then(|_| text[inside..].find(close));
+        match (len.map(|len| inside + len + close.len()), starts_line) {
+            (Some(end), true) if !is_doubtful => self.blocks.push((at..end, Commented::Yes)),
+            (end, true) => self.blocks.push((at..end.unwrap_or(text.len()), Commented::Probably)),
+            (Some(end), false) => {
+                let line_end = text[at..end].find(['\r', '\n']).map_or(end, |len| at + len);
+                self.blocks.push((at..line_end, Commented::Probably));
+                self.unopened.push(line_end..end);
+            }
+            (None, false) => {}
+        }
     }
 
     /// Whether a block holds the key of the line at `offset`, or else the line's first word.
-    pub(super) fn cover(&self, offset: usize, line: &str) -> bool {
-        if self.0.is_empty() {
-            return false;
+    pub(super) fn cover(&self, offset: usize, line: &str) -> Commented {
+        if self.blocks.is_empty() {
+            return Commented::No;
         }
         let indent = line.len() - line.trim_start_matches(is_padding).len();
         let at = offset + beside_key(line)[0].len().max(indent);
-        self.0.get(self.0.partition_point(|block| block.end <= at)).is_some_and(|block| block.contains(&at))
+        let block = self.blocks.get(self.blocks.partition_point(|(block, _)| block.end <= at));
+        let unopened = self.unopened.get(self.unopened.partition_point(|span| span.end <= at));
+        match block {
+            Some((block, commented)) if block.contains(&at) => *commented,
+            _ if unopened.is_some_and(|span| span.contains(&at)) => Commented::Perhaps,
+            _ => Commented::No,
+        }
     }
 }

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::cells::{Splitter, continuation_len, is_separator, separator_of};
 use super::comments::{
-    Blocks, column_between_semicolons, is_marked, starts_with_hash, starts_with_mark, starts_with_semicolon, without_empty_cells,
+    Blocks, Commented, STORED_DOUBT, column_between_semicolons, mark_of, starts_with_hash, starts_with_mark,
+    starts_with_semicolon, without_empty_cells,
 };
 use super::header::{Header, starts_with_number_sign};
 use super::{Entry, Purpose, Row, row};
@@ -82,17 +83,10 @@ fn head_of<'a>(text: &'a str, blocks: &Blocks) -> (Vec<Record<'a>>, bool) {
         if starts_with_hash(text) {
             return has_entries;
         }
-        Some(*line) == first || !(starts_with_mark(text) || text.starts_with("; ") || blocks.cover(span.start, text))
+        Some(*line) == first
+            || !(starts_with_mark(text) || text.starts_with("; ") || blocks.cover(span.start, text) != Commented::No)
     });
     (head, has_entries)
-}
-
-/// Whether a record is commented out, other than by `#`.
-#[derive(PartialEq, Eq)]
-enum Commented {
-    No,
-    Perhaps,
-    Yes,
 }
 
 struct Reader {
@@ -134,8 +128,7 @@ impl Reader {
             has_key(text)
                 && !starts_with_hash(text)
                 && !starts_with_semicolon(text)
-                && !is_marked(text)
-                && !blocks.cover(span.start, text)
+                && mark_of(text).max(blocks.cover(span.start, text)) <= Commented::Perhaps
         });
         let rows: Vec<&str> = head.iter().map(|record| &*record.text).collect();
         let found = Header::find(&rows, &mut splitter);
@@ -174,12 +167,19 @@ impl Reader {
         if line == self.header_line {
             return Entry::Header { portable: self.header.as_mut().and_then(|header| header.portable.take()) };
         }
+        let allows = self.purpose == Purpose::Allow;
         if starts_with_hash(&text) {
-            return Entry::Comment { line, has_key: has_key(&text) };
+            let has_key = has_key(&text);
+            let is_doubtful = allows && has_key && text.starts_with(STORED_DOUBT);
+            return if is_doubtful { Entry::Doubtful { line } } else { Entry::Comment { line, has_key } };
         }
         let commented = self.commented(span.start, &text);
-        if commented == Commented::Yes && (self.purpose == Purpose::Allow || !is_entry(&text)) {
-            return Entry::Comment { line, has_key: has_key(&text) };
+        match commented {
+            Commented::No => {}
+            Commented::Probably if allows && has_key(&text) => return Entry::Doubtful { line },
+            Commented::Probably | Commented::Yes if allows => return Entry::Comment { line, has_key: has_key(&text) },
+            _ if !is_entry(&text) => return Entry::Comment { line, has_key: false },
+            _ => {}
         }
         if line <= self.head_end {
             return Entry::Title { line };
@@ -189,38 +189,37 @@ impl Reader {
     }
 
     fn commented(&mut self, offset: usize, text: &str) -> Commented {
-        if self.blocks.cover(offset, text) {
-            return Commented::Yes;
-        }
+        let by_block = self.blocks.cover(offset, text);
         // There may be a million lines like this.
         if text.starts_with("nodekey:") {
-            return Commented::No;
+            return by_block;
         }
-        if is_marked(text) {
-            return Commented::Yes;
-        }
-        if starts_with_semicolon(text) { self.after_semicolon(text) } else { Commented::No }
+        let by_semicolon = if starts_with_semicolon(text) { self.after_semicolon(text) } else { Commented::No };
+        by_block.max(mark_of(text)).max(by_semicolon)
     }
 
     /// A leading semicolon ends an empty cell if that puts the key into the same column as the others.
     fn after_semicolon(&mut self, text: &str) -> Commented {
-        if text.trim_start().trim_start_matches(';').starts_with(' ') && !self.is_spaced {
-            return Commented::Yes;
-        }
         let table = self.header.as_ref().filter(|_| self.has_semicolon_header);
         let has_cells = without_empty_cells(text).contains(';');
+        // Where semicolons separate cells, a row may only be misaligned.
+        let is_tabular = table.is_some() || has_cells || self.usual_column.is_some_and(|column| column > 0);
+        let comment = if is_tabular { Commented::Probably } else { Commented::Yes };
+        if text.trim_start().trim_start_matches(';').starts_with(' ') && !self.is_spaced {
+            return comment;
+        }
         if !has_key(text) {
             return if table.is_some() || has_cells { Commented::No } else { Commented::Yes };
         }
         let column = column_between_semicolons(text);
         if let Some(key) = table.and_then(|header| header.key) {
             let fits = column.is_some() && self.splitter.cells(text, b';').get(key).is_some_and(|cell| has_key(cell));
-            return if fits { Commented::No } else { Commented::Yes };
+            return if fits { Commented::No } else { comment };
         }
         match (column, self.usual_column) {
             (Some(column), Some(usual)) if column == usual => Commented::Perhaps,
             (Some(_), None) if table.is_some() || has_cells => Commented::Perhaps,
-            _ => Commented::Yes,
+            _ => comment,
         }
     }
 }

@@ -33,7 +33,8 @@ impl Lines {
 #[derive(Debug, Default)]
 pub struct Remarks {
     commented: Lines,
-    doubtful: Lines,
+    doubtful_listed: Lines,
+    doubtful_ignored: Lines,
     titles: Lines,
 }
 
@@ -51,7 +52,8 @@ impl Remarks {
     pub fn add(&mut self, entry: &Entry<'_>) {
         match entry {
             Entry::Comment { line, has_key: true } => self.commented.add(*line),
-            Entry::Row { row, resembles_comment: true } if row.key.is_ok() => self.doubtful.add(row.line),
+            Entry::Row { row, resembles_comment: true } if row.key.is_ok() => self.doubtful_listed.add(row.line),
+            Entry::Doubtful { line } => self.doubtful_ignored.add(*line),
             Entry::Title { line } => self.titles.add(*line),
             _ => {}
         }
@@ -60,14 +62,28 @@ impl Remarks {
     /// One sentence for each kind of line.
     #[must_use]
     pub fn sentences(&self) -> Vec<String> {
+        let commented = self.commented.describe("key in a comment is ignored", "keys in comments are ignored", "");
+        let titles =
+            self.titles.describe("row without a key is skipped as a title", "rows without a key are skipped as titles", "");
+        commented.into_iter().chain(self.doubts()).chain(titles).collect()
+    }
+
+    /// The sentences about keys that may or may not be commented out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn doubts(&self) -> Vec<String> {
+        let advice = ": to remove a key, start its line with `# `; to list it, delete the mark before it";
         let sentences = [
-            self.commented.describe("key in a comment is ignored", "keys in comments are ignored", ""),
-            self.doubtful.describe(
+            self.doubtful_ignored.describe(
+                "key may be commented out, and is not admitted",
+                "keys may be commented out, and are not admitted",
+                advice,
+            ),
+            self.doubtful_listed.describe(
                 "key looks commented out, but is still listed",
                 "keys look commented out, but are still listed",
-                ": to remove a key, start its line with `#`",
+                advice,
             ),
-            self.titles.describe("row without a key is skipped as a title", "rows without a key are skipped as titles", ""),
         ];
         sentences.into_iter().flatten().collect()
     }

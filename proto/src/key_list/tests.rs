@@ -43,7 +43,7 @@ fn lists_read_as_their_authors_mean_them() {
 
 #[test]
 fn a_commented_key_is_not_allowed_and_stays_denied() {
-    let marks = ["// ", "  /// ", "; ", ";", ";; ", "-- ", "% ", "! ", "REM ", ":: ", "' ", "＃ ", "// old ", "- // ", "pc,// "];
+    let marks = ["// ", "  /// ", "; ", ";", ";; ", "// old ", "- // ", "pc,// ", "!old // "];
     let blocks = ["/* KEY pc */", "/*\n * KEY pc\n */", "<!-- KEY -->", "<!--\nKEY\n-->", "\"// KEY\",pc"];
     for comment in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
         for text in [format!("KEY nas\n{comment}"), format!("{comment}\nKEY nas"), format!("key,name\n{comment}\nKEY,nas")] {
@@ -53,6 +53,53 @@ fn a_commented_key_is_not_allowed_and_stays_denied() {
         assert!(remarks(&format!("KEY nas\n{comment}"), Purpose::Deny).contains("still listed"), "{comment}");
     }
     assert_eq!(remarks("ticket,name,key\n#1,pc,KEY\n#2,nas,KEY", Purpose::Deny), "2 keys in comments are ignored (lines 2, 3)");
+}
+
+#[test]
+fn a_key_behind_a_doubtful_mark_is_reported_and_neither_allowed_nor_released_from_denial() {
+    let marks = ["-- ", "--old ", "% ", "%old ", "! ", "!", "REM ", ":: ", "' ", "＃ ", "~~", "\\\\ ", "pc,!", ";old;"];
+    let blocks = ["(* KEY *)", "(*KEY*)", "<#\nKEY\n#>", "{# pc KEY #}", "pc /* KEY */", "pc <!-- KEY\n-->", "/* open\nKEY"];
+    for line in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
+        let text = format!("KEY nas\n{line}");
+        for text in [portable(&with_keys(&text), Purpose::Allow), text.clone()] {
+            assert_eq!(read(&text), ["nas/"], "{text}");
+            assert!(remarks(&text, Purpose::Allow).starts_with("1 key may be commented out, and is not admitted"), "{text}");
+        }
+        // A mark that touches the key makes the line invalid, which is an error in a deny list.
+        let is_invalid = entries(&with_keys(&text), Purpose::Deny).filter_map(Entry::into_row).any(|row| row.key.is_err());
+        assert!(is_invalid || remarks(&text, Purpose::Deny).starts_with("1 key looks commented out, but is still"), "{text}");
+    }
+}
+
+#[test]
+fn a_key_behind_a_name_or_after_a_block_mark_within_a_line_is_listed_and_reported() {
+    for (text, expected) in [
+        ("rem KEY", &["rem/"][..]),
+        ("Rem laptop,KEY", &["Rem laptop/"]),
+        ("name,key\n!urgent,KEY", &["!urgent/"]),
+        ("KEY a,,/* x\nKEY b,,*/", &["a/", "b/"]),
+    ] {
+        assert_eq!(read(text), expected, "{text}");
+        for purpose in [Purpose::Allow, Purpose::Deny] {
+            assert!(remarks(text, purpose).starts_with("1 key looks commented out, but is still listed"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn footnotes_and_remarks_without_a_key_hide_nothing() {
+    for text in [
+        "name,key,note\na,KEY,(*)\nb,KEY,\nc,KEY,(*)\n(*) on loan",
+        "note,name,key\n(*),a,KEY\n,b,KEY\n(**),c,KEY",
+        "note,name,key,more\n{#},a,KEY,{#}\n<#>,b,KEY,\n(*1),c,KEY,<#>",
+        "KEY a\nrem lost\n% lost\n!lost\nKEY b\n(* lost\nin May *)\nKEY c",
+    ] {
+        assert_eq!(read(text), ["a/", "b/", "c/"], "{text}");
+        for purpose in [Purpose::Allow, Purpose::Deny] {
+            assert_eq!(remarks(text, purpose), "", "{text}");
+            assert_eq!(entries(&with_keys(text), purpose).filter_map(Entry::into_row).count(), 3, "{text}");
+        }
+    }
 }
 
 #[test]
@@ -111,7 +158,7 @@ fn windows_1252_keeps_names_apart() {
 proptest! {
     #[test]
     fn the_portable_form_lists_the_same_keys(
-        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |; |-- )(pc,KEY|KEY)\r?\n|/\\*\nKEY\n\\*/\n|// note\n){0,6}",
+        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |; |-- |!|rem )(pc,KEY|KEY)(,\\(\\*\\))?\r?\n|/\\*\nKEY\n\\*/\n|<#\nKEY\n#>\n|// note\n){0,6}",
         purpose in prop::sample::select(&[Purpose::Allow, Purpose::Deny][..]),
     ) {
         let listed = |text: &str| -> Vec<_> { entries(text, purpose).filter_map(Entry::into_row).map(|row| (row.line, row.key)).collect() };

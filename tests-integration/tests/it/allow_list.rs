@@ -1,4 +1,4 @@
-//! An allow list that becomes empty while a fleet runs.
+//! An allow list that becomes empty or doubtful while a fleet runs.
 
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
@@ -47,4 +47,39 @@ async fn losing_all_keys_is_reported_and_removing_the_only_key_locks_it_out() ->
     let fleet = cluster.causeway_json("a-1", &["top"]).await?;
     assert!(fleet["health"]["state"] == "failing" && fleet["nodes"][1]["verdict"] == "failing", "{fleet}");
     cluster.finish(&["a-1", "a-2"], &Expected::default().line("the file is empty")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_doubtful_line_is_a_finding_in_a_file_and_in_a_policy() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (list, policy) = (dir.path().join("allow"), dir.path().join("policy.toml"));
+    let [urgent, noted, old] = [(); 3].map(|()| NodePrivate::generate());
+    let [urgent_key, noted_key, old_key] = [&urgent, &noted, &old].map(|key| key.public().to_text());
+    std::fs::write(&list, format!("name,key,note\n!urgent,{urgent_key},(*)\npc,{noted_key},(*)\n% old,{old_key},\n"))?;
+    std::fs::write(&policy, "[admission]\nsources = ['allow_file']\nallow_file = 'allow'\n")?;
+    let file = format!("admission.allow_file={}", list.display());
+    let cluster = Cluster::start(1, 1, &["admission.sources=allow_file", &file]).await?;
+
+    let check = async |name: &str| {
+        let refused = format!("{name}: 1 key may be commented out, and is not admitted (line 4)");
+        let listed = format!("{name}: 1 key looks commented out, but is still listed (line 2)");
+        for key in [&urgent, &noted] {
+            TestClient::connect_as(&cluster, "a-1", key.clone()).await?;
+        }
+        assert!(TestClient::connect_as(&cluster, "a-1", old.clone()).await.is_err());
+        for command in [&["status"][..], &["client", "get", &old_key]] {
+            wait_for(&format!("{command:?} on {name}"), DEADLINE, async || {
+                let said = String::from_utf8(cluster.causeway("a-1", command).await?.stdout)?;
+                let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+                Ok((said.contains(&refused) && said.contains(&listed)).then_some(()))
+            })
+            .await?;
+        }
+        let log = &cluster.node("a-1").log;
+        wait_for("the log line", DEADLINE, async || Ok(std::fs::read_to_string(log)?.contains(&refused).then_some(()))).await
+    };
+    check("/allow").await?;
+    cluster.causeway_json("a-1", &["policy", "apply", &policy.display().to_string()]).await?;
+    check("default.allow").await?;
+    cluster.finish(&["a-1"], &Expected::default().line("commented out")).await
 }

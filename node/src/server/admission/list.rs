@@ -230,7 +230,16 @@ impl KeyList {
 
     /// The valid lines that may not do what their author meant, such as keys in comments.
     pub(crate) fn remarks(&self) -> Vec<String> {
-        self.remarks.lock().sentences().iter().map(|sentence| format!("{}: {sentence}", self.path.display())).collect()
+        self.with_path(&self.remarks.lock().sentences())
+    }
+
+    /// The remarks on keys that may or may not be commented out.
+    pub(super) fn doubts(&self) -> Vec<String> {
+        self.with_path(&self.remarks.lock().doubts())
+    }
+
+    fn with_path(&self, sentences: &[String]) -> Vec<String> {
+        sentences.iter().map(|sentence| format!("{}: {sentence}", self.path.display())).collect()
     }
 
     /// Whether the file has changed since the last call, or may have become readable.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use causeway_proto::checks::Code;
 use causeway_rpc::wire::monitor::{Health, MapLink, Refusal};
 
 use super::answer::{Answer, Cause};
@@ -80,9 +81,24 @@ impl Evidence<'_> {
             }
         }
         let answer = |((reason, cause), nodes): ((&str, &str), Vec<&str>)| {
-            Answer::new(Cause::Refused, &format!("It was refused by {}: {cause}.", nodes.join(", ")), after_refusal(reason))
+            let doubts = if matches!(reason, "not_listed" | "listed") { self.doubtful_lines(&nodes) } else { String::new() };
+            let next_step = format!("{doubts}{}", after_refusal(reason));
+            Answer::new(Cause::Refused, &format!("It was refused by {}: {cause}.", nodes.join(", ")), &next_step)
         };
         nodes.into_iter().map(answer).collect()
+    }
+
+    /// Empty unless the key lists of these nodes have lines that may be comments.
+    fn doubtful_lines(&self, nodes: &[&str]) -> String {
+        let findings = self.health.findings.iter().filter(|finding| Code::named(&finding.code) == Some(Code::KeyListDoubtful));
+        let findings: Vec<_> = findings.filter(|finding| nodes.contains(&&*finding.node)).collect();
+        // The nodes usually have the same lists.
+        let of_one_node = findings.iter().filter(|finding| finding.node == findings[0].node);
+        let messages: Vec<&str> = of_one_node.map(|finding| &*finding.message).collect();
+        if messages.is_empty() {
+            return String::new();
+        }
+        format!("Check whether its key is on a doubtful line ({}). If not: ", messages.join("; "))
     }
 
     fn absent(&self) -> Answer {
@@ -113,7 +129,7 @@ impl Evidence<'_> {
 fn after_refusal(reason: &str) -> &'static str {
     match reason {
         "not_listed" => {
-            "Add its key to `allow_file` (for a policy, then run `causeway policy apply`), or approve the machine in Tailscale."
+            "Add its key to `allow_file`, outside any comment (for a policy, then run `causeway policy apply`), or approve the machine in Tailscale."
         }
         "listed" | "denied_app_name" => {
             "To admit it, remove it from `deny_file` (for a policy, then run `causeway policy apply`)."

@@ -31,6 +31,7 @@ impl Cause {
                     | Code::NodeUnreachable
                     | Code::LinkDown
                     | Code::AdmissionUnavailable
+                    | Code::KeyListDoubtful
                     | Code::AddressesMissing
                     | Code::AddressOutdated
                     | Code::PreviousEntryServed

@@ -105,7 +105,9 @@ impl NetworkRules {
             let message = format!("network {}: admission source {source} {effect}", self.name);
             Finding { severity, ..Code::ApprovalsWithdrawn.of_fleet(message) }
         });
-        faults.map(finding).chain(withdrawals).chain(overlaps)
+        let doubts = self.lists().flat_map(|list| list.doubts());
+        let doubts = doubts.map(|doubt| Code::KeyListDoubtful.of_fleet(format!("network {}: admission list {doubt}", self.name)));
+        faults.map(finding).chain(withdrawals).chain(overlaps).chain(doubts)
     }
 
     /// Whether a new client of this network can log in, by the latest probes.
