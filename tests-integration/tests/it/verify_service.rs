@@ -19,6 +19,16 @@ pub(crate) struct VerifyService {
 
 impl VerifyService {
     pub(crate) async fn start(members: Vec<NodePublic>) -> anyhow::Result<Self> {
+        Self::start_beside(axum::Router::new(), members).await
+    }
+
+    /// It also serves a control server's key.
+    pub(crate) async fn start_as_headscale(members: Vec<NodePublic>) -> anyhow::Result<Self> {
+        let key = json!({ "publicKey": format!("mkey:{}", "0a".repeat(32)) }).to_string();
+        Self::start_beside(axum::Router::new().route("/key", axum::routing::get(key)), members).await
+    }
+
+    async fn start_beside(routes: axum::Router, members: Vec<NodePublic>) -> anyhow::Result<Self> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}/verify?{TOKEN}", listener.local_addr()?);
         let members = Arc::new(Mutex::new(Some(members)));
@@ -35,7 +45,7 @@ impl VerifyService {
             )
         };
         let mut server = JoinSet::new();
-        server.spawn(axum::serve(listener, axum::Router::new().fallback(verify)).into_future());
+        server.spawn(axum::serve(listener, routes.fallback(verify)).into_future());
         Ok(Self { url, members, _server: server })
     }
 

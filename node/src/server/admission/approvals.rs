@@ -1,7 +1,7 @@
 //! The last answers of the admission sources, which stand in for a source during its outage.
 //!
-//! An approval holds for one key at one address, and a later denial of the key ends it. Nodes store the answers and exchange them,
-//! each with its age, so that clocks need not agree.
+//! An approval holds for one key at one address, or at any if the source compares only keys. A later denial of the key ends it. Nodes
+//! store the answers and exchange them, each with its age, so that clocks need not agree.
 
 mod entry;
 
@@ -30,6 +30,8 @@ const JOURNAL_LEN: usize = 65_536;
 const PAGE_LEN: usize = 8_192;
 /// For a source that this node does not use, or not yet.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// The only key of the table that records whether a source compares only keys.
+const FLAG: NodePublic = NodePublic::from_bytes([0; 32]);
 
 /// Milliseconds since [`Approvals::started`], negative for earlier answers.
 type Time = i64;
@@ -146,7 +148,7 @@ impl Approvals {
     pub(super) fn of(self: &Arc<Self>, identity: &[&str], lifetime: Duration) -> SourceAnswers {
         let source = digest(identity);
         self.state.lock().retention.insert(source, lifetime.max(withdrawal::WINDOW));
-        SourceAnswers { all: Arc::clone(self), source, lifetime }
+        SourceAnswers { all: Arc::clone(self), source, lifetime, key_only: None }
     }
 
     /// Increases whenever other nodes have something to fetch. Never 0.
@@ -236,12 +238,36 @@ pub(super) struct SourceAnswers {
     all: Arc<Approvals>,
     source: u64,
     lifetime: Duration,
+    /// A table that approves [`FLAG`] while the source compares only keys. Older releases store and forward it like any other.
+    key_only: Option<Box<Self>>,
 }
 
 impl SourceAnswers {
     /// Answers that are neither stored nor shared.
     pub(super) fn detached(lifetime: Duration) -> Self {
         Arc::<Approvals>::default().of(&[], lifetime)
+    }
+
+    /// For a source that may turn out to compare only keys. That knowledge outlasts the approvals.
+    pub(super) fn with_key_only_flag(self) -> Self {
+        let table = self.all.of(&["key_only", &self.source.to_string()], self.lifetime + DEFAULT_RETENTION);
+        Self { key_only: Some(Box::new(table)), ..self }
+    }
+
+    /// Records, for all nodes, whether the source's approvals hold at any address.
+    pub(super) fn set_key_only(&self, is_key_only: bool) {
+        match &self.key_only {
+            Some(table) if is_key_only => table.approve(Applicant { key: FLAG, source: Applicant::ANYWHERE }),
+            Some(table) => table.deny(FLAG),
+            None => {}
+        }
+    }
+
+    /// `None` unless a node has found it to be so, now or earlier.
+    pub(super) fn is_key_only(&self) -> Option<bool> {
+        let table = self.key_only.as_ref()?;
+        let holds = table.approval(Applicant { key: FLAG, source: Applicant::ANYWHERE }).is_some();
+        (holds || table.is_revoked(&FLAG)).then_some(holds)
     }
 
     pub(super) fn approve(&self, Applicant { key, source: address }: Applicant) {
@@ -268,8 +294,12 @@ impl SourceAnswers {
 
     /// The age of the applicant's approval, if it still counts.
     pub(super) fn approval(&self, applicant: Applicant) -> Option<Duration> {
+        let is_key_only = self.is_key_only() == Some(true);
         let state = self.all.state.lock();
-        let (_, at) = state.get(self.source, &applicant.key)?.approvals().find(|(address, _)| *address == applicant.source)?;
+        let (_, at) = state
+            .get(self.source, &applicant.key)?
+            .approvals()
+            .find(|(address, _)| is_key_only || *address == applicant.source)?;
         Some(Duration::from_millis(self.all.now().abs_diff(at))).filter(|age| *age < self.lifetime)
     }
 

@@ -199,6 +199,20 @@ impl<S: Source> Cached<S> {
         self.shared.stored.has_approvals()
     }
 
+    /// Whether the source has allowed a client on this node.
+    pub(super) fn has_allowed(&self) -> bool {
+        self.shared.answers.lock().allowed.is_some()
+    }
+
+    /// See [`Inner::member`].
+    pub(super) fn member(&self) -> Option<Applicant> {
+        self.shared.member()
+    }
+
+    pub(super) fn stored(&self) -> &SourceAnswers {
+        &self.shared.stored
+    }
+
     pub(super) fn source(&self) -> &S {
         &self.shared.source
     }

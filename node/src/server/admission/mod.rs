@@ -10,6 +10,7 @@ pub mod cache;
 pub(crate) mod config;
 mod devices;
 mod generations;
+mod headscale;
 pub mod list;
 pub mod metrics;
 mod placement;

@@ -289,7 +289,7 @@ impl Rule {
                 VerifyUrl::new(url.clone(), fail_open, Arc::clone(tls), runtime, tasks),
                 lifetimes,
                 metrics,
-                stored(&["verify_url", &url.to_string()]),
+                stored(&["verify_url", &url.to_string()]).with_key_only_flag(),
             )),
             AdmissionSource::Tailscaled(socket) => Self::Tailscaled(Cached::with_stored(
                 Tailscaled::new(socket.clone(), runtime, tasks),

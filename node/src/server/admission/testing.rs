@@ -24,6 +24,8 @@ pub(crate) enum Behaviour {
     Daemon(&'static str, u16),
     /// Tailscale's API, which issues a token for the secret `sesame`, and lists the devices in this JSON array.
     TailscaleApi(String),
+    /// A control server that serves its key, and approves every client, or only those at this address.
+    ControlServer { only_from: Option<&'static str> },
     /// Answers with these bytes and closes.
     Raw(Vec<u8>),
     /// Never answers.
@@ -59,6 +61,10 @@ impl Behaviour {
                 Self::Answer(200, format!(r#"{{"devices":{devices}}}"#))
             }
             Self::TailscaleApi(_) => Self::Answer(401, r#"{"message":"invalid credentials"}"#.to_owned()),
+            Self::ControlServer { .. } if request.starts_with("GET /key?v=") => {
+                Self::Answer(200, format!(r#"{{"publicKey":"mkey:{}"}}"#, "0a".repeat(32)))
+            }
+            Self::ControlServer { only_from } => Self::allow(only_from.is_none_or(|address| request.contains(address))),
             other => other,
         }
     }
@@ -168,7 +174,9 @@ impl Server {
                         told.notified().await;
                         io.write_all(ALLOWED).await
                     }
-                    Behaviour::Silence | Behaviour::Daemon(..) | Behaviour::TailscaleApi(_) => std::future::pending().await,
+                    Behaviour::Silence | Behaviour::Daemon(..) | Behaviour::TailscaleApi(_) | Behaviour::ControlServer { .. } => {
+                        std::future::pending().await
+                    }
                     Behaviour::Hangup if !is_used => io.write_all(ALLOWED).await,
                     Behaviour::Close | Behaviour::Hangup => return,
                 };

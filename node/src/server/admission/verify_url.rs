@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use causeway_proto::derp::admit::{ADMIT_ANSWER_LEN_MAX, AdmitAnswer, admit_request, is_clear_no, read_admit_answer};
 use futures::future::BoxFuture;
-use http::{Method, Request, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use rustls::ClientConfig;
 use tokio::runtime::Handle;
 
@@ -66,6 +67,20 @@ impl VerifyUrl {
     pub(super) fn origin(&self) -> String {
         let port = self.url.port().map(|port| format!(":{port}")).unwrap_or_default();
         format!("{}://{}{port}", self.url.scheme_str().unwrap_or_default(), self.url.host().unwrap_or_default())
+    }
+
+    pub(super) const fn url(&self) -> &Uri {
+        &self.url
+    }
+
+    /// Requests another page of the same server. `None` if it does not answer, or has asked for a pause.
+    pub(super) async fn get(&self, url: Uri) -> Option<Response<Incoming>> {
+        if self.retry_after.pause().is_some() {
+            return None;
+        }
+        let mut request = Request::new(Full::default());
+        *request.uri_mut() = url;
+        self.client.ask(request).await.ok()
     }
 
     async fn post(&self, applicant: Applicant) -> Result<Result<Decision, Failure>, AskError> {

@@ -1,5 +1,9 @@
 //! An admission service fails, and nodes restart or die meanwhile.
 
+use causeway_client::{ClientBuilder, Endpoint};
+use causeway_tests_integration::logs::Expected;
+use tokio::net::{TcpListener, TcpSocket};
+
 use super::*;
 use crate::verify_service::{TOKEN, VerifyService};
 
@@ -48,4 +52,58 @@ async fn approvals_survive_restarts_and_failover_but_not_a_denial() -> anyhow::R
     let leaked = files_below(&cluster.node_dir("a-1"))?.into_iter().find(|file| has(file, TOKEN.as_bytes()));
     ensure!(leaked.is_none(), "{leaked:?} has the secret");
     Ok(())
+}
+
+/// Logs in through a forwarder, so that the node sees another address than usual.
+async fn admits_from_elsewhere(cluster: &Cluster, node: &str, key: &NodePrivate) -> anyhow::Result<bool> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let endpoint = Endpoint::at(listener.local_addr()?, &format!("{node}.causeway.test"));
+    let builder = ClientBuilder::new(key.clone()).endpoint(endpoint).ca_file(&cluster.ready().ca_file)?;
+    let forward = async {
+        let (mut client, _) = listener.accept().await?;
+        let socket = TcpSocket::new_v4()?;
+        socket.bind("127.0.0.77:0".parse()?)?;
+        let mut relay = socket.connect(cluster.node(node).listeners.derp.parse()?).await?;
+        drop(tokio::io::copy_bidirectional(&mut client, &mut relay).await);
+        anyhow::Ok(false)
+    };
+    tokio::select! {
+        closed = forward => closed,
+        login = TestClient::connect_by(builder, node, key.clone()) => Ok(login.is_ok()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_headscales_clients_change_their_address_during_an_outage_also_after_a_restart() -> anyhow::Result<()> {
+    let [phone, laptop, stranger] = [(); 3].map(|()| NodePrivate::generate());
+    let headscale = VerifyService::start_as_headscale(vec![phone.public()]).await?;
+    let other = VerifyService::start(vec![laptop.public()]).await?;
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let policy = format!(
+        "[admission]\nsources = ['verify_url']\nverify_url = '{}'\nnetworks = [{{ name = 'acme', verify_url = '{}' }}]\n",
+        headscale.url, other.url
+    );
+    expect(
+        &cluster.causeway("a-1", &["policy", "apply", &write(cluster.dir(), "policy.toml", &policy)?]).await?,
+        0,
+        "on 2 of 2",
+    )?;
+    ensure!(admits(&cluster, "a-1", &laptop).await && admits(&cluster, "a-1", &phone).await);
+
+    headscale.fail();
+    other.fail();
+    let roams = async || Ok(admits_from_elsewhere(&cluster, "b-1", &phone).await?.then_some(()));
+    wait_for("the phone at b-1", DEADLINE, roams).await?;
+    for node in ["a-1", "b-1"] {
+        cluster.stop(node).await?;
+    }
+    cluster.start_node("b-1").await?;
+    wait_for("the phone after a restart", DEADLINE, roams).await?;
+    ensure!(admits(&cluster, "b-1", &laptop).await);
+    for refused in [&laptop, &stranger] {
+        ensure!(!admits_from_elsewhere(&cluster, "b-1", refused).await?);
+    }
+    cluster.start_node("a-1").await?;
+    cluster.wait_agreed().await?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable")).await
 }

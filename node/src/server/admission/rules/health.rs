@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_rpc::wire::peer::{Admission, Admits};
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 
 use super::{NetworkRules, Rule};
 use crate::server::admission::cache::Cached;
@@ -13,7 +13,7 @@ use crate::server::admission::list::ListKind;
 use crate::server::admission::source::{Failure, Source};
 use crate::server::admission::verify_url::VerifyUrl;
 use crate::server::admission::withdrawal::Withdrawal;
-use crate::server::admission::{Applicant, Decision, Denial, STRANGER};
+use crate::server::admission::{Applicant, Decision, Denial, STRANGER, headscale};
 
 /// Between reviews of a source's approvals.
 const REVIEW_PAUSE: Duration = Duration::from_secs(5);
@@ -60,7 +60,13 @@ impl NetworkRules {
                 }
             }
         });
-        join(join_all(probes), join_all(self.sources.iter().map(Rule::keep_reviewing_approvals))).await;
+        let reviews = self.sources.iter().map(Rule::keep_reviewing_approvals);
+        let recognitions = self.sources.iter().map(|rule| async move {
+            if let Rule::VerifyUrl(url) = rule {
+                headscale::keep_recognising(url).await;
+            }
+        });
+        join3(join_all(probes), join_all(reviews), join_all(recognitions)).await;
     }
 
     /// Queries its services at once, and returns whether it can admit a new client.
