@@ -2,6 +2,7 @@
 
 mod expiry;
 pub(super) mod file;
+mod kept;
 mod moved;
 mod ports;
 mod previous;
@@ -33,7 +34,9 @@ use crate::ingress::stun;
 use crate::server::certificates::selection::Offer;
 use crate::server::certificates::{Fault, ServerCertificate};
 use crate::server::protocol::context::NodeContext;
-use file::{File, PREVIOUS_MAX};
+use expiry::Demand;
+use file::{Content, File, PREVIOUS_MAX};
+use kept::Kept;
 use ports::Ports;
 use previous::Previous;
 use served::{Served, Stage};
@@ -57,12 +60,15 @@ pub(super) struct Entries {
     /// A backup has replaced the keys of `current` with those that clients know.
     is_provisional: bool,
     ports: Ports,
+    /// The previous ports that need no link's report.
+    confirmed: Kept,
     certificate: Arc<ServerCertificate>,
     findings: watch::Sender<Vec<Finding>>,
 }
 
 impl Entries {
-    /// Binds the previous ports. If the entry in `record` has no certificate yet, puts a previous one there. Writes nothing.
+    /// Binds the previous ports that `init` or `join` has changed, or that a link reports. If the entry in `record` has no
+    /// certificate yet, puts a previous one there. Writes nothing.
     ///
     /// `None` if the node has no lasting entry of its own.
     pub(super) fn load(
@@ -79,6 +85,7 @@ impl Entries {
         let mut current = configured(config, bound, certificate, derp_map_entry(record)?);
         let (file, stored) = File::open(&config.node.data_dir);
         let is_pending = is_pending(&current, certificate, &file);
+        let confirmed = confirmed_ports(&stored, &current, &file);
         let mut previous: Vec<Served> = stored.current.into_iter().chain(stored.previous).collect();
         for served in &mut previous {
             served.certificate.preserve();
@@ -95,6 +102,12 @@ impl Entries {
         }
         previous.retain(|served| is_pending || !current.covers(&served.entry));
         previous.truncate(PREVIOUS_MAX);
+        let links = if previous.is_empty() { Vec::new() } else { Links::last_reported(&config.node.data_dir) };
+        let held = previous.iter().filter(|served| Demand::of(served, &current, &links, false) == Demand::Held);
+        let kept = Kept::of(held, &current).union(&confirmed);
+        for served in &mut previous {
+            kept.release_others(served, &current);
+        }
         let ports = Ports::bind(&mut previous, &current, doors::stun(config), cancel);
         let mut entries = Self {
             file,
@@ -104,6 +117,7 @@ impl Entries {
             interim: None,
             is_provisional: false,
             ports,
+            confirmed,
             certificate: Arc::clone(certificate),
             findings: watch::Sender::default(),
         };
@@ -186,6 +200,11 @@ impl Entries {
             }
             is_needed
         });
+        let held = self.previous.iter().filter(|previous| previous.is_reported()).map(|previous| &previous.served);
+        let kept = Kept::of(held, current).union(&self.confirmed);
+        for previous in &mut self.previous {
+            kept.release_others(&mut previous.served, current);
+        }
     }
 
     /// Judges the previous entries, and passes their certificates to the listener.
@@ -221,7 +240,9 @@ impl Entries {
 
     fn save(&mut self) {
         let current = (!self.is_pending && !self.is_provisional).then(|| self.current.clone());
-        self.file.save(current, self.previous.iter().map(|previous| previous.served.clone()).collect());
+        let previous: Vec<Served> = self.previous.iter().map(|previous| previous.served.clone()).collect();
+        self.confirmed = self.confirmed.intersection(&Kept::of(&previous, &self.current));
+        self.file.save(current, previous, self.confirmed.clone());
     }
 
     /// The previous entries on which the map guard may rely.
@@ -234,8 +255,9 @@ impl Entries {
         if self.is_pending {
             return Vec::from_iter(self.postponement());
         }
-        let finding =
-            |previous: &Previous| previous.finding(&self.current, &self.ports, &self.file.path, !links.all().is_empty());
+        let finding = |previous: &Previous| {
+            previous.finding(&self.current, &self.ports, &self.confirmed, &self.file.path, !links.all().is_empty())
+        };
         self.previous.iter().filter_map(finding).collect()
     }
 
@@ -251,6 +273,15 @@ impl Entries {
             self.current
         )))
     }
+}
+
+/// The previous ports that `init` or `join` has changed, now or earlier.
+fn confirmed_ports(stored: &Content, current: &Served, file: &File) -> Kept {
+    // Release 0.4.0 does not record who changed a port, and clients may depend on those that it already keeps.
+    let unrecorded = || Kept::of(&stored.previous, current).difference(&Kept::of(&stored.current, current));
+    let earlier = stored.confirmed.clone().unwrap_or_else(unrecorded);
+    let last_run = stored.current.as_ref().or(stored.previous.first());
+    earlier.union(&Kept::of(last_run.filter(|_| file.is_port_change_confirmed()), current))
 }
 
 fn is_pending(current: &Served, certificate: &ServerCertificate, file: &File) -> bool {

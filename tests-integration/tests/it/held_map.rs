@@ -239,6 +239,27 @@ async fn clients_return_to_their_own_node_once() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_was_changed_by_hand_is_kept_only_if_a_link_reports_it() -> anyhow::Result<()> {
+    let fleet = Fleet::start().await?;
+    let cluster = &fleet.cluster;
+    fleet.report(ControlServer::Headscale, &fleet.map, Some(&fleet.map)).await?;
+    let reported: SocketAddrV4 = cluster.node("a-1").listeners.derp.parse()?;
+    let unreported = causeway_tests_integration::ports::spare(*reported.ip())?;
+    // At its first start the node had a random port, which it does not remember.
+    for listen in [reported.into(), unreported, causeway_tests_integration::ports::spare(*reported.ip())?] {
+        cluster.stop("a-1").await?;
+        cluster.reconfigure("a-1", &[&format!("derp.listen={listen}")])?;
+        cluster.start_node("a-1").await?;
+        fleet.client().await?.ping().await?;
+    }
+    std::net::TcpListener::bind(unreported)?;
+    fleet.report(ControlServer::Headscale, &DerpMap::default(), None).await?;
+    wait_for("the notice", DEADLINE, async || Ok(fleet.run("status", 0, "for up to 2 more minutes").await.ok())).await?;
+    cluster.wait_healthy("a-2", DEADLINE).await?;
+    fleet.cluster.finish(&["a-1", "a-2"], &Expected::default().line("previous_entry").line("map_behind")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_previous_entry_counts_as_a_substitute_while_it_is_served() -> anyhow::Result<()> {
     let fleet = Fleet::start().await?;
     let cluster = &fleet.cluster;
@@ -246,6 +267,7 @@ async fn a_previous_entry_counts_as_a_substitute_while_it_is_served() -> anyhow:
         let listen = causeway_tests_integration::ports::spare(*cluster.node("a-2").listeners.derp.parse::<SocketAddrV4>()?.ip())?;
         cluster.stop("a-2").await?;
         cluster.reconfigure("a-2", &[&format!("derp.listen={listen}")])?;
+        let _lock = crate::previous_entries::confirm_port_change(&cluster.node_dir("a-2").join("data"))?;
         cluster.start_node("a-2").await?;
         cluster.wait_healthy("a-2", DEADLINE).await?;
         anyhow::Ok(serde_json::from_value::<DerpMap>(cluster.causeway_json("a-2", &["derpmap"]).await?)?)

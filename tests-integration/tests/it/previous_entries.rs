@@ -1,7 +1,8 @@
 //! A node that restarts with another entry serves the previous ones too.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::probe::{self, Check, Visitor};
@@ -34,8 +35,15 @@ impl Server {
         Ok(Self { dir, ip, derp })
     }
 
-    /// Returns the node and its entry. Dropping the node kills it.
+    /// Starts the node as `init` does after a change.
     async fn start(&self, sets: &str) -> anyhow::Result<(LoneNode, Node)> {
+        let data_dir = self.dir.path().join("data");
+        let _lock = data_dir.exists().then(|| confirm_port_change(&data_dir)).transpose()?;
+        self.start_by_hand(sets).await
+    }
+
+    /// Returns the node and its entry. Dropping the node kills it.
+    async fn start_by_hand(&self, sets: &str) -> anyhow::Result<(LoneNode, Node)> {
         let sets: Vec<String> = sets.split_whitespace().map(str::to_owned).collect();
         let node = LoneNode::start(&self.dir.path().join("node.toml"), &sets, self.dir.path()).await?;
         until_status(&node, "").await?;
@@ -53,6 +61,13 @@ impl Server {
         ensure!(stun.iter().all(|check: &Check| check.code.is_none()), "{stun:?}");
         Ok(())
     }
+}
+
+/// A node that starts while the result lives keeps its previous ports.
+pub(crate) fn confirm_port_change(data_dir: &Path) -> anyhow::Result<fs::File> {
+    let file = fs::File::create(data_dir.join(probe::PORT_CHANGE_LOCK_FILE))?;
+    file.lock()?;
+    Ok(file)
 }
 
 async fn log_in(entry: &Node) -> anyhow::Result<()> {
@@ -117,14 +132,14 @@ async fn a_port_that_was_turned_off_or_given_to_another_program_is_not_taken_bac
     let moved = format!("{} stun.listen=''", server.other_ports()?);
     let (node, _) = server.start(&moved).await?;
     until_status(&node, "without STUN").await?;
-    std::net::UdpSocket::bind(server.derp)?;
+    UdpSocket::bind(server.derp)?;
     node.stop().await?;
 
     let other_program = TcpListener::bind(server.derp)?;
     server.start(&moved).await?;
     drop(other_program);
     let (node, _) = server.start(&moved).await?;
-    until_status(&node, "could not keep its port").await?;
+    until_status(&node, "no longer listens on its port").await?;
     TcpListener::bind(server.derp)?;
     node.stop().await?;
 
@@ -163,4 +178,31 @@ async fn behind_a_new_proxy_the_old_port_stays_open_unless_the_proxy_needs_it() 
     until_status(&node, "provided that the proxy or NAT still forwards it").await?;
     TcpListener::bind(server.derp)?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_was_changed_by_hand_is_free_while_one_that_init_changed_stays() -> anyhow::Result<()> {
+    let server = Server::new()?;
+    let [second, third] = [ports::spare(server.ip)?, ports::spare(server.ip)?];
+    let (_, first) = server.start("").await?;
+    server.start(&format!("derp.listen={second}")).await?;
+    let moved = format!("derp.listen={third} stun.listen={third}");
+    for _ in 0..2 {
+        let (node, current) = server.start_by_hand(&moved).await?;
+        TcpListener::bind(second)?;
+        UdpSocket::bind(server.derp)?;
+        log_in(&first).await?;
+        server.check(&current).await?;
+        until_status(&node, "no longer listens on its port").await?;
+    }
+
+    // As release 0.4.0 writes the file: the port that it keeps stays, and the next one does not.
+    let file = server.dir.path().join("data/entries.json");
+    let mut content: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&fs::read(&file)?)?;
+    content.remove("confirmed").context("the field is missing")?;
+    fs::write(&file, serde_json::to_vec(&content)?)?;
+    let _node = server.start_by_hand(&server.other_ports()?).await?;
+    TcpListener::bind(third)?;
+    UdpSocket::bind(third)?;
+    log_in(&first).await
 }

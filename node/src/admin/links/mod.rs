@@ -92,6 +92,13 @@ impl Links {
         links
     }
 
+    /// The links as they were when the node stopped. Until the control plane runs, their networks are unknown. Blocks.
+    pub(crate) fn last_reported(data_dir: &Path) -> Vec<Link> {
+        let network = link::Network { id: NetworkId::DEFAULT, key: String::new(), name: String::new() };
+        let records = file::load(&data_dir.join(file::NAME)).by_token.into_iter();
+        records.filter_map(|(token, record)| Link::new(token, network.clone(), record, &DerpMap::default())).collect()
+    }
+
     /// The service for the mesh port.
     pub(crate) fn server(&self) -> LinkSyncServer<Replica> {
         Arc::clone(&self.replica).server()

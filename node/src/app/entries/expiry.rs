@@ -9,7 +9,7 @@ use super::served::Served;
 use crate::admin::links::{Link, relays};
 
 /// Covers a map that a link had fetched before a change was reverted, and clients that reconnect to their control server.
-const MARGIN: Duration = Duration::from_secs(120);
+pub(super) const MARGIN: Duration = Duration::from_secs(120);
 /// Headscale rereads its map every three hours, but somebody has to edit one that is written by hand.
 pub(super) const IDLE_HOURS_MAX: u8 = 24;
 const HOUR: Duration = Duration::from_secs(3600);

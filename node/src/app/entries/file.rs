@@ -4,12 +4,13 @@ use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use causeway_client::probe::reverse_proxy::LOCK_FILE;
+use causeway_client::probe::{PORT_CHANGE_LOCK_FILE, reverse_proxy};
 use causeway_control::on_disk;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
+use super::kept::Kept;
 use super::served::Served;
 use crate::base::lifecycle::job::Job;
 
@@ -25,6 +26,8 @@ pub(super) struct Content {
     pub(super) current: Option<Served>,
     /// The newest first.
     pub(super) previous: Vec<Served>,
+    /// The previous ports that `init` or `join` has changed. Release 0.4.0 ignores this field, and does not write it.
+    pub(super) confirmed: Option<Kept>,
 }
 
 pub(super) struct File {
@@ -48,7 +51,16 @@ impl File {
 
     /// Whether `init` or `join` is testing the proxy of the configured entry.
     pub(super) fn is_proxy_on_trial(&self) -> bool {
-        let lock = input::open(self.path.with_file_name(LOCK_FILE), input::SMALL);
+        self.is_locked(reverse_proxy::LOCK_FILE)
+    }
+
+    /// Whether `init` or `join` is changing the ports.
+    pub(super) fn is_port_change_confirmed(&self) -> bool {
+        self.is_locked(PORT_CHANGE_LOCK_FILE)
+    }
+
+    fn is_locked(&self, name: &str) -> bool {
+        let lock = input::open(self.path.with_file_name(name), input::SMALL);
         lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
@@ -58,8 +70,8 @@ impl File {
     }
 
     /// Writes the file if its content has changed.
-    pub(super) fn save(&mut self, current: Option<Served>, previous: Vec<Served>) {
-        let content = Content { version: VERSION, current, previous };
+    pub(super) fn save(&mut self, current: Option<Served>, previous: Vec<Served>, confirmed: Kept) {
+        let content = Content { version: VERSION, current, previous, confirmed: Some(confirmed) };
         if self.saved.as_ref() == Some(&content) {
             self.saving.succeeded();
             return;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding};
 
-use super::expiry::{Demand, Expiry, IDLE_HOURS_MAX};
+use super::expiry::{Demand, Expiry, IDLE_HOURS_MAX, MARGIN};
+use super::kept::Kept;
 use super::ports::Ports;
 use super::served::{Served, Stage};
 use crate::admin::links::Links;
@@ -24,7 +25,7 @@ pub(super) enum Obstacle {
     AddressLost(IpAddr),
     #[error("`derp.listen` no longer includes its address")]
     ListenerNarrowed,
-    #[error("the node could not keep its port")]
+    #[error("the node no longer listens on its port")]
     PortUnavailable,
     #[error("its certificate was deleted or replaced, or has expired")]
     NoCertificate,
@@ -44,24 +45,32 @@ impl Obstacle {
 pub(super) struct Previous {
     pub(super) served: Served,
     expiry: Expiry,
+    /// Since a link last reported that clients hold it, or since the start.
+    unreported_for: Duration,
     is_dialled: Arc<AtomicBool>,
     pub(super) obstacle: Option<Obstacle>,
 }
 
 impl Previous {
     pub(super) fn new(served: Served) -> Self {
-        Self { served, expiry: Expiry::default(), is_dialled: Arc::default(), obstacle: None }
+        Self { served, expiry: Expiry::default(), unreported_for: Duration::ZERO, is_dialled: Arc::default(), obstacle: None }
     }
 
     /// Returns whether the entry is still needed after `step`.
     pub(super) fn advance(&mut self, step: Duration, current: &Served, links: &Links) -> bool {
         let mut demand = Demand::of(&self.served, current, &links.all(), links.cover_every_network());
+        self.unreported_for = if demand == Demand::Held { Duration::ZERO } else { self.unreported_for + step };
         if demand == Demand::Held || self.is_dialled.load(Ordering::Relaxed) {
             self.served.stage = Stage::Established;
         } else if self.served.stage == Stage::Undone {
             demand = Demand::Replaced;
         }
         self.expiry.advance(demand, step, &mut self.served.idle_hours)
+    }
+
+    /// Whether a link's report still justifies its ports.
+    pub(super) fn is_reported(&self) -> bool {
+        self.unreported_for < MARGIN
     }
 
     /// `None` if a proxy presents the certificate.
@@ -117,10 +126,20 @@ impl Previous {
     }
 
     /// The links' own findings say how to deliver the map.
-    pub(super) fn finding(&self, current: &Served, ports: &Ports, file: &Path, is_linked: bool) -> Option<Finding> {
+    pub(super) fn finding(
+        &self,
+        current: &Served,
+        ports: &Ports,
+        confirmed: &Kept,
+        file: &Path,
+        is_linked: bool,
+    ) -> Option<Finding> {
         let served = &self.served;
         let end = match self.expiry.demand {
             Demand::Held => "until clients have the new one".to_owned(),
+            Demand::Unknown if confirmed.lacks_derp_of(served, current) => {
+                format!("for up to {} more minutes, because no link reports that clients hold it", MARGIN.as_secs() / 60)
+            }
             Demand::Unknown => format!("for up to {} more hours", IDLE_HOURS_MAX.saturating_sub(served.idle_hours)),
             Demand::Replaced => return None,
         };

@@ -14,7 +14,8 @@ use crate::server::certificates::previous::{Origin, is_pinned};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Served {
     pub(super) entry: Node,
-    /// The listeners. One that another program has taken is `None` from then on, so that a reboot does not take it back.
+    /// The listeners. One that was released, or that another program has taken, is `None` from then on, so that a reboot does not
+    /// take it back.
     pub(super) derp: Option<SocketAddr>,
     pub(super) stun: Option<SocketAddr>,
     /// The configuration provides for a proxy that terminates TLS.

@@ -12,11 +12,13 @@ pub(super) mod policy;
 mod proxy_trial;
 pub(super) mod reach;
 mod region;
+mod signal;
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use causeway_client::probe::{PORT_CHANGE_LOCK_FILE, reverse_proxy};
 use causeway_proto::checks::Code;
 use causeway_rpc::wire::v1::NodeStatus;
 use serde::Serialize;
@@ -24,8 +26,9 @@ use similar::TextDiff;
 use tokio_util::sync::CancellationToken;
 
 use self::policy::PolicyChange;
-use self::proxy_trial::{ProxyTrial, await_proxy};
+use self::proxy_trial::await_proxy;
 use self::reach::Reach;
+use self::signal::Signal;
 use super::advice;
 use super::check::{apply_overrides, check};
 use super::init::Admission;
@@ -77,8 +80,10 @@ pub(crate) struct Change<'a> {
     /// Only a new address leads here, so the old configuration is of no use.
     has_moved: bool,
     stage: Stage,
-    /// After a failure, it lasts until the change is undone.
-    proxy_trial: Option<ProxyTrial>,
+    /// Makes the node keep publishing its previous entry. After a failure, it lasts until the change is undone.
+    proxy_trial: Option<Signal>,
+    /// Makes the node keep its previous ports, also when the change is undone.
+    port_change: Option<Signal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -131,7 +136,19 @@ impl<'a> Change<'a> {
         } else if request.admission.is_some() && !request.repeats_admission {
             diff += "The policy is compared with the arguments once the node runs and has a quorum.\n";
         }
-        Ok(Self { request, old, new, diff, before, policy, was_reachable, has_moved, stage: Stage::Untouched, proxy_trial: None })
+        Ok(Self {
+            request,
+            old,
+            new,
+            diff,
+            before,
+            policy,
+            was_reachable,
+            has_moved,
+            stage: Stage::Untouched,
+            proxy_trial: None,
+            port_change: None,
+        })
     }
 
     /// Whether more than the region's display name changes in the configuration.
@@ -183,7 +200,11 @@ impl<'a> Change<'a> {
             check(&self.new.to_string(), false)?;
             unless_stopped(stop, self.await_turn(installation)).await?;
             if listener::is_proxied(&self.new) && !listener::is_proxied(&self.old) {
-                self.proxy_trial = Some(ProxyTrial::begin(installation)?);
+                self.proxy_trial = Some(Signal::raise(installation, reverse_proxy::LOCK_FILE)?);
+            }
+            let moves = |name: &&str| !self.new.has_same_value(&self.old, name);
+            if [key::DERP_LISTEN.name, key::STUN_LISTEN.name].iter().any(moves) && installation.data_dir.exists() {
+                self.port_change = Some(Signal::raise(installation, PORT_CHANGE_LOCK_FILE)?);
             }
             installation.take_over().await?;
             self.stage = Stage::Restarting;

@@ -103,6 +103,17 @@ async fn a_new_url_passes_the_lockout_guard_and_the_rest_of_the_policy_stays() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_init_changes_stays_open_without_a_link() -> anyhow::Result<()> {
+    let (server, old) = (Shell::on_loopback()?, Ports::spare()?);
+    let init = |ports: Ports| format!("causeway init {} --open --yes", ports.options());
+    let (_first, _) = server.start(&init(old), "foreground").await?;
+    let (second, _) = server.start(&init(Ports { derp: spare_port()?, ..old }), "foreground").await?;
+    server.until("causeway status", 0, "also serves its previous entry").await?;
+    std::net::TcpStream::connect((causeway_test_support::own_loopback(), old.derp))?;
+    server.stop(second).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_only_server_changes_its_port_and_address_and_its_links_follow() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());

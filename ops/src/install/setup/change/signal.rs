@@ -1,0 +1,35 @@
+//! Tells a starting node what this command is doing, by a lock on a file in its data directory.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
+
+use crate::install::setup::installation::Installation;
+
+/// Lasts until it is dropped, or the command exits.
+pub(super) struct Signal {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Signal {
+    pub(super) fn raise(installation: &Installation, file_name: &str) -> anyhow::Result<Self> {
+        let path = installation.data_dir.join(file_name);
+        let create = || {
+            atomic_file::replace(&path, b"", Mode::Exact(0o644))?;
+            let file = input::open(&path, input::SMALL)?;
+            file.lock().map(|()| file)
+        };
+        Ok(Self { _lock: create().with_context(|| path.display().to_string())?, path })
+    }
+}
+
+impl Drop for Signal {
+    fn drop(&mut self) {
+        // Without its lock, the file has no effect.
+        drop(std::fs::remove_file(&self.path));
+    }
+}
