@@ -132,10 +132,10 @@ impl<'a> Publisher<'a> {
         let observed = self.destination.observed();
         let off = (!self.wants_failover).then_some(FAILOVER_OFF);
         let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off);
-        problems.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
+        let mut warnings = self.server.warnings().to_vec();
+        warnings.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));
-        problems.extend_from_slice(self.server.warnings());
         let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
         let mut report = MapReport {
             server: self.server.kind().into(),
@@ -143,6 +143,7 @@ impl<'a> Publisher<'a> {
             failover: self.wants_failover && self.is_order_kept(),
             failover_obstacle: Some(obstacle.unwrap_or_default().to_owned()),
             problems,
+            warnings,
             other_region_ids: other_ids.map(|id| id.0).collect(),
             ..MapReport::default()
         };

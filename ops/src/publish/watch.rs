@@ -157,9 +157,10 @@ impl Link {
                 remarks.extend(fetched.warnings);
             }
             remarks.extend(attempt.failure.clone().filter(|_| attempt.is_published));
-            problems.extend([&self.rechecking, &self.fetching, pushing_names].into_iter().filter_map(Job::problem));
-            let report = publisher.report(self.interval, problems, attempt.failure.as_deref());
-            remarks.extend(report.problems.iter().cloned());
+            problems.extend([&self.rechecking, &self.fetching].into_iter().filter_map(Job::problem));
+            let mut report = publisher.report(self.interval, problems, attempt.failure.as_deref());
+            report.warnings.extend(pushing_names.problem());
+            remarks.extend(report.problems.iter().chain(&report.warnings).cloned());
             for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
                 note(remark);
             }

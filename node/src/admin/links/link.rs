@@ -174,7 +174,8 @@ impl Link {
         let is_cut_off = !relays.is_empty() && self.has_no_working_entry(relays);
         let mut findings = Vec::from_iter(is_cut_off.then(|| finding(Code::MapWithoutRelay, &self.lack_of_relays())));
         if self.is_alive {
-            let problems = self.record.report.message.problems.iter();
+            let report = &self.record.report.message;
+            let problems = report.problems.iter().chain(&report.warnings);
             findings.extend(problems.map(|problem| finding(Code::MapLinkProblem, &format!("its link reports: {problem}"))));
             findings.extend(self.lag().filter(|_| !is_cut_off).map(|lag| finding(Code::MapBehind, &lag)));
             return findings;

@@ -40,6 +40,7 @@ impl Report {
             served: if served.is_some() { Bytes::copy_from_slice(&sent.served) } else { Bytes::new() },
             failover: sent.failover,
             problems: sent.problems.iter().take(PROBLEMS_MAX).map(String::as_str).map(bounded).collect(),
+            warnings: sent.warnings.iter().take(PROBLEMS_MAX).map(String::as_str).map(bounded).collect(),
             other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
             failover_obstacle: sent.failover_obstacle.as_deref().map(bounded),
         };

@@ -177,6 +177,9 @@ fn a_delay_is_reported_once_it_needs_the_operator() {
         assert!(records.link().unwrap().summary(&[relay("new", 1)]).no_working_entry);
         records.keep_polling(2, Some(&sent));
         records.expect("alive", "behind", &[Code::MapBehind]);
+        // A warning does not explain the delay.
+        records.poll(Some(&MapReport { warnings: vec!["note".to_owned()], ..sent.clone() }));
+        records.expect("alive", "behind", &[Code::MapLinkProblem, Code::MapBehind]);
         records.poll(Some(&MapReport { problems: vec!["why".to_owned()], ..sent }));
         records.expect("alive", "behind", &[Code::MapLinkProblem]);
     }
@@ -249,7 +252,7 @@ fn failover_needs_a_link_that_can_deliver_a_map_now() {
     let (relays, good) = ([relay("a", 1), relay("b", 2)], || failover_report("a b | b a"));
     let names = || vec!["no names".to_owned()];
     for (sent, reason) in [
-        (MapReport { problems: names(), ..good() }, ""),
+        (MapReport { problems: names(), warnings: names(), ..good() }, ""),
         (MapReport { problems: names(), failover_obstacle: None, ..good() }, "no names"),
         (MapReport { failover_obstacle: None, ..good() }, ""),
         (MapReport { failover_obstacle: Some("held back".to_owned()), ..good() }, "held back"),
@@ -318,8 +321,9 @@ proptest! {
         delivery in -1..4,
         problems in prop::collection::vec("(?s).{0,600}", 0..12),
     ) {
-        let sent = MapReport { written: written.into(), served: served.into(), delivery, problems, ..MapReport::default() };
+        let sent = MapReport { written: written.into(), served: served.into(), delivery, warnings: problems.clone(), problems, ..MapReport::default() };
         let kept = Report::sanitised(&sent).message;
+        prop_assert_eq!(&kept.warnings, &kept.problems);
         prop_assert!(kept.problems.len() <= PROBLEMS_MAX);
         prop_assert!(kept.problems.iter().all(|text| text.len() <= PROBLEM_LEN_MAX && !text.contains(char::is_control)));
         prop_assert_eq!(&Report::sanitised(&kept).message, &kept);
