@@ -17,7 +17,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
 pub use crate::released::operator::change_voters;
 
-/// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
+/// A node may count as reachable for this long after it has stopped.
 const SILENCE_WAIT: Duration = Duration::from_secs(8);
 
 /// What a formed fleet on this machine should be.
@@ -198,8 +198,12 @@ impl Members {
             if !is_reachable {
                 operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
                 note(&format!("evicted {name} ({id}), which was removed or replaced"));
-            } else if may_fall_silent {
-                return Err(Failure::Failed(anyhow::anyhow!("{name} was removed but is still reachable")));
+            } else if may_fall_silent || !matches!(evictable, Evictable::All) {
+                // Without a roster, a node that stays reachable is taken for one that runs elsewhere.
+                return Err(Failure::Failed(anyhow::anyhow!(
+                    "{name} is no longer listed, but still runs in the fleet: list it again, or run `causeway node leave {id}` on \
+                     another node and uninstall it"
+                )));
             }
         }
         let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();

@@ -10,6 +10,9 @@ locals {
 
   nodes = { for name, ssh in var.ssh == null ? {} : var.ssh : name => jsonencode(merge(jsondecode(ssh.node), { seeds = values(var.machines)[*].internal })) }
 
+  # A machine that answers on one of these ports is not gone. The state omits the defaults.
+  ports = { for name, ssh in var.ssh == null ? {} : var.ssh : name => try(join(",", [for section in ["derp", "mesh"] : regex("[0-9]+$", jsondecode(ssh.node).config[section].listen)]), "443,7443") }
+
   before_policy = var.policy == null ? [] : ["--before-policy"]
   apply_policy  = concat([var.cli.path], local.reach, ["policy"], local.places, ["--wait", var.wait])
 
@@ -34,15 +37,16 @@ locals {
 # Lives as long as a node's name, whatever becomes of its machines. So it goes only when nobody follows, and before the machine and its firewalls do.
 resource "terraform_data" "place" {
   for_each = var.machines
-  input = {
+  input = merge({
     interpreter = concat([var.cli.path], var.ssh == null ? ["local", "leave", "--state-dir", var.state_dir, "--node"] : ["machine", "remove", "--machine"])
     command     = var.ssh == null ? each.key : var.ssh[each.key].machine
-  }
+  }, lookup(local.ports, each.key, "443,7443") == "443,7443" ? {} : { ports = local.ports[each.key] })
 
   provisioner "local-exec" {
     when        = destroy
     interpreter = self.output.interpreter
     command     = self.output.command
+    environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
   }
 }
 

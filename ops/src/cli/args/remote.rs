@@ -64,6 +64,8 @@ pub(crate) enum MachineCommand {
     /// Remove a node from the fleet and uninstall it.
     ///
     /// Waits for the maintenance lease and drains the node, unless CAUSEWAY_TEARDOWN=1 is set in the environment.
+    /// Skips a machine that answers neither on its SSH port nor on its node's ports, or whose name is in the comma-separated
+    /// CAUSEWAY_GONE. Any other SSH failure, such as a refused login, is an error.
     Remove {
         #[command(flatten)]
         machine: MachineArg,

@@ -16,6 +16,7 @@ use crate::base::output::{Output, Table, note};
 use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
 use crate::install::machine::fleet::Fleet;
+use crate::install::machine::removal::{self, Removal};
 use crate::install::machine::spec::{Machine, parse};
 use crate::install::machine::ssh::Ssh;
 use crate::install::machine::{remote, staging};
@@ -48,9 +49,12 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         }
         MachineCommand::Remove { machine, how } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
-            remote::remove(&machine, how).await?;
+            let outcome = match removal::remove(&machine, how).await? {
+                Removal::Uninstalled => "is removed",
+                Removal::Skipped => "was not reached, so nothing was uninstalled there",
+            };
             Removals::of_terraform().add(&machine.name);
-            Ok(output.one(&Named { node: &machine.name }, || format!("{} is removed", machine.name))?)
+            Ok(output.one(&Named { node: &machine.name }, || format!("{} {outcome}", machine.name))?)
         }
         MachineCommand::Init { machines, voters, before_policy, wait } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;

@@ -4,6 +4,7 @@ pub mod fleet;
 #[cfg(target_os = "linux")]
 pub mod here;
 pub(crate) mod remote;
+pub(crate) mod removal;
 pub mod spec;
 pub mod ssh;
 pub(crate) mod staging;

@@ -1,4 +1,4 @@
-//! Installs, configures and removes the node of one machine over SSH.
+//! Installs and configures the node of one machine over SSH.
 
 use std::time::Duration;
 
@@ -13,11 +13,10 @@ use super::staging;
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
 use crate::operate::enrol::{Secrets, enrol};
-use crate::operate::leave::{self, GoArgs};
 use crate::operate::release::Release;
 use crate::operate::{mesh_key, rollout};
 
-/// Between tries to reach a machine that shall go.
+/// Between tries to reach a new machine.
 const REACH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the last attempt to reach a new machine may overrun `--wait`, so that it can report its own error.
 const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
@@ -113,37 +112,6 @@ async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, release: Option<&Releas
                 sleep(REACH_INTERVAL).await;
             }
             done => return done,
-        }
-    }
-}
-
-/// Lets the node leave its fleet, and cleans the machine. One that cannot be reached for long is taken for gone.
-pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }: GoArgs) -> Result<(), Failure> {
-    let teardown = leave::is_teardown();
-    let (wait, patience) = (format!("{}ms", wait.as_millis()), format!("{}ms", after.as_millis()));
-    let mut leave = vec!["machine", "here", "leave", &machine.name, "--wait", &wait, "--after", &patience];
-    leave.extend(successor.then_some("--successor"));
-    let mut silent_since = None;
-    loop {
-        let gone = async {
-            let ssh = match Ssh::to(machine).await {
-                // Whoever has lost the mesh key must still get rid of machines that cost money.
-                Err(unproven) if teardown => return Err(Failure::Unreachable(unproven.to_string())),
-                way => way?,
-            };
-            if !teardown {
-                ssh.causeway(&leave).await?;
-            }
-            ssh.causeway(&["machine", "here", "remove"]).await
-        };
-        match gone.await {
-            // From the first silence on: a way that breaks after a long wait for its turn says nothing of the machine.
-            Err(Failure::Unreachable(why)) if teardown || silent_since.get_or_insert_with(Instant::now).elapsed() >= after => {
-                note(&format!("{why}; assuming that the machine no longer exists"));
-                return Ok(());
-            }
-            Err(Failure::Unreachable(_)) => sleep(REACH_INTERVAL).await,
-            done => return done.map(drop),
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::client::connection::{DEFAULT_SOCKET, Settings, Target};
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
 
-/// What `ssh` itself ends with when there is no way to the machine.
+/// The exit code of every failure of `ssh` itself, from a timeout to a refused login.
 const NO_WAY: i32 = 255;
 /// What a shell ends with when it does not find a program.
 const NO_PROGRAM: i32 = 127;
@@ -191,10 +191,32 @@ impl<'a> Ssh<'a> {
             command.arg("-o").arg(format!("{option}={value}"));
         }
         if let Some(key) = &access.key_file {
-            command.arg("-o").arg("IdentitiesOnly=yes").arg("-i").arg(key);
+            // Terraform's state may have the path of another checkout. ssh then warns, and tries the agent's keys.
+            if key.exists() {
+                command.args(["-o", "IdentitiesOnly=yes"]);
+            }
+            command.arg("-i").arg(key);
         }
         command.args(["-l", &access.user, "-p", &access.port.to_string()]);
         command
+    }
+
+    /// Whether the user's configuration reaches `machine` through jump hosts, and the last of them accepts a login.
+    pub(super) async fn has_working_jump_host(machine: &'a Machine) -> bool {
+        let logs_in = async {
+            let ssh = Self::with_key(machine, None).ok()?;
+            let config = ssh.command().args(["-G", "--", ssh.host]).stdin(Stdio::null()).output().await.ok()?.stdout;
+            let config = String::from_utf8_lossy(&config);
+            let hops = config.lines().find_map(|line| line.strip_prefix("proxyjump "))?;
+            let mut command = ssh_command();
+            let last = hops.rsplit_once(',').map_or(hops, |(earlier, last)| {
+                command.args(["-J", earlier]);
+                last
+            });
+            command.args(["-o", "BatchMode=yes", "--", &format!("ssh://{}", last.trim_start_matches("ssh://")), "true"]);
+            command.stdin(Stdio::null()).output().await.ok()?.status.code()
+        };
+        logs_in.await.is_some_and(|code| code != NO_WAY)
     }
 
     /// The command line that runs `arguments` as root, for the remote shell.
@@ -296,7 +318,7 @@ impl<'a> Ssh<'a> {
 
     /// Replaces a file there atomically. The length check covers a connection that breaks.
     pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
-        let script = r#"cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
+        let script = r#"rm -f "$1.new" && set -C && cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
         let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
         Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
     }

@@ -10,6 +10,7 @@ use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
@@ -285,5 +286,59 @@ async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyho
             ensure!(!is_member(&fleet, dead)? && is_member(&fleet, "sin-1")?);
         }
         Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_silent_machine_counts_as_gone() -> anyhow::Result<()> {
+    Site::run(Duration::from_secs(300), async |site| {
+        let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "fra": region(901, 2, 1) }));
+        fleet
+            .root
+            .set("fleet", &json!({ "name": "test", "domain": "relay.example", "ports": { "https": 8443, "internal": 7444 } }));
+        fleet.root.shell("terraform init && terraform apply")?;
+        let (dir, key) = (fleet.root.path(), fleet.site.key_file());
+        let [first, second] = ["fra-1", "fra-2"].map(|name| fleet.machines[name].for_terraform());
+        let describe = |name: &str, host: &Value, key: &Path| json!({ "name": name, "ssh": { "host": host["host"], "host_key": host["host_key"], "key_file": key } });
+        std::fs::create_dir(dir.join("bin"))?;
+        write_program(&dir.join("bin/ssh"), "#!/bin/sh\nexec /usr/bin/ssh -F ssh_config \"$@\"\n")?;
+        let expect = |ssh_config: &str, command: &str, parts: &[&str]| {
+            std::fs::write(dir.join("ssh_config"), ssh_config)?;
+            let printed = fleet.root.shell(&format!("PATH=$PWD/bin:$PATH; {command} 2>&1 && echo succeeded || true"))?;
+            ensure!(parts.iter().all(|part| printed.contains(part)), "{command}: expected {parts:?}: {printed}");
+            Ok(())
+        };
+        let remove = |machine: &Value| format!("causeway machine remove --after 0s --machine '{machine}'");
+        let (jump, target) = (fleet.machines["fra-1"].address, fleet.machines["fra-2"].address);
+        let through = |port: u16| {
+            let trusting = format!("StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nIdentityFile {}", key.display());
+            format!("Host {target}\nProxyJump root@{jump}:{port}\nHost {jump}\n{trusting}\n")
+        };
+        let right = describe("fra-2", &second, &key);
+        let other_host_key = json!({ "host": second["host"], "host_key": first["host_key"] });
+        for (ssh_config, machine, remedy) in [
+            ("", &describe("fra-2", &second, Path::new("/moved/key")), "/moved/key does not exist"),
+            ("", &describe("fra-2", &other_host_key, &key), "set it as `host_key`"),
+            ("NoSuchOption yes", &right, "work from here"),
+            (through(23).as_str(), &right, "work from here"),
+        ] {
+            for teardown in ["CAUSEWAY_TEARDOWN=0", "CAUSEWAY_TEARDOWN=1"] {
+                expect(ssh_config, &format!("{teardown} {}", remove(machine)), &["was not removed", remedy])?;
+            }
+        }
+
+        // Only the SSH port is closed.
+        expect("HostName 127.0.0.1", "CAUSEWAY_TEARDOWN=1 terraform destroy", &["still answers on port 8443"])?;
+        let declared = format!("CAUSEWAY_GONE=nyc-1,fra-2 {}", remove(&right));
+        expect("NoSuchOption yes", &declared, &["nothing was uninstalled", "succeeded"])?;
+        let init = format!("causeway machine init --voters fra-1 --machines '[{}]'", describe("fra-1", &first, &key));
+        expect("", &format!("{init} --wait 10s"), &["fra-2 is no longer listed, but still runs"])?;
+
+        fleet.machines.get_mut("fra-2").context("fra-2")?.kill()?;
+        for ssh_config in ["", &through(22)] {
+            expect(ssh_config, &remove(&right), &["no longer exists", "succeeded"])?;
+        }
+        expect("", &init, &["evicted fra-2", "succeeded"])
     })
 }

@@ -13,6 +13,9 @@ module "config" {
 }
 
 locals {
+  # A machine that answers on one of these is not gone. The state omits the defaults.
+  ports = "${var.ports.https},${var.ports.internal}"
+
   machine = { name = var.name, ssh = { host = var.host.host, port = var.host.port, user = var.host.user, host_key = var.host.host_key, key_file = var.settings.key_file } }
   wanted = {
     generation    = var.node.birth.generation
@@ -25,7 +28,7 @@ locals {
 
 # The node from its birth to its end. Before it is made anew, it makes room: whoever has a turn before it is waited for.
 resource "terraform_data" "machine" {
-  input            = { cli = var.cli.path, machine = jsonencode(local.machine) }
+  input            = merge({ cli = var.cli.path, machine = jsonencode(local.machine) }, local.ports == "443,7443" ? {} : { ports = local.ports })
   triggers_replace = [var.name, var.host.host, var.host.port, var.node.birth.generation]
 
   provisioner "local-exec" {
@@ -37,5 +40,6 @@ resource "terraform_data" "machine" {
     when        = destroy
     interpreter = [self.output.cli, "machine", "remove", "--successor", "--machine"]
     command     = self.output.machine
+    environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
   }
 }
