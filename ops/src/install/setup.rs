@@ -4,6 +4,7 @@ mod addresses;
 mod advice;
 pub(crate) mod change;
 mod check;
+pub(crate) mod embedded_relay;
 mod hairpin;
 pub(crate) mod init;
 pub(crate) mod installation;

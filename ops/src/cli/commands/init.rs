@@ -10,6 +10,7 @@ use crate::base::quote;
 use crate::base::signals::interrupted;
 use crate::cli::args::InitArgs;
 use crate::install::config::{Config, key};
+use crate::install::setup::embedded_relay;
 use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
@@ -69,6 +70,8 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
     } else {
         let config = request.configure().await?;
         let text = installation.render(config.clone(), &args.node.set, &origin)?;
+        embedded_relay::check_site(None, &config, args.host()).await?;
+        embedded_relay::note_stun_port(None, &config);
         print_proxy_block(args.node.proxy, args.host(), &config);
         if args.node.dry_run {
             return print_dry_run(&text, output);

@@ -14,7 +14,7 @@ use crate::client::token::TokenClient;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
 use crate::install::setup::options::PublicPorts;
-use crate::install::setup::proxy;
+use crate::install::setup::{embedded_relay, proxy};
 
 pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = Request {
@@ -26,8 +26,15 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let stop = interrupted()?;
     let mut next_steps = Vec::new();
-    match stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")?? {
+    let candidate = stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")??;
+    let is_new = candidate.is_some();
+    match candidate {
         Some(mut candidate) => {
+            // An installed node joins with the listeners that it has.
+            if installation.existing.is_none() {
+                embedded_relay::check_site(None, &candidate.config, &request.node.host).await?;
+                embedded_relay::note_stun_port(None, &candidate.config);
+            }
             print_proxy_block(args.node.proxy, &request.node.host, &candidate.config);
             if args.node.proxy.is_some() && !args.node.dry_run {
                 let opened = proxy::await_port(&request.node.host, PublicPorts::of(&candidate.config).derp, args.node.wait);
@@ -56,7 +63,7 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
             note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
         }
     }
-    let relay = stop.run_until_cancelled(join::verify(&mut installation, args.node.wait)).await;
+    let relay = stop.run_until_cancelled(join::verify(&mut installation, is_new, args.node.wait)).await;
     if let Some(relay) = installation.tolerate(relay)? {
         let next = describe_next_steps(&next_steps);
         output.event(&relay, || format!("{relay}\n\n{next}"))?;

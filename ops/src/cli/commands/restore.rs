@@ -10,6 +10,7 @@ use crate::base::signals::interrupted;
 use crate::cli::args::InitArgs;
 use crate::client::connection::Settings;
 use crate::install::config::{Config, key};
+use crate::install::setup::embedded_relay;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::restore::{Entry, NewLink, Rebuild, Request, Restored};
 use crate::operate::{backup, tokens};
@@ -41,7 +42,13 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
     }
     let rebuild = Rebuild::new(&request, backup)?;
     let (config, text) = rebuild.configure(&mut installation).await?;
-    print_proxy_block(args.node.proxy, &config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(), &config);
+    let host = config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
+    // A proxy that only the backup names has its block already, so the checks merely warn.
+    if args.node.proxy.is_some() {
+        embedded_relay::check_site(installation.existing.as_ref(), &config, &host).await?;
+    }
+    embedded_relay::note_stun_port(installation.existing.as_ref(), &config);
+    print_proxy_block(args.node.proxy, &host, &config);
     if args.node.dry_run {
         return print_dry_run(&text, output);
     }

@@ -29,12 +29,12 @@ use self::policy::PolicyChange;
 use self::proxy_trial::await_proxy;
 use self::reach::Reach;
 use self::signal::Signal;
-use super::advice;
 use super::check::{apply_overrides, check};
 use super::init::Admission;
 use super::installation::{Installation, with_origin};
 use super::options::Options;
-use super::verify::{Relay, await_fleet, verify_expecting};
+use super::verify::{Relay, Run, await_fleet, verify_expecting};
+use super::{advice, embedded_relay};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::api::Operator;
@@ -119,6 +119,8 @@ impl<'a> Change<'a> {
         if !new.has_same_values(&old) {
             check(&new.to_string(), false)?;
             listener::check_files(&old, &new, installation).await?;
+            embedded_relay::check_site(Some(&old), &new, &new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default()).await?;
+            embedded_relay::note_stun_port(Some(&old), &new);
             was_reachable = reach.finds(&old).await;
             let is_reachable = reach.finds(&new).await;
             if was_reachable && !is_reachable && !address::is_vouched_for(request.node) {
@@ -239,7 +241,8 @@ impl<'a> Change<'a> {
     async fn verify(&self, operator: &mut Operator) -> Result<Relay, Failure> {
         // The next steps deal with these.
         let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost, Code::PreviousEntryServed];
-        let relay = verify_expecting(operator, false, self.request.wait, &expected).await?;
+        let run = if self.new.has_same_values(&self.old) { Run::Unchanged } else { Run::NewOrChanged };
+        let relay = verify_expecting(operator, run, self.request.wait, &expected).await?;
         if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
             return Err(address::unreachable(&self.new));
         }

@@ -12,7 +12,7 @@ use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
 use super::snapshot::Snapshot;
-use super::verify::{Relay, await_fleet, verify};
+use super::verify::{Relay, Run, await_fleet, verify};
 use super::{addresses, advice, hairpin, region_id, regions};
 use crate::base::failure::Failure;
 use crate::base::web;
@@ -94,13 +94,14 @@ impl Request {
     async fn complete(&self, operator: &mut Operator) -> Result<Started, Failure> {
         await_fleet(operator, |_| true).await?;
         if operator.policy(false).await?.number > 0 {
-            let relay = verify(operator, false, self.wait).await?;
+            let relay = verify(operator, Run::Unchanged, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
         if let Err(failure) = apply_first(operator, self.admission.policy()?).await {
             return Err(self.admission.explain(failure).await);
         }
-        let relay = verify(operator, self.admission != Admission::Everybody, self.wait).await?;
+        let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
+        let relay = verify(operator, run, self.wait).await?;
         let link = tokens::create_link(operator, DEFAULT_NETWORK).await?;
         let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
         let join = tokens::create_join(operator, ttl, JOIN_USES).await?;

@@ -16,7 +16,7 @@ use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
 use super::snapshot::Snapshot;
-use super::verify::{self, Relay, await_fleet};
+use super::verify::{self, Relay, Run, await_fleet};
 use super::{addresses, hairpin, regions, replace};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
@@ -146,9 +146,9 @@ impl<'a> Candidate<'a> {
 }
 
 /// Starts a member unless it runs, and waits until it works for clients.
-pub(crate) async fn verify(installation: &mut Installation, wait: Duration) -> Result<Relay, Failure> {
+pub(crate) async fn verify(installation: &mut Installation, is_new: bool, wait: Duration) -> Result<Relay, Failure> {
     let mut operator = installation.start().await?;
-    let verified = verify::verify(&mut operator, false, wait).await;
+    let verified = verify::verify(&mut operator, if is_new { Run::NewOrChanged } else { Run::Unchanged }, wait).await;
     let remedy = "The node has joined. Fix this, and run the command again to check it.";
     let relay = verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?;
     replace::await_eviction(&mut operator).await?;

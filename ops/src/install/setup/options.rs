@@ -14,7 +14,7 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
 
-const STUN_PORT: u16 = 3478;
+pub(super) const STUN_PORT: u16 = 3478;
 const MESH_PORT: u16 = 7443;
 /// For a reverse proxy. Headscale has 8080.
 const PLAIN_PORT: u16 = 3340;

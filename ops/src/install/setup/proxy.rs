@@ -16,7 +16,9 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::options::PublicPorts;
 use crate::base::output::News;
+use crate::install::config::{Config, key};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -44,11 +46,6 @@ pub(super) struct Faults {
     pub(super) text: String,
     /// They affect clients, `join` or `link`.
     pub(super) are_fatal: bool,
-}
-
-/// `None` also if `/derp` does not lead through a proxy to a node that knows this test. The other checks cover that path.
-pub(super) async fn faults(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Faults> {
-    faults_at(client, &find_proxy(client, relay).await?).await
 }
 
 /// The faults of a proxy that [`find_proxy`] has found.
@@ -79,19 +76,35 @@ pub(super) async fn faults_at(client: &ClientBuilder, endpoint: &Endpoint) -> Op
     Some(Faults { text, are_fatal })
 }
 
-/// Dials as clients do. Behind a NAT that may fail, so loopback comes next.
+/// What clients dial, if `config` is that of a node behind a proxy.
+pub(super) fn entry(config: &Config) -> RelayEndpoint {
+    RelayEndpoint {
+        host_name: config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(),
+        ipv4: config.get(key::ADVERTISE_IPV4).unwrap_or_default(),
+        ipv6: config.get(key::ADVERTISE_IPV6).unwrap_or_default(),
+        derp_port: PublicPorts::of(config).derp.into(),
+        ..RelayEndpoint::default()
+    }
+}
+
+/// Where clients dial. Behind a NAT that may fail, so loopback comes next.
+pub(super) fn endpoints(relay: &RelayEndpoint) -> Vec<Endpoint> {
+    let Ok(port) = u16::try_from(relay.derp_port) else { return Vec::new() };
+    let at = |address: IpAddr| Endpoint::at((address, port).into(), &relay.host_name);
+    let public = match relay.ipv4.parse().or_else(|_| relay.ipv6.parse()).or_else(|_| relay.host_name.parse()) {
+        Ok(address) => Some(at(address)),
+        Err(_) => Endpoint::new(&format!("{}:{port}", relay.host_name)).ok(),
+    };
+    public.into_iter().chain([at(Ipv4Addr::LOCALHOST.into())]).collect()
+}
+
+/// The first of [`endpoints`] that answers, if it passes `/derp` to a node.
 pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Endpoint> {
     // The map pins only the node's own certificate.
     if !relay.cert_name.is_empty() {
         return None;
     }
-    let port = u16::try_from(relay.derp_port).ok()?;
-    let at = |address: IpAddr| Endpoint::at((address, port).into(), &relay.host_name);
-    let public = match relay.ipv4.parse().or_else(|_| relay.ipv6.parse()) {
-        Ok(address) => at(address),
-        Err(_) => Endpoint::new(&format!("{}:{port}", relay.host_name)).ok()?,
-    };
-    for endpoint in [public, at(Ipv4Addr::LOCALHOST.into())] {
+    for endpoint in endpoints(relay) {
         match reverse_proxy::check(client, &endpoint, DERP_PATH).await {
             Outcome::Complete | Outcome::Missing(_) => return Some(endpoint),
             Outcome::Other(_) => return None,

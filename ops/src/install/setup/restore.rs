@@ -20,7 +20,7 @@ use super::init::Admission;
 use super::installation::Installation;
 use super::options::{Options, require_policy};
 use super::snapshot::Snapshot;
-use super::verify::{Relay, await_fleet, verify};
+use super::verify::{Relay, Run, await_fleet, verify};
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_file, write_atomically};
 use crate::base::output::one_line;
@@ -104,7 +104,7 @@ impl Request<'_> {
     pub(crate) async fn verify(&self, installation: &mut Installation) -> Result<Relay, Failure> {
         let mut operator = installation.start().await?;
         await_fleet(&mut operator, |_| true).await?;
-        verify(&mut operator, false, self.wait).await
+        verify(&mut operator, Run::Unchanged, self.wait).await
     }
 }
 
@@ -202,7 +202,7 @@ impl<'a> Rebuild<'a> {
                 update_admission(&mut operator, current, admission).await?;
             }
         }
-        let relay = verify(&mut operator, false, self.request.wait).await?;
+        let relay = verify(&mut operator, Run::NewOrChanged, self.request.wait).await?;
         // Last, so that no link publishes a provisional pin, or a node that is then removed again.
         self.backup.restore_link_tokens(&settings).await?;
         let entry = match &self.server.record {

@@ -11,7 +11,7 @@ use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::proxy;
+use super::{embedded_relay, proxy};
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
 use crate::client::api::Operator;
@@ -62,22 +62,33 @@ pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str
     }
 }
 
-/// Waits until the connected node works for clients. With `is_closed`, it must refuse a stranger.
-pub(crate) async fn verify(operator: &mut Operator, is_closed: bool, wait: Duration) -> Result<Relay, Failure> {
-    verify_expecting(operator, is_closed, wait, &[]).await
+/// What the command has done to the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Run {
+    /// Installed it with a policy that must refuse a stranger.
+    NewAndClosed,
+    NewOrChanged,
+    /// Nothing, so a fault of its proxy is only a warning while the relay works.
+    Unchanged,
+}
+
+/// Waits until the connected node works for clients.
+pub(super) async fn verify(operator: &mut Operator, run: Run, wait: Duration) -> Result<Relay, Failure> {
+    verify_expecting(operator, run, wait, &[]).await
 }
 
 /// As [`verify`], without printing the `expected` warnings.
 pub(super) async fn verify_expecting(
     operator: &mut Operator,
-    is_closed: bool,
+    run: Run,
     wait: Duration,
     expected: &[Code],
 ) -> Result<Relay, Failure> {
-    let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal: is_closed, is_strict: false, speed: None };
+    let expects_refusal = run == Run::NewAndClosed;
+    let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal, is_strict: false, speed: None };
     let (started, mut news) = (Instant::now(), News::default());
     loop {
-        match attempt(operator, &doctor, expected).await? {
+        match attempt(operator, &doctor, run, expected).await? {
             Ok(relay) => return Ok(relay),
             Err(why) if started.elapsed() >= wait => return Err(anyhow!("the relay does not pass its checks: {why}").into()),
             Err(why) if started.elapsed() >= QUIET_TIME => drop(news.tell(format!("waiting: {why}"))),
@@ -88,18 +99,44 @@ pub(super) async fn verify_expecting(
 }
 
 /// The inner error says what the node is waiting for.
-async fn attempt(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) -> Result<Result<Relay, String>, Failure> {
+async fn attempt(
+    operator: &mut Operator,
+    doctor: &Doctor,
+    run: Run,
+    expected: &[Code],
+) -> Result<Result<Relay, String>, Failure> {
+    let entry = operator.node_status().await?.node.and_then(|node| node.relay).unwrap_or_default();
+    let proxy = proxy::find_proxy(&doctor.client, &entry).await;
+    let faults = match &proxy {
+        Some(endpoint) => proxy::faults_at(&doctor.client, endpoint).await,
+        None => None,
+    };
+    let fatal = faults.as_ref().filter(|faults| faults.are_fatal).map(|faults| faults.text.clone());
+    if let Some(fatal) = fatal.clone().filter(|_| run != Run::Unchanged) {
+        return Ok(Err(fatal));
+    }
+    let outcome = examine(operator, doctor, expected).await?;
+    let embedded = embedded_relay::conflict(&doctor.client, &entry);
+    Ok(match outcome {
+        Ok(relay) => {
+            for warning in faults.map(|faults| faults.text).into_iter().chain(embedded.await) {
+                note(&format!("warning: {warning}"));
+            }
+            Ok(relay)
+        }
+        // The checks may have reached the embedded relay, and would blame the node.
+        Err(why) if proxy.is_none() => Err(embedded.await.unwrap_or(why)),
+        Err(why) => Err(fatal.unwrap_or(why)),
+    })
+}
+
+/// As [`attempt`], without the tests of a proxy.
+async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) -> Result<Result<Relay, String>, Failure> {
     let (fleet, health) = operator.cluster_health().await?;
     let findings = || health.findings.iter().filter(|finding| finding.node == health.view_of);
     let mut nodes =
         fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary)));
     let (own, summary) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
-    let proxy_faults = proxy::faults(&doctor.client, &own.relay.clone().unwrap_or_default()).await;
-    if let Some(faults) = &proxy_faults
-        && faults.are_fatal
-    {
-        return Ok(Err(faults.text.clone()));
-    }
     if let Some(finding) =
         findings().find(|finding| finding.severity != "warning" || finding.code == Code::EntryPostponed.entry().name)
     {
@@ -134,9 +171,6 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
     }
     for finding in findings().filter(|finding| expected.iter().all(|code| code.entry().name != finding.code)) {
         note(&format!("warning: {}", finding.message));
-    }
-    if let Some(faults) = proxy_faults {
-        note(&format!("warning: {}", faults.text));
     }
     let (region, relay) = (own.region.unwrap_or_default(), own.relay.unwrap_or_default());
     Ok(Ok(Relay {

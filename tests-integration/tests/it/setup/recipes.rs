@@ -119,10 +119,12 @@ async fn each_part_that_nginx_lacks_is_named() -> anyhow::Result<()> {
     fra.shell.run(&format!("! HOME=$PWD {CAUSEWAY} login {invitation}"), 0, "reverse proxy must pass /tx3").await?;
     fra.block = whole;
 
-    for (header, code) in [("Host", 0), ("Upgrade", 1), ("Connection", 1), ("X-Forwarded-For", 1)] {
+    // An unchanged rerun fails only if clients do.
+    for (header, code) in [("Host", 0), ("Upgrade", 1), ("Connection", 1), ("X-Forwarded-For", 0)] {
         fra.serve_without(&[header]).await?;
         fra.shell.run(&rerun, code, &format!("does not send {header} for /derp")).await?;
     }
+    fra.shell.run(&format!("{rerun} --yes"), 0, "warning: the reverse proxy does not send X-Forwarded-For").await?;
     nyc.shell.run(&format!("cat {}/site.pem site.pem >both.pem", fra.shell.dir.path().display()), 0, "").await?;
     let join = format!("env SSL_CERT_FILE=both.pem causeway join {} --region nyc --dir node", word(&printed, "cwj1:")?);
     nyc.shell.run(&join, 1, "make that proxy send X-Forwarded-For").await?;
@@ -151,4 +153,44 @@ async fn a_failed_init_names_headscales_url_and_the_limit_of_lets_encrypt() -> a
     let sets = format!("--set advertise.ipv4={ip} --set tls.acme.directory=https://{ip}/acme");
     let init = format!("{CAUSEWAY} init relay.test --open --dir node --wait 1ms {sets}");
     shell.run(&init, 1, "open 80/tcp: Let's Encrypt limits a name to five").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_block_is_printed_for_the_site_of_headscales_embedded_relay() -> anyhow::Result<()> {
+    const HEADSCALE: &str = "location = /key { return 400; }\n";
+    const EMBEDDED: &str = "location = /bootstrap-dns { return 200; }\n";
+    const SETTING: &str = "`derp.server.enabled: false`";
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let Some(mut fra) = Proxied::new(network, "nginx").await? else { return Ok(()) };
+    let (ip, init) = (fra.ip, fra.init.clone());
+    for (url, is_on, code, part) in [
+        (format!("https://{ip}"), true, 1, "`derp.server.enabled: false` in hs.yaml"),
+        (format!("https://{ip}:8443"), true, 0, "embedded relay needs 3478/udp too"),
+        (format!("https://{ip}"), false, 0, "the node takes 3478/udp"),
+    ] {
+        let config = format!("server_url: {url}\nderp: {{server: {{enabled: {is_on}, stun_listen_addr: '0.0.0.0:3478'}}}}");
+        fs::write(fra.shell.dir.path().join("hs.yaml"), config)?;
+        let printed = fra.shell.run(&format!("HEADSCALE_CONFIG=hs.yaml {init} --dry-run"), code, part).await?;
+        ensure!(printed.contains("proxy_pass") == (code == 0), "{printed}");
+    }
+
+    // As in a container, only its answers show the relay.
+    fra.block += &format!("{HEADSCALE}{EMBEDDED}");
+    fra.serve_without(&[]).await?;
+    ensure!(!fra.shell.run(&init, 1, SETTING).await?.contains("proxy_pass"));
+    let other_name = format!("{CAUSEWAY} init relay.test --open --proxy nginx --set advertise.ipv4={ip} --dir node --dry-run");
+    fra.shell.run(&other_name, 0, "proxy_pass").await?;
+
+    fra.serve_without(&[EMBEDDED]).await?;
+    let (_node, printed) = fra.shell.start(&init, "foreground").await?;
+    ensure!(printed.contains(VERIFIED) && !printed.contains(SETTING), "{printed}");
+    fra.serve_without(&[]).await?;
+    for options in ["", "--yes"] {
+        fra.shell.run(&format!("{init} {options}"), 0, "warning: Headscale's embedded relay is on").await?;
+    }
+    let join = format!("{CAUSEWAY} join {} {ip} --region nyc --proxy nginx --dir second", word(&printed, "cwj1:")?);
+    fra.shell.run(&join, 1, SETTING).await.map(drop)
 }

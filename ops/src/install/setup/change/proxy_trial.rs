@@ -4,25 +4,17 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::wire::v1::RelayEndpoint;
 use tokio::time::{Instant, sleep};
 
 use crate::base::failure::Failure;
 use crate::base::output::News;
-use crate::install::config::{Config, key};
-use crate::install::setup::options::PublicPorts;
+use crate::install::config::Config;
 use crate::install::setup::proxy;
 use crate::observe::doctor;
 
 /// Waits until the proxy of `config` passes all that clients need.
 pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), Failure> {
-    let relay = RelayEndpoint {
-        host_name: config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(),
-        ipv4: config.get(key::ADVERTISE_IPV4).unwrap_or_default(),
-        ipv6: config.get(key::ADVERTISE_IPV6).unwrap_or_default(),
-        derp_port: PublicPorts::of(config).derp.into(),
-        ..RelayEndpoint::default()
-    };
+    let relay = proxy::entry(config);
     let client = doctor::client(None)?;
     let deadline = Instant::now() + wait;
     let mut news = News::default();

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use causeway_secret_file::atomic_file::{self, Mode};
-use causeway_secret_file::input;
 
 use crate::install::setup::installation::Installation;
 
@@ -19,8 +18,8 @@ impl Signal {
     pub(super) fn raise(installation: &Installation, file_name: &str) -> anyhow::Result<Self> {
         let path = installation.data_dir.join(file_name);
         let create = || {
-            atomic_file::replace(&path, b"", Mode::Exact(0o644))?;
-            let file = input::open(&path, input::SMALL)?;
+            // Not opened by its name, which the node could point elsewhere.
+            let file = atomic_file::replace_with(&path, Mode::Exact(0o644), |file| file.try_clone())?;
             file.lock().map(|()| file)
         };
         Ok(Self { _lock: create().with_context(|| path.display().to_string())?, path })
