@@ -61,7 +61,9 @@ impl Destination {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
             }
-            step(&Content::File(0), &followed(path), overwrite).map_err(|obstacle| obstacle.of_root(overwrite).refusal())?;
+            let path = resolve_descriptor(path);
+            step(&Content::File(0), &Target::Path(path.clone()), &path, overwrite)
+                .map_err(|obstacle| obstacle.of_root(overwrite).refusal())?;
         }
         Ok(destination)
     }
@@ -124,7 +126,7 @@ impl Destination {
             return Err(Failure::Failed(anyhow::anyhow!(one_line(&why))).into());
         }
         let target = match &self.to {
-            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(followed(path)),
+            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(resolve_descriptor(path)),
             Some(path) if path.is_file() => {
                 let why = format!("--to {} is a file, but the sender offers several entries: name a directory", shown(path));
                 return Err(Failure::Failed(anyhow::anyhow!(why)).into());
@@ -183,12 +185,11 @@ impl Destination {
     }
 }
 
-/// The file that `--to` means. A link that is dangling or another user's is not followed, and so is refused.
-fn followed(to: &Path) -> PathBuf {
-    match atomic_file::replaceable(to) {
-        Ok(real) if real.is_file() => real,
-        _ => to.to_owned(),
-    }
+/// The file behind a name such as `/dev/stdout`. These links are the system's, and must not be replaced as others are.
+fn resolve_descriptor(to: &Path) -> PathBuf {
+    let is_descriptor =
+        atomic_file::parent(to).canonicalize().is_ok_and(|dir| dir == Path::new("/dev") || dir.starts_with("/proc"));
+    if is_descriptor { to.canonicalize().unwrap_or_else(|_| to.to_owned()) } else { to.to_owned() }
 }
 
 fn taken_over() -> Failure {

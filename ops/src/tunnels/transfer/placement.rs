@@ -23,10 +23,11 @@ pub(super) fn place_all(plan: &Plan<'_>, progress: &Progress) -> Result<(), Obst
             continue;
         }
         let target = plan.target.of(staged);
-        let step = step(&entry.content, &target, plan.overwrite)?;
+        let step = step(&entry.content, plan.target, &target, plan.overwrite)?;
         place(entry, &step, &plan.data.join(staged), &target).map_err(|error| Cause::Unwritable(error).at(&target))?;
         if let Step::ReplaceLink(old) = &step {
-            progress.report(&[Notice::ReplacedLink { file: entry.path.clone(), to: old.display().to_string() }].into());
+            let file = if plan.target.is(&target) { target.display().to_string() } else { entry.path.clone() };
+            progress.report(&[Notice::ReplacedLink { file, to: old.display().to_string() }].into());
         }
         if matches!(step, Step::Merge(_)) {
             merged.insert(index);
@@ -42,7 +43,7 @@ fn place(entry: &Entry, step: &Step, staged: &Path, target: &Path) -> io::Result
             platform::make_writable(target, existing);
             return Ok(());
         }
-        (Step::ReplaceFile(_), Content::Directory) => fs::remove_file(target)?,
+        (Step::ReplaceFile(_) | Step::ReplaceLink(_), Content::Directory) => fs::remove_file(target)?,
         // A private file stays private if the sender has no mode for it.
         (Step::ReplaceFile(existing), Content::File(_)) if entry.mode.is_none() => {
             fs::set_permissions(staged, existing.permissions())?;

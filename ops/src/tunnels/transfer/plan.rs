@@ -32,6 +32,11 @@ impl Target {
             Self::Directory(dir) => dir.join(staged),
         }
     }
+
+    /// Whether `--to` names `path` itself.
+    pub(super) fn is(&self, path: &Path) -> bool {
+        matches!(self, Self::Path(named) if named == path)
+    }
 }
 
 pub(super) enum Step {
@@ -39,14 +44,14 @@ pub(super) enum Step {
     /// The entries of a directory are placed one by one in this existing one.
     Merge(Metadata),
     ReplaceFile(Metadata),
-    /// A link replaces a link that has this other target.
+    /// The entry replaces a link that has this target.
     ReplaceLink(PathBuf),
     /// The same link is there already.
     Keep,
 }
 
-/// How `content` gets to `path`, given what is there now.
-pub(super) fn step(content: &Content, path: &Path, overwrite: bool) -> Result<Step, Obstacle> {
+/// How `content` gets to `path` in `target`, given what is there now.
+pub(super) fn step(content: &Content, target: &Target, path: &Path, overwrite: bool) -> Result<Step, Obstacle> {
     let found = match path.symlink_metadata() {
         Ok(found) => found,
         // The check of the directory reports the second.
@@ -59,6 +64,7 @@ pub(super) fn step(content: &Content, path: &Path, overwrite: bool) -> Result<St
     let step = match (content, path.read_link()) {
         (Content::Link(new), Ok(old)) if old.as_os_str() == new.as_str() => Ok(Step::Keep),
         (Content::Link(_), Ok(old)) => Ok(Step::ReplaceLink(old)),
+        (_, Ok(old)) if target.is(path) => Ok(Step::ReplaceLink(old)),
         (_, Ok(old)) => Err(Cause::Link(old)),
         (Content::Directory, _) if found.is_dir() => Ok(Step::Merge(found.clone())),
         _ if found.is_dir() => Err(Cause::Directory),
@@ -103,7 +109,7 @@ impl Plan<'_> {
             let Some(&other_mount) = merged.get(&parent) else { continue };
             let path = self.target.of(staged);
             let dir = atomic_file::parent(&path);
-            match step(&entry.content, &path, self.overwrite) {
+            match step(&entry.content, self.target, &path, self.overwrite) {
                 Ok(Step::Keep) => {}
                 Ok(Step::Merge(_)) => {
                     let is_first = other_mount.is_none() && !access::is_same_mount(&path, self.data);

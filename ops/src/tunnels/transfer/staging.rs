@@ -373,7 +373,7 @@ impl Staging {
 /// Comes before anything is created, because the staging directory may be inside a root.
 fn check_roots(manifest: &Manifest, target: &Target, overwrite: bool) -> Result<(), Failure> {
     for root in manifest.roots() {
-        if let Err(obstacle) = step(&root.content, &target.of(Path::new(&root_name(&root.path))), overwrite) {
+        if let Err(obstacle) = step(&root.content, target, &target.of(Path::new(&root_name(&root.path))), overwrite) {
             let obstacle = obstacle.of_root(overwrite);
             let is_only = manifest.roots().count() == 1;
             return Err(if is_only { obstacle.refusal_of_root(root.content == Content::Directory) } else { obstacle.refusal() });

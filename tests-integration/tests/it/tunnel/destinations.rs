@@ -188,13 +188,23 @@ async fn the_printed_options_lead_into_a_nested_mount_and_to_where_a_link_points
         case.run(check).await?;
     }
 
-    let mut case =
-        site.case("data/a", "touch real; ln -s real own; ln -s real foreign; chown -h 1 foreign; ln -s no dangling").await?;
-    for link in ["foreign", "dangling"] {
-        failed_with(&finished(case.receive(&format!("--to {link} --overwrite"))?).await?, "symbolic link")?;
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_that_to_names_is_replaced_and_its_target_stays() -> anyhow::Result<()> {
+    let Some(site) = Site::start().await? else { return Ok(()) };
+    for (sent, link) in [
+        ("data/a", "ln -s real latest"),
+        ("data/a", "ln -s real latest; chown -h 1 latest"),
+        ("data/a", "ln -s nowhere latest"),
+        ("data", "ln -s real latest"),
+    ] {
+        let mut case = site.case(sent, &format!("echo old >real; {link}")).await?;
+        failed_with(&finished(case.receive("--to latest")?).await?, "add --overwrite")?;
+        case.completes("--to latest --overwrite", "replaced the symbolic link latest").await?;
+        case.run(&format!("test ! -L latest; diff -r ../{sent} latest; grep -x old real; test ! -e nowhere")).await?;
     }
-    case.completes("--to own --overwrite", "real received").await?;
-    case.run("test -L own; cmp ../data/a real").await?;
     site.finish().await
 }
 
