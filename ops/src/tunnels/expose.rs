@@ -121,12 +121,14 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
     };
     if let Some(name) = &args.add_guest {
         // Without an answer, the address names the remembered relays.
-        drop(timeout(REFRESH_TIMEOUT, check(&login.fleet.invitation, &login.relays)).await);
+        let checked = timeout(REFRESH_TIMEOUT, check(&login.fleet.invitation, &login.relays)).await;
+        let has_yielded = matches!(checked, Ok(Err(failure)) if login.yield_to_default(&failure));
         let secret = guests.add(name, args.expires)?;
         let mut flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
+        // Only running the service at another fleet moves it.
         match &args.fleet {
-            // Only running the service there moves it.
             Some(fleet) => flag = format!("{flag} --fleet {}", quote::shell(fleet)),
+            None if has_yielded => {}
             None => login.remember(),
         }
         note(&format!(
@@ -157,8 +159,10 @@ async fn register(peer: Peer, login: &mut ServiceLogin<'_>, file: &Path, replace
         let (options, relay) = login.registration()?;
         let protocols = [SESSION_ALPN, SIDE_ALPN].map(str::to_owned).into();
         let registering = Target::register_unique(peer.clone().with_options(options), protocols, &relay, file, replace, true);
-        if let Some(target) = login.until_renewed(registering).await? {
-            return Ok(target);
+        match login.until_renewed(registering).await {
+            Ok(Some(target)) => return Ok(target),
+            Err(failure) if !login.yield_to_default(&failure) => return Err(failure),
+            Ok(None) | Err(_) => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The fleet of an exposed service. The service stays there across restarts, and follows new logins to it.
+//! The fleet of an exposed service. The service stays there across restarts until it is rejected, and follows new logins to it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::expiry::Reported;
 use super::fleets::{Fleet, Fleets, key_of, not_logged_in, read_stored};
 use super::invitation::invited;
 use super::relays::remembered;
-use super::target::lock_file;
+use super::target::{is_rejection, lock_file};
 use crate::base::failure::Failure;
 use crate::base::files::write_private;
 use crate::base::output::{News, note};
@@ -37,6 +37,8 @@ pub(super) struct ServiceLogin<'a> {
     /// Holds [`LastUsed`].
     file: PathBuf,
     has_other_fleets: bool,
+    /// `--fleet` has named the fleet.
+    is_typed: bool,
     expiry: Reported,
     problem: News,
 }
@@ -62,6 +64,7 @@ impl<'a> ServiceLogin<'a> {
             settings,
             file,
             has_other_fleets: fleets.all().len() > 1,
+            is_typed: typed.is_some(),
             expiry: Reported::default(),
             problem: News::default(),
         })
@@ -76,6 +79,27 @@ impl<'a> ServiceLogin<'a> {
         {
             note(&format!("warning: {}: {error}; pass --fleet to keep this service with its fleet", self.file.display()));
         }
+    }
+
+    /// Moves to the default fleet if `failure` is a rejection by one that was only remembered. Returns whether it has moved.
+    pub(super) fn yield_to_default(&mut self, failure: &Failure) -> bool {
+        if self.is_typed || !is_rejection(failure) {
+            return false;
+        }
+        let fleets = Fleets::load(self.settings).unwrap_or_default();
+        let Some(default) = fleets.all().first().filter(|default| default.name != self.fleet.name) else { return false };
+        note(&format!(
+            "warning: the fleet {} rejects the invitation that this service used, so it now uses the fleet {}; its guests need new \
+             addresses",
+            self.fleet.name, default.name
+        ));
+        self.adopt(default);
+        true
+    }
+
+    fn adopt(&mut self, fleet: &Fleet) {
+        self.fleet = fleet.clone();
+        self.relays = remembered(&fleet.invitation, Vec::new(), self.settings);
     }
 
     /// How and where to register.
@@ -115,8 +139,7 @@ impl<'a> ServiceLogin<'a> {
         if *fleet == self.fleet {
             return false;
         }
-        self.fleet = fleet.clone();
-        self.relays = remembered(&fleet.invitation, Vec::new(), self.settings);
+        self.adopt(fleet);
         true
     }
 }

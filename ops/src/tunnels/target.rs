@@ -55,6 +55,15 @@ pub(crate) fn configured_trust(flag: Option<&Path>, settings: &Settings) -> Resu
     trust.map_err(|error| Failure::Usage(format!("{origin}: {error}")))
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Rejected(String);
+
+/// Whether a relay has rejected the credential, as revoked, expired or unknown.
+pub(super) fn is_rejection(failure: &Failure) -> bool {
+    matches!(failure, Failure::Failed(error) if error.is::<Rejected>())
+}
+
 /// With the exit code that says what to do.
 pub(crate) fn failed(error: &ConnectError) -> Failure {
     let text = with_causes(error);
@@ -63,7 +72,8 @@ pub(crate) fn failed(error: &ConnectError) -> Failure {
         ConnectError::NoService => Failure::NotFound(text),
         ConnectError::WrongPeer(_) | ConnectError::Settings(_) => Failure::Failed(anyhow::anyhow!(text)),
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REJECTED, .. } => {
-            Failure::Failed(anyhow::anyhow!("{text}: ask the relay's operator for a new one, or to extend an expired invitation"))
+            let text = format!("{text}: ask the relay's operator for a new one, or to extend an expired invitation");
+            Failure::Failed(Rejected(text).into())
         }
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REQUIRED, .. } => {
             Failure::Usage(format!("{text}: ask the relay's operator for one, and run `causeway login`"))
