@@ -10,26 +10,54 @@ use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use zeroize::Zeroizing;
 
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::base::{prompt, text};
+
+/// A shorter passphrase gets a warning.
+const SHORT_LEN: usize = 8;
 
 /// The first line of `file`, or else what the operator types.
 pub(super) fn read(file: Option<&Path>) -> Result<SecretString, Failure> {
-    let Some(file) = file else { return ask("Passphrase of the backup: ") };
-    let wrong = |why: &str| Failure::Usage(format!("--passphrase-file {}: {why}", file.display()));
-    let text = Zeroizing::new(text::read(file).map_err(|error| wrong(&error.to_string()))?);
-    match text.lines().next() {
-        None | Some("") => Err(wrong("expected the passphrase on the first line")),
-        Some(line) => Ok(line.into()),
-    }
+    file.map_or_else(|| ask("Passphrase of the backup: "), |file| Ok(read_file(file)?.0))
 }
 
-/// As [`read`], but asks twice.
+/// As [`read`], but asks twice, and warns about what is probably not the intended passphrase.
 pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
-    let passphrase = read(file)?;
-    if file.is_none() && ask("Repeat it: ")?.expose_secret() != passphrase.expose_secret() {
-        return Err(Failure::Usage("the passphrases differ, so no backup was written".to_owned()));
+    let passphrase = if let Some(file) = file {
+        let (passphrase, has_more) = read_file(file)?;
+        if has_more {
+            note(&format!(
+                "warning: --passphrase-file {}: the passphrase is the first line, even if that is a comment, and the other lines \
+                 are ignored. If that is not what you meant, delete this backup and take a new one",
+                file.display()
+            ));
+        }
+        passphrase
+    } else {
+        let passphrase = read(None)?;
+        if ask("Repeat it: ")?.expose_secret() != passphrase.expose_secret() {
+            return Err(Failure::Usage("the passphrases differ, so no backup was written".to_owned()));
+        }
+        passphrase
+    };
+    if passphrase.expose_secret().trim().chars().count() < SHORT_LEN {
+        note(&format!(
+            "warning: the passphrase has fewer than {SHORT_LEN} characters, so anyone who gets this backup can guess it and read the \
+             mesh key: use a longer one"
+        ));
     }
     Ok(passphrase)
+}
+
+/// The first line, and whether any other has text.
+fn read_file(file: &Path) -> Result<(SecretString, bool), Failure> {
+    let wrong = |why: &str| Failure::Usage(format!("--passphrase-file {}: {why}", file.display()));
+    let text = Zeroizing::new(text::read(file).map_err(|error| wrong(&error.to_string()))?);
+    let mut lines = text.lines();
+    match lines.next() {
+        None | Some("") => Err(wrong("expected the passphrase on the first line")),
+        Some(line) => Ok((line.into(), lines.any(|line| !line.trim().is_empty()))),
+    }
 }
 
 fn ask(question: &str) -> Result<SecretString, Failure> {

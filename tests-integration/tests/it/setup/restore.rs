@@ -32,6 +32,11 @@ async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() 
     // In the middle of a key rotation.
     old.run("echo '# mine' >>node/causewayd.toml; causeway mesh-key new node/mesh.key.next; causeway node reload", 0, "").await?;
     old.run("causeway cluster backup backup --with-key", 2, "--passphrase-file").await?;
+    let doubtful = "printf '# note\\nsecret\\n' >noted; causeway cluster backup noted.backup --with-key --passphrase-file noted";
+    ensure!(old.run(doubtful, 0, "the other lines are ignored").await?.contains("fewer than 8 characters"));
+    let opened =
+        old.run("causeway init --restore noted.backup --passphrase-file noted --dir other.d", 1, "still answers").await?;
+    ensure!(!opened.contains("warning"), "{opened}");
     old.run(&format!("{BACKUP}; grep -f node/mesh.key backup"), 1, "not included").await?;
     old.run(&format!("causeway mesh-key new other; {BACKUP} --mesh-key-file other"), 1, "no backup was written").await?;
     new.run(&copy_backup(&old), 0, "").await?;
