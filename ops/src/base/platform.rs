@@ -52,10 +52,10 @@ mod unix {
         }
     }
 
-    /// Gives a file to the owner of its directory.
-    pub(crate) fn inherit_owner(path: &Path) -> io::Result<()> {
-        let dir = path.parent().unwrap_or(path).metadata()?;
-        std::os::unix::fs::chown(path, Some(dir.uid()), Some(dir.gid()))
+    /// Gives an open file to the owner of `dir`. That user could replace a path with a link to any other file.
+    pub(crate) fn inherit_owner(file: &File, dir: &Path) -> io::Result<()> {
+        let dir = dir.metadata()?;
+        std::os::unix::fs::fchown(file, Some(dir.uid()), Some(dir.gid()))
     }
 
     /// What differs after any change of a file, even if its modification time was put back.
@@ -100,7 +100,7 @@ mod windows {
 
     pub(crate) const fn make_writable(_: &Path, _: &Metadata) {}
 
-    pub(crate) const fn inherit_owner(_: &Path) -> io::Result<()> {
+    pub(crate) const fn inherit_owner(_: &File, _: &Path) -> io::Result<()> {
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! The files that a node should have. Applying a plan is safe to interrupt and rerun.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 
 use super::daemon;
@@ -111,8 +113,11 @@ impl Plan {
         match self.writing {
             Writing::Replace | Writing::Update => write_atomically(path, text, mode),
             Writing::UpdateAsOwner => {
-                write_atomically(path, text, mode)?;
-                inherit_owner(path).with_context(|| path.display().to_string())
+                let written = atomic_file::replace_with(path, Mode::Masked(mode), |file| {
+                    inherit_owner(file, atomic_file::parent(path))?;
+                    file.write_all(text.as_bytes())
+                });
+                written.with_context(|| format!("failed to write {}", path.display()))
             }
             Writing::CreateOnly => write_new(path, text, mode),
         }

@@ -26,7 +26,8 @@ const IDENTIFY: &str = r#"
 systemctl --quiet is-enabled causeway 2>/dev/null || [ -d /run/causeway ] ||
     { echo "no service runs a node there: upgrade containers and foreground nodes with causeway rollout" >&2; exit 1; }
 uname -m
-/usr/bin/causeway node get -o json 2>/dev/null || cat /var/lib/causeway/identity/name
+/usr/bin/causeway node get -o json 2>/dev/null ||
+    dd if=/var/lib/causeway/identity/name iflag=nofollow,nonblock count=1 status=none
 "#;
 /// Prints the machine's architecture if its node should run, but does not. A service that was stopped on purpose stays so.
 const IS_DOWN: &str = r#"

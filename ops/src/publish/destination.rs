@@ -109,11 +109,12 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
     }
     let new = for_headscale(&serde_json::to_value(map).context("failed to encode the DERP map")?);
     if new != old && !dry_run {
-        // A symbolic link stays, and its target is replaced.
-        let target = file.canonicalize().unwrap_or_else(|_| file.to_owned());
         // Another user reads the file.
-        let written = atomic_file::replace(&target, new.as_bytes(), Mode::Exact(0o644));
-        written.map_err(|error| unusable(&format_args!("{error}: its directory must exist and be writable")))?;
+        let written = atomic_file::replace(file, new.as_bytes(), Mode::Exact(0o644));
+        written.map_err(|error| match error.kind() {
+            ErrorKind::InvalidInput => unusable(&format_args!("{error}: remove it, or name the file itself")),
+            _ => unusable(&format_args!("{error}: its directory must exist and be writable")),
+        })?;
     }
     Ok(Published::new(&file.to_string_lossy(), &old, &new, map, dry_run))
 }

@@ -12,6 +12,7 @@ mod purge;
 mod recipes;
 mod replaced;
 mod restore;
+mod root;
 mod ssh;
 mod stored;
 

@@ -15,12 +15,16 @@ use crate::install::paths::{CONFIG, DATA, PROGRAM};
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../../systemd/causeway.service");
 /// What a package installs besides its unit, and where it goes without a package.
-const SYSTEM_FILES: [(&str, &str); 3] = [
+const SYSTEM_FILES: [(&str, &str); 4] = [
+    ("/etc/systemd/system/causeway-ownership.service", include_str!("../../../systemd/causeway-ownership.service")),
     (OWN_ACCOUNT, include_str!("../../../systemd/causeway.sysusers")),
     ("/etc/modules-load.d/causeway.conf", include_str!("../../../systemd/causeway.modules")),
     ("/etc/sysctl.d/50-causeway.conf", include_str!("../../../systemd/causeway.sysctl")),
 ];
 const TUNE: &str = include_str!("../../../systemd/tune");
+const WRITABLE_PATHS: &str = include_str!("../../../systemd/writable-paths");
+/// What that script may write.
+const WRITABLE_PATHS_DROP_IN: &str = "/etc/systemd/system/causeway.service.d/writable-paths.conf";
 /// Where a package has its unit.
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/causeway.service";
 const OWN_UNIT: &str = "/etc/systemd/system/causeway.service";
@@ -102,6 +106,7 @@ impl Service {
                 succeed("systemd-sysusers", &[OWN_ACCOUNT]).await?;
                 succeed("systemctl", &["daemon-reload"]).await?;
             }
+            succeed("sh", &["-c", WRITABLE_PATHS]).await?;
             succeed("systemctl", &["enable", "--quiet", NAME]).await?;
             return succeed("systemctl", &["restart", NAME]).await;
         }
@@ -145,6 +150,7 @@ impl Service {
         if self == Self::Systemd && Path::new(OWN_UNIT).exists() {
             succeed("systemctl", &["disable", "--quiet", NAME]).await?;
             remove_file(Path::new(OWN_UNIT))?;
+            remove_file(Path::new(WRITABLE_PATHS_DROP_IN))?;
             SYSTEM_FILES.iter().try_for_each(|(path, _)| remove_file(Path::new(path)))?;
             succeed("systemctl", &["daemon-reload"]).await?;
             succeed("userdel", &[NAME]).await?;

@@ -18,6 +18,11 @@ install)
         echo "this machine boots without a release: set the variable \`release\`" >&2
         exit 1
     fi
+    # The node's account owns these once it has started.
+    if [ ! -O /etc/causeway ] || [ ! -O /etc/causeway/install ]; then
+        echo "a node has run on this machine, but $config is missing: restore it, or increment the machine's \`generation\`" >&2
+        exit 1
+    fi
     # Published first-boot data never changes, so this is how its apt learns to wait for the lock.
     APT_CONFIG=$(mktemp)
     export APT_CONFIG

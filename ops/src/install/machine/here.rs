@@ -65,6 +65,10 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     } else {
         ensure!(Path::new(BIRTH).exists(), "there is no node on this machine");
     }
+    if is_enrolled() {
+        // The node cannot write that directory.
+        plan.remove(NONCE);
+    }
     let mut current_key = input::read_string(key_file).ok();
     if let Some(key) = &wanted.mesh_key {
         plan.write_mesh_key(key_file, key);

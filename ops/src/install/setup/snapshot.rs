@@ -1,9 +1,11 @@
 //! Puts an installation back as it was, when `init` or `join` fails.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
+use rustix::process::geteuid;
 
 use super::advice;
 use super::installation::Installation;
@@ -28,6 +30,17 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     paths.filter(|path| !path.ends_with(COPY) && !path.ends_with(ACME)).collect()
 }
 
+/// The node owns its data directory, and with a link there could make root move or create files anywhere. It must be stopped.
+fn check_no_foreign_link(path: &Path) -> anyhow::Result<()> {
+    let is_foreign = |link: fs::Metadata| link.is_symlink() && ![0, geteuid().as_raw()].contains(&link.uid());
+    ensure!(
+        !path.symlink_metadata().is_ok_and(is_foreign),
+        "{} is another user's symbolic link, which a node never creates: check whether the node is compromised, and remove the link",
+        path.display()
+    );
+    Ok(())
+}
+
 impl Snapshot {
     /// Stops the node first.
     pub(crate) async fn take(installation: &mut Installation) -> anyhow::Result<Self> {
@@ -43,6 +56,8 @@ impl Snapshot {
     }
 
     async fn copy_from(&self, data_dir: &Path) -> anyhow::Result<()> {
+        // A node that rejoins gets a file there.
+        check_no_foreign_link(&data_dir.join("identity"))?;
         remove_dir(&self.copy)?;
         for entry in entries(data_dir) {
             make_private_dir(&self.copy)?;
@@ -76,6 +91,7 @@ impl Snapshot {
 
     async fn restore(&self, installation: &mut Installation) -> anyhow::Result<()> {
         installation.stop().await?;
+        check_no_foreign_link(&self.copy)?;
         for entry in entries(&installation.data_dir) {
             if entry.is_dir() && !entry.is_symlink() { remove_dir(&entry)? } else { remove_file(&entry)? }
         }

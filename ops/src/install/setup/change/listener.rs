@@ -161,6 +161,8 @@ async fn is_hidden_from_service(file: &Path) -> bool {
     if HIDDEN_DIRS.iter().any(|dir| file.starts_with(dir)) {
         return true;
     }
-    let test = Command::new("runuser").args(["-u", "causeway", "--", "test", "!", "-r"]).arg(file).output().await;
+    // With another primary group, the node cannot use /proc to reach this process's files, which are outside its sandbox.
+    let account = ["--reuid=causeway", "--regid=65534", "--init-groups"];
+    let test = Command::new("setpriv").args(account).args(["test", "!", "-r"]).arg(file).output().await;
     test.is_ok_and(|output| output.status.success())
 }

@@ -1,0 +1,54 @@
+//! Root trusts nothing that a service can write. `ops/package/tests/booted` tries the units with systemd.
+
+use super::*;
+
+const UNIT: &str = include_str!("../../../../ops/systemd/causeway.service");
+const WRITABLE_PATHS: &str = include_str!("../../../../ops/systemd/writable-paths");
+const NODE: &str = "region.id = 901\nregion.code = 'a'\nadvertise.host_name = 'a.example'";
+const MAP: &str = r#"{"Regions":{"901":{"RegionID":901,"RegionCode":"a","RegionName":"A",
+    "Nodes":[{"Name":"a","RegionID":901,"HostName":"a.example","IPv4":"192.0.2.1"}]}}}"#;
+
+#[test]
+fn the_nodes_unit_runs_nothing_as_root_and_cannot_write_its_configuration() {
+    for (setting, value) in UNIT.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('=')) {
+        let prefix = value.split('/').next().unwrap_or_default();
+        assert!(!(setting.starts_with("Exec") && prefix.contains(['+', '!'])), "{setting}={value}");
+        assert!(!["ConfigurationDirectory", "ReadWritePaths"].contains(&setting), "{setting}={value}");
+    }
+    assert!(UNIT.contains("\nProtectSystem=strict\n"));
+}
+
+#[tokio::test]
+async fn only_the_directories_that_the_configuration_needs_stay_writable() -> anyhow::Result<()> {
+    let shell = Shell::on_loopback()?;
+    let root = shell.dir.path().canonicalize()?.display().to_string();
+    let script = WRITABLE_PATHS.replace("/etc/", &format!("{root}/etc/")).replace("/run/", "./run/").replace("/usr/bin/", "");
+    write_program(&shell.dir.path().join("writable-paths"), &script)?;
+    shell.run("mkdir -p etc/causeway; ln -s ../.. etc/causeway/link", 0, "").await?;
+    for (data_dir, is_exempt) in [("etc/causeway/data", true), ("etc/causeway/link", false), ("data", false)] {
+        let config = format!("name = 'a'\nstandalone = true\ndata_dir = '{root}/{data_dir}'\ntls.self_signed = true\n{NODE}");
+        fs::write(shell.dir.path().join("etc/causeway/causewayd.toml"), config)?;
+        let expected = if is_exempt { format!("ReadWritePaths=\"-{root}/{data_dir}\"\n") } else { String::new() };
+        assert_eq!(shell.run("writable-paths; grep -rhs ^Read etc/systemd || true", 0, "").await?, expected);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_follows_no_link_of_another_user() -> anyhow::Result<()> {
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let (shell, ip) = Shell::on(network)?;
+    fs::write(shell.dir.path().join("map.json"), MAP)?;
+    shell.run("mkdir other; touch other/file; ln -s other/file map.yaml; chown -h 1 map.yaml", 0, "").await?;
+    shell.run("causeway derpmap sync --from map.json --headscale map.yaml", 2, "another user's symbolic link").await?;
+
+    // The link appears while the node runs, and the interruption then undoes the installation.
+    let (mut init, _) = shell.start(&format!("causeway init {ip} --open --proxy nginx --dir node"), "waiting").await?;
+    let pid = init.id().context("it has exited")?;
+    shell.run(&format!("cd node/data; ln -s ../../other before-setup; chown -h 1 before-setup; kill {pid}"), 0, "").await?;
+    init.wait().await?;
+    shell.run("test -f other/file -a ! -s other/file; cat log", 0, "another user's symbolic link").await.map(drop)
+}
