@@ -37,6 +37,8 @@ const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `--add-guest` waits for the current relays.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if a rejection would change the fleet. It counts only once it has lasted, because a node may lag.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `causeway expose`.
 #[derive(Debug, Args)]
@@ -121,14 +123,15 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
     };
     if let Some(name) = &args.add_guest {
         // Without an answer, the address names the remembered relays.
-        let checked = timeout(REFRESH_TIMEOUT, check(&login.fleet.invitation, &login.relays)).await;
-        let has_yielded = matches!(checked, Ok(Err(failure)) if login.yield_to_default(&failure));
+        let wait = if login.may_yield() { REJECTION_TIMEOUT } else { REFRESH_TIMEOUT };
+        if let Ok(Err(failure)) = timeout(wait, check(&login.fleet.invitation, &login.relays)).await {
+            login.yield_to_default(&failure);
+        }
         let secret = guests.add(name, args.expires)?;
         let mut flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
-        // Only running the service at another fleet moves it.
         match &args.fleet {
+            // Only running the service there moves it.
             Some(fleet) => flag = format!("{flag} --fleet {}", quote::shell(fleet)),
-            None if has_yielded => {}
             None => login.remember(),
         }
         note(&format!(

@@ -81,6 +81,11 @@ impl<'a> ServiceLogin<'a> {
         }
     }
 
+    /// Whether a rejection could move the service to another fleet.
+    pub(super) const fn may_yield(&self) -> bool {
+        self.has_other_fleets && !self.is_typed
+    }
+
     /// Moves to the default fleet if `failure` is a rejection by one that was only remembered. Returns whether it has moved.
     pub(super) fn yield_to_default(&mut self, failure: &Failure) -> bool {
         if self.is_typed || !is_rejection(failure) {

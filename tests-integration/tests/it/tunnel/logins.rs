@@ -79,13 +79,13 @@ async fn a_second_fleet_keeps_the_first_invitation_and_its_services() -> anyhow:
     // A rejected service moves to the default fleet, unless --fleet holds it.
     clusters[1].causeway_json("a-1", &["tunnel", "revoke", "user"]).await?;
     failed_with(&user.run(&["expose", &service.address, "--fleet", second], b"").await?, "ask the relay's operator")?;
-    uses(first, &["expose", &service.address, "--add-guest=joe"]).await?;
     let records = std::fs::read_dir(config.join("services"))?.flatten().map(|entry| entry.path());
     let records = records.filter(|file| file.extension().is_some_and(|extension| extension == "fleet"));
-    let records: Vec<_> = records.map(|file| (std::fs::read(&file), file)).collect();
-    uses(first, &expose).await?;
-    for (content, file) in records {
-        std::fs::write(file, content?)?;
+    let records = records.map(|file| Ok((std::fs::read(&file)?, file))).collect::<anyhow::Result<Vec<_>>>()?;
+    for arguments in [&expose[..], &["expose", &service.address, "--add-guest=joe"]] {
+        uses(first, arguments).await?;
+        // Back to the second fleet.
+        records.iter().try_for_each(|(content, file)| std::fs::write(file, content))?;
     }
     ensure!(fleets(&user, &format!("--forget={second}")).await? == [first]);
     announces(&mut user.spawn(&expose)?, "warning: the invitation that this service used is gone").await?;
