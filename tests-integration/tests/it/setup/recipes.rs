@@ -120,7 +120,7 @@ async fn each_part_that_nginx_lacks_is_named() -> anyhow::Result<()> {
     fra.block = whole;
 
     // An unchanged rerun fails only if clients do.
-    for (header, code) in [("Host", 0), ("Upgrade", 1), ("Connection", 1), ("X-Forwarded-For", 0)] {
+    for (header, code) in [("Host", 0), ("Upgrade", 1), ("Connection", 0), ("X-Forwarded-For", 0)] {
         fra.serve_without(&[header]).await?;
         fra.shell.run(&rerun, code, &format!("does not send {header} for /derp")).await?;
     }

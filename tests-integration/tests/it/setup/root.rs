@@ -5,8 +5,6 @@ use super::*;
 const UNIT: &str = include_str!("../../../../ops/systemd/causeway.service");
 const WRITABLE_PATHS: &str = include_str!("../../../../ops/systemd/writable-paths");
 const NODE: &str = "region.id = 901\nregion.code = 'a'\nadvertise.host_name = 'a.example'";
-const MAP: &str = r#"{"Regions":{"901":{"RegionID":901,"RegionCode":"a","RegionName":"A",
-    "Nodes":[{"Name":"a","RegionID":901,"HostName":"a.example","IPv4":"192.0.2.1"}]}}}"#;
 
 #[test]
 fn the_nodes_unit_runs_nothing_as_root_and_cannot_write_its_configuration() {
@@ -41,12 +39,11 @@ async fn root_follows_no_link_of_another_user() -> anyhow::Result<()> {
     }
     let network = &mut Network::new(1)?;
     let (shell, ip) = Shell::on(network)?;
-    fs::write(shell.dir.path().join("map.json"), MAP)?;
-    shell.run("mkdir other; touch other/file; ln -s other/file map.yaml; chown -h 1 map.yaml", 0, "").await?;
-    shell.run("causeway derpmap sync --from map.json --headscale map.yaml", 2, "another user's symbolic link").await?;
-
-    // The link appears while the node runs, and the interruption then undoes the installation.
     let (mut init, _) = shell.start(&format!("causeway init {ip} --open --proxy nginx --dir node"), "waiting").await?;
+    shell.run("mkdir other; touch other/file; ln -s other/file map.yaml; chown -h 1 map.yaml", 0, "").await?;
+    shell.until("causeway derpmap sync --no-verify --headscale map.yaml", 2, "another user's symbolic link").await?;
+
+    // The interruption undoes the installation, from a copy that the node could have replaced.
     let pid = init.id().context("it has exited")?;
     shell.run(&format!("cd node/data; ln -s ../../other before-setup; chown -h 1 before-setup; kill {pid}"), 0, "").await?;
     init.wait().await?;
