@@ -33,6 +33,7 @@ use super::check::{apply_overrides, check};
 use super::init::Admission;
 use super::installation::{Installation, with_origin};
 use super::options::Options;
+use super::proxy::is_proxied;
 use super::verify::{Relay, Run, await_fleet, verify_expecting};
 use super::{advice, embedded_relay};
 use crate::base::failure::Failure;
@@ -201,7 +202,7 @@ impl<'a> Change<'a> {
             // The file may have an edit that the running node has not applied.
             check(&self.new.to_string(), false)?;
             unless_stopped(stop, self.await_turn(installation)).await?;
-            if listener::is_proxied(&self.new) && !listener::is_proxied(&self.old) {
+            if is_proxied(&self.new) && !is_proxied(&self.old) {
                 self.proxy_trial = Some(Signal::raise(installation, reverse_proxy::LOCK_FILE)?);
             }
             let moves = |name: &&str| !self.new.has_same_value(&self.old, name);

@@ -14,9 +14,8 @@ use rustls::server::ParsedCertificate;
 use rustls_pki_types::ServerName;
 use url::Url;
 
-use super::change::listener::is_proxied;
 use super::options::{PublicPorts, STUN_PORT};
-use super::proxy;
+use super::proxy::{self, is_proxied};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};

@@ -76,6 +76,12 @@ pub(super) async fn faults_at(client: &ClientBuilder, endpoint: &Endpoint) -> Op
     Some(Faults { text, are_fatal })
 }
 
+pub(super) fn is_proxied(config: &Config) -> bool {
+    config.get(key::DERP_PLAIN_HTTP_LISTEN).is_some()
+        && config.contains(key::HTTP_TRUSTED_PROXIES.name)
+        && config.contains(key::ADVERTISE_DERP_PORT.name)
+}
+
 /// What clients dial, if `config` is that of a node behind a proxy.
 pub(super) fn entry(config: &Config) -> RelayEndpoint {
     RelayEndpoint {

@@ -17,15 +17,10 @@ use crate::install::config::{Config, key};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::{ANY, Certificate, Options, PublicPorts, claim_port, no_acme_port, use_acme};
 use crate::install::setup::ports::Ports;
+use crate::install::setup::proxy::is_proxied;
 
 /// The unit hides these directories from the service.
 const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
-
-pub(crate) fn is_proxied(config: &Config) -> bool {
-    config.get(key::DERP_PLAIN_HTTP_LISTEN).is_some()
-        && config.contains(key::HTTP_TRUSTED_PROXIES.name)
-        && config.contains(key::ADVERTISE_DERP_PORT.name)
-}
 
 fn source(config: &Config) -> Certificate {
     match (config.get(key::TLS_CERT_FILE), config.get(key::TLS_KEY_FILE)) {

@@ -7,12 +7,12 @@ use causeway_rpc::wire::v1::NodeStatus;
 use futures::future::join_all;
 use rustls_pki_types::CertificateDer;
 
-use super::listener::is_proxied;
 use crate::install::config::{Config, key};
 use crate::install::setup::addresses::published;
 use crate::install::setup::hairpin;
 use crate::install::setup::options::PublicPorts;
 use crate::install::setup::ports::{Ports, listened_on_by};
+use crate::install::setup::proxy::is_proxied;
 use crate::observe::doctor;
 
 /// How many of a name's addresses are tried.

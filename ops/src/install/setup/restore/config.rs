@@ -5,11 +5,11 @@ use anyhow::Context;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
-use crate::install::setup::change::listener::is_proxied;
 use crate::install::setup::change::reach::Reach;
 use crate::install::setup::change::with_arguments;
 use crate::install::setup::check::apply_overrides;
 use crate::install::setup::options::{Certificate, Options, PublicPorts, set_host};
+use crate::install::setup::proxy::is_proxied;
 use crate::install::setup::{addresses, hairpin, region_id, regions};
 use crate::operate::backup::unsealed::Server;
 

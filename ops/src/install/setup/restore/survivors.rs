@@ -17,8 +17,8 @@ use crate::base::output::one_line;
 use crate::base::quote;
 use crate::client::connection::SERVER_NAME;
 use crate::install::config::{Config, key};
-use crate::install::setup::change::listener::is_proxied;
 use crate::install::setup::hairpin::bind_addresses;
+use crate::install::setup::proxy::is_proxied;
 use crate::operate::backup::unsealed::{Server, Unsealed};
 
 /// A node redials a lost member at least every 2 s.
