@@ -16,7 +16,7 @@ use crate::discovery::Seeds;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftProfile {
-    /// Regions up to 200 ms apart.
+    /// Round trips of up to 600 ms.
     #[default]
     Wan,
     /// One site: a new leader within 3 s.

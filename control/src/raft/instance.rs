@@ -180,7 +180,7 @@ impl Launcher {
             let mut settings = types::settings(self.profile).map_err(|error| OpenError::Raft(error.to_string()))?;
             // Voters of the old membership must not elect each other in the new history.
             Arc::make_mut(&mut settings).enable_elect = history.id.is_none_or(|id| id.origin == self.own.0);
-            let network = self.network.in_history(&history, Duration::from_millis(settings.heartbeat_interval));
+            let network = self.network.in_history(&history, &settings);
             let raft = Raft::new(self.own.0, settings, network, log.clone(), replica).await.map_err(|error| {
                 log.close();
                 OpenError::Raft(error.to_string())

@@ -124,7 +124,7 @@ impl Section for DiscoverySection {
 section! {
     pub struct Raft {
         /// Raft timeouts. "lan": a single machine or site, with an RTT well below 100 ms; a new leader
-        /// is elected within 3 s. "wan": regions up to 200 ms apart.
+        /// is elected within 3 s. "wan": an RTT of up to 600 ms between nodes.
         profile: RaftProfile = RaftProfile::Wan;
         /// Whether this node may become a voter.
         voter_eligible: bool = true;

@@ -17,6 +17,8 @@ use crate::world::{Checked, World, invariant};
 const REPAIR_INTERVAL: Duration = Duration::from_secs(8);
 /// The fleet may go this long without being healthy or naming a remedy that is accepted.
 const STUCK_MAX: Duration = Duration::from_secs(45);
+/// That a write takes to reach every node, or a restarted node to catch up.
+const ROUND_TRIPS_MAX: u32 = 10;
 
 /// What a message tells the operator to do, in the order in which the operator tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +94,7 @@ impl World {
             return Ok(false);
         }
         self.history.paused = true;
-        self.run_for(Duration::from_secs(3))?;
+        self.run_for(Duration::from_secs(3) + ROUND_TRIPS_MAX * self.round_trip)?;
         Ok(self.is_healthy())
     }
 
@@ -203,7 +205,7 @@ impl World {
             self.read_claim(voter, connection, true);
         }
         self.write_settings(voter);
-        self.run_for(Duration::from_secs(2))?;
+        self.run_for(Duration::from_secs(2) + ROUND_TRIPS_MAX * self.round_trip)?;
         invariant!(self.has_last_write_spread(), "convergence: a write at n{voter} does not reach every node of a healthy fleet");
         self.running().iter().try_for_each(|(machine, process)| self.check_writes_at(*machine, process, u64::MAX))?;
         self.log(format_args!("healthy; {} packets were delivered", self.clients.delivered));

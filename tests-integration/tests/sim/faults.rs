@@ -86,6 +86,7 @@ impl World {
             Action::Evict(target) => self.evict_machine(self.resolve(target)),
             Action::SetVoters(voters) => self.set_voters(voters),
             Action::RotateKey(forgotten) => self.begin_rotation(forgotten.map(|machine| machine % size)),
+            Action::Steady => self.check_steadiness().map(|()| true)?,
             Action::Await(fact) => self.holds(fact) || self.run_until(2 * BOUND, |world| world.holds(fact))?,
         })
     }

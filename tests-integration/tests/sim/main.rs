@@ -15,6 +15,7 @@ mod operator;
 mod plan;
 mod process;
 mod schedules;
+mod steadiness;
 mod truth;
 mod world;
 

@@ -83,6 +83,8 @@ pub(crate) enum Action {
     RestartAll,
     /// Waits for a fact, which shows that a schedule reaches the situation that it is about.
     Await(Fact),
+    /// Requires that writes and consistent reads succeed at every node for a while, without an election.
+    Steady,
 }
 
 impl Action {
@@ -129,6 +131,8 @@ pub(crate) struct Plan {
     pub(crate) regions: Vec<u64>,
     pub(crate) profile: RaftProfile,
     pub(crate) formation: Formation,
+    /// Between any two machines, from the start. Zero: a random delay of up to 20 ms each way.
+    pub(crate) round_trip: Duration,
     /// An action without an effect fails the run.
     pub(crate) is_strict: bool,
     /// Each action, and the pause after it.
@@ -164,7 +168,7 @@ impl Plan {
                 }
             }
         }
-        Self { regions, profile, formation, is_strict: false, steps }
+        Self { regions, profile, formation, round_trip: Duration::ZERO, is_strict: false, steps }
     }
 }
 

@@ -19,17 +19,17 @@ const N2: Target = Any(2);
 const N3: Target = Any(3);
 
 /// `name(nodes, formation): action => seconds to wait, ...;` defines a plan, and a test that runs it. Each node has a region of its own,
-/// so the first one, three or five vote.
+/// so the first one, three or five vote. A third argument is the round trip between them, in milliseconds.
 macro_rules! schedules {
-    ($($name:ident($nodes:literal, $formation:ident): $($action:expr $(=> $seconds:literal)?),+;)*) => {
+    ($($name:ident($nodes:literal, $formation:ident $(, $round_trip:literal)?): $($action:expr $(=> $seconds:literal)?),+;)*) => {
         pub(super) fn named(name: &str) -> Option<Plan> {
-            let (nodes, formation, steps) = match name {
-                $(stringify!($name) => ($nodes, Formation::$formation, vec![
+            let (nodes, formation, round_trip, steps) = match name {
+                $(stringify!($name) => ($nodes, Formation::$formation, Duration::ZERO $(+ Duration::from_millis($round_trip))?, vec![
                     $(($action, Duration::ZERO $(+ Duration::from_secs_f64($seconds.into()))?)),+
                 ]),)*
                 _ => return None,
             };
-            Some(Plan { regions: (1..=nodes).collect(), profile: RaftProfile::Wan, formation, is_strict: true, steps })
+            Some(Plan { regions: (1..=nodes).collect(), profile: RaftProfile::Wan, formation, round_trip, is_strict: true, steps })
         }
 
         tests!($($name)*);
@@ -88,6 +88,7 @@ mod common {
         bootstrap_expect_does_not_count_a_dead_identity(3, Expect):
             Kill(N0), WipeDisk(N1), WipeDisk(N2) => 3, WipeDisk(N2) => 15, Await(Finds(N1, NoFleet));
         a_standalone_node_outlives_its_log(1, Standalone): DamageLog(N0), Await(Finds(N0, RaftFault));
+        raft_holds_at_a_round_trip_of_600_ms(3, Init, 600): Steady, PowerOff(Leader) => 12, Steady;
     }
 }
 
@@ -166,5 +167,7 @@ mod rare {
             Kill(N1), WipeDisk(N0) => 3, InitAlone(N0), Await(Quorum(N0)), Start(1), Await(Finds(N0, FleetSplit)), Rejoin(N0) => 5,
             WipeDisk(N1);
         a_drained_only_voter_is_in_maintenance(2, Init): Drain(N0) => 2, Stop(N0) => 16, Await(Finds(N1, NodeMaintenance));
+        five_voters_and_a_learner_hold_at_a_round_trip_of_600_ms(6, Expect, 600):
+            Steady, Kill(Leader) => 12, Steady, StartAll, Await(Healthy), Stop(Leader) => 12, Steady;
     }
 }

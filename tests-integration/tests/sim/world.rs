@@ -83,6 +83,8 @@ pub(crate) struct World {
     pub(crate) operator: Operator,
     /// The clone's original, which must keep running.
     pub(crate) cloned: Option<(usize, Duration)>,
+    /// See [`Plan::round_trip`].
+    pub(crate) round_trip: Duration,
     dir: TempDir,
 }
 
@@ -96,7 +98,8 @@ impl World {
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .tick_duration(TICK)
-            .max_message_latency(Duration::from_millis(20))
+            .min_message_latency(plan.round_trip / 2)
+            .max_message_latency(Duration::from_millis(20).max(plan.round_trip / 2))
             .tcp_capacity(1024)
             .enable_random_order()
             .build();
@@ -152,6 +155,7 @@ impl World {
             history: History::default(),
             operator: Operator::default(),
             cloned: None,
+            round_trip: plan.round_trip,
             dir,
         }
     }

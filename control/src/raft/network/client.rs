@@ -19,7 +19,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory};
+use openraft::{Config, EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -56,8 +56,11 @@ pub(crate) struct Network {
     sender: v1::RaftSender,
     peers: PeerChannels,
     history: MetadataValue<Binary>,
-    /// An append stream with requests outstanding that hears nothing for so long is ended.
-    append_silence_max: Duration,
+    /// How long a peer may take to answer any request, apart from the transfer of its entries.
+    ///
+    /// openraft's own limits are too short for a distant peer, above all on a new connection, which takes three round trips. It
+    /// accepts replies after them.
+    reply_timeout: Duration,
     tracker: TaskTracker,
     cancel: CancellationToken,
 }
@@ -70,14 +73,15 @@ impl Network {
         tracker: TaskTracker,
         cancel: CancellationToken,
     ) -> Self {
-        Self { own, sender, peers, history: MetadataValue::from_bytes(&[]), append_silence_max: Duration::ZERO, tracker, cancel }
+        Self { own, sender, peers, history: MetadataValue::from_bytes(&[]), reply_timeout: Duration::ZERO, tracker, cancel }
     }
 
     /// The network for one run of Raft.
-    pub(crate) fn in_history(&self, history: &History, heartbeat_interval: Duration) -> Self {
+    pub(crate) fn in_history(&self, history: &History, settings: &Config) -> Self {
         Self {
             history: MetadataValue::from_bytes(&history.encode_to_vec()),
-            append_silence_max: heartbeat_interval * 5,
+            // The leader's lease, which a later reply could not renew.
+            reply_timeout: Duration::from_millis(settings.election_timeout_max),
             ..self.clone()
         }
     }
@@ -136,10 +140,9 @@ impl Connection {
     async fn unary<T>(
         &self,
         action: RPCTypes,
-        option: &RPCOption,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, RPCError<TypeConfig>> {
-        let timeout = option.soft_ttl();
+        let timeout = self.network.reply_timeout;
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(failed(&status)),
@@ -172,7 +175,6 @@ impl Connection {
     async fn ask_vote(
         &self,
         rpc: VoteRequest<TypeConfig>,
-        option: &RPCOption,
         pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client()?;
@@ -185,7 +187,7 @@ impl Connection {
         };
         let request = self.network.request(request);
         let call = async move { if pre_vote { client.pre_vote(request).await } else { client.vote(request).await } };
-        let reply = self.unary(RPCTypes::Vote, option, call).await?;
+        let reply = self.unary(RPCTypes::Vote, call).await?;
         let vote = vote_from(reply.vote.as_ref()).map_err(|error| NetworkError::new(&error))?;
         Ok(VoteResponse::new(vote, reply.last_log_id.as_ref().map(log_id_from), reply.granted))
     }
@@ -211,17 +213,17 @@ impl NetVote<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(rpc, &option, false).await
+        self.ask_vote(rpc, false).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(rpc, &option, true).await
+        self.ask_vote(rpc, true).await
     }
 }
 
@@ -229,7 +231,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -237,7 +239,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
         Box::pin(async move {
             if self.channel_use == ChannelUse::RaftHeartbeat {
                 // openraft sends no further heartbeat to this peer until the call has ended.
-                let timeout = option.hard_ttl();
+                let timeout = self.network.reply_timeout;
                 let replies = futures::stream::unfold((self, input), move |(this, mut input)| async move {
                     let request = append_request(&input.next().await?, &this.network.sender);
                     let reply = match tokio::time::timeout(timeout, this.heartbeat(request)).await {
@@ -260,7 +262,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // The pump must end with the replies: an orphan would hold openraft's request stream.
             let guard = cancel.drop_guard();
             let call = client.append(self.network.request(ReceiverStream::new(transport)));
-            let replies = tokio::time::timeout(option.soft_ttl().max(self.network.append_silence_max), call)
+            let replies = tokio::time::timeout(self.network.reply_timeout, call)
                 .await
                 .map_err(|_| NetworkError::from_string("the peer does not accept an append stream in time"))?
                 .map_err(|status| failed(&status))?
@@ -269,7 +271,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 replies,
                 sent,
                 answered: Sent::default(),
-                silence_max: self.network.append_silence_max,
+                silence_max: self.network.reply_timeout,
                 _guard: guard,
             };
             let stream: BoxStream<'s, _> = Box::pin(futures::stream::unfold(Some(state), |state| async move {
@@ -454,7 +456,7 @@ impl NetTransferLeader<TypeConfig> for Connection {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         use v1::raft_transfer_leader_reply::Refused;
         let mut client = self.client()?;
@@ -467,7 +469,7 @@ impl NetTransferLeader<TypeConfig> for Connection {
         };
         let request = self.network.request(request);
         let call = async move { client.transfer_leader(request).await };
-        let reply = self.unary(RPCTypes::TransferLeader, &option, call).await?;
+        let reply = self.unary(RPCTypes::TransferLeader, call).await?;
         let malformed = |error| RPCError::Network(NetworkError::new::<causeway_rpc::MalformedMessage>(&error));
         Ok(match reply.refused {
             None => Ok(()),
