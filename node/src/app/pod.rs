@@ -81,8 +81,10 @@ mod tests {
         assert!(!rejoins(&new)?, "a member");
         fs::write(identity.join("evicted"), "")?;
         assert!(!rejoins(&old)?, "a restarted container");
-        fs::copy(causeway_control::testing::released::dir("0.3.0").join("data/pod"), dir.path().join("pod"))?;
-        assert!(!rejoins(&old)?, "the file of release 0.3.0");
+        for release in ["0.3.0", "0.4.0"] {
+            fs::copy(causeway_control::testing::released::dir(release).join("data/pod"), dir.path().join("pod"))?;
+            assert!(!rejoins(&old)?, "the file of release {release}");
+        }
         assert!(rejoins(&new)?);
         Ok(())
     }

@@ -56,7 +56,7 @@ async fn init_avoids_the_region_ids_of_headscales_other_maps() -> anyhow::Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_reads_overrides_as_the_node_does_and_knows_its_file_of_release_0_3_0() -> anyhow::Result<()> {
+async fn init_reads_overrides_as_the_node_does_and_knows_its_file_of_each_release() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
     }
@@ -71,8 +71,10 @@ async fn init_reads_overrides_as_the_node_does_and_knows_its_file_of_release_0_3
     ] {
         shell.run(&format!("{init} --set '{set}'"), code, printed).await?;
     }
-    released::copy(&released::dir("0.3.0/init"), &shell.dir.path().join("node"))?;
-    ensure!(!shell.run(init, 0, "Written by").await?.contains("19090"));
+    for release in ["0.3.0/init", "0.4.0/init"] {
+        released::copy(&released::dir(release), &shell.dir.path().join("node"))?;
+        ensure!(!shell.run(init, 0, "Written by").await?.contains("19090"));
+    }
     Ok(())
 }
 

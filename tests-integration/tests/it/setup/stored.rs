@@ -1,4 +1,4 @@
-//! The policy, tokens and backup that release 0.3.0 stored in `control/tests/released`.
+//! The policy, tokens and backup that releases since 0.3.0 stored in `control/tests/released`.
 
 use causeway_control::testing::released;
 use serde_json::Value;
@@ -9,7 +9,7 @@ const CONFIG: &str =
     "name = 'a-1'\nregion = { id = 901, code = 'a' }\nadvertise.host_name = '127.0.0.1'\ntls.self_signed = true\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_policy_and_tokens_of_release_0_3_0_are_read_from_each_place_that_holds_them() -> anyhow::Result<()> {
+async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_holds_them() -> anyhow::Result<()> {
     if !netns::is_available() {
         return Ok(());
     }
@@ -20,6 +20,7 @@ async fn the_policy_and_tokens_of_release_0_3_0_are_read_from_each_place_that_ho
     let reported = |file| anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(dir.join(file))?)?);
     let (member, standalone) = ("mesh_key_file=node/mesh.key", "standalone=true");
     let restore = "causeway cluster restore node/backup.toml --mesh-key-file node/mesh.key --overwrite";
+    let restore_with_key = "causeway cluster restore node/backup-with-key.toml --passphrase-file node/passphrase --overwrite";
     let start = async |release: &str, lost: &str, setting: &str| {
         println!("{release} without {lost:?}");
         released::copy(&released::dir(release), &dir)?;
@@ -32,6 +33,11 @@ async fn the_policy_and_tokens_of_release_0_3_0_are_read_from_each_place_that_ho
         ("0.3.0", "node/data/raft node/data/policy", member, "", false),
         ("0.3.0", "node/data", standalone, restore, true),
         ("0.3.0/standalone", "", standalone, "", false),
+        ("0.4.0", "", member, "", true),
+        ("0.4.0", "node/data/raft node/data/policy", member, "", false),
+        ("0.4.0", "node/data", standalone, restore, true),
+        ("0.4.0", "node/data node/mesh.key", standalone, restore_with_key, true),
+        ("0.4.0/standalone", "", standalone, "", false),
     ] {
         let mut node = start(release, lost, setting).await?;
         shell.until(command, 0, "").await?;
@@ -43,14 +49,19 @@ async fn the_policy_and_tokens_of_release_0_3_0_are_read_from_each_place_that_ho
         if has_token {
             let token = reported("link-token.json")?;
             shell.until("causeway token ls", 0, token["id"].as_str().context("an ID")?).await?;
-            shell.until(&format!("causeway token revoke {}", token["token"]), 0, "").await?;
+            shell.run(&format!("causeway token revoke {}", token["token"]), 0, "").await?;
         }
-        // The node only warns about approvals and probe results that it cannot read.
-        shell.run("grep 'starting without them' log", 1, "").await?;
+        // The node only warns about approvals, probe results, links' reports and entries that it cannot read.
+        shell.run("grep -e 'starting without them' -e 'serving only the current one' log", 1, "").await?;
         node.kill().await?;
         fs::remove_dir_all(&dir)?;
     }
     // With only the file `policy`, the node is in no fleet, and still enforces it.
-    let _node = start("0.3.0", "node/data/raft node/data/checkpoint", member).await?;
-    shell.until("causeway -o json budget", 0, "1000000000000").await.map(drop)
+    for release in ["0.3.0", "0.4.0"] {
+        let mut node = start(release, "node/data/raft node/data/checkpoint", member).await?;
+        shell.until("causeway -o json budget", 0, "1000000000000").await?;
+        node.kill().await?;
+        fs::remove_dir_all(&dir)?;
+    }
+    Ok(())
 }

@@ -134,7 +134,7 @@ fn a_change_is_recorded_once_by_whichever_node_is_left() {
 
 #[test]
 fn the_events_of_each_release_are_read() {
-    ["0.2.0", "0.3.0"].into_iter().for_each(read_events_of);
+    ["0.2.0", "0.3.0", "0.4.0"].into_iter().for_each(read_events_of);
 }
 
 fn read_events_of(release: &str) {
