@@ -21,6 +21,7 @@ use causeway_rpc::wire::v1::change_request::Change;
 use crate::error::AdminError;
 use crate::fleet::{CALL_TIMEOUT, Fleet, HANDOVER_TIMEOUT, PROPOSE_TIMEOUT, init_cluster, within};
 use crate::level::LEVEL_KNOWN;
+use crate::peers::ChannelUse;
 use crate::raft::NotDone;
 use crate::verdict::Reach;
 
@@ -65,6 +66,15 @@ impl Admin {
 
     pub(crate) async fn change(&self, change: Change) -> Result<(), AdminError> {
         self.fleet.change(change, self.signed.as_deref()).await
+    }
+
+    /// Waits, as a change does, for an election that is under way and for its winner to reach a quorum.
+    #[doc(hidden)]
+    pub async fn await_leader(&self) {
+        self.fleet.expect_leader().await;
+        if let Some(leader) = self.fleet.consensus.leader() {
+            drop(self.fleet.check_leader(leader, ChannelUse::Fleet).await);
+        }
     }
 
     /// Forms a fleet, once; on a formed fleet it only reports, unless `change_voters` is set.
@@ -241,22 +251,12 @@ impl Admin {
         within(CALL_TIMEOUT, client.describe(request)).await.map(drop).map_err(unavailable)
     }
 
-    /// Removes a node from the fleet for good, whatever that costs: its claims end, its connections are refused, it can only come back as
-    /// a new node.
-    ///
-    /// A voter passes it on to the leader, and any node what an operator has signed.
+    /// Evicts a node, if that costs no more than the operator accepts.
     ///
     /// # Errors
-    /// [`AdminError`]; [`AdminError::Unavailable`] names the voters if this node is none.
-    pub async fn evict(&self, node: &str) -> Result<NodeId, AdminError> {
-        self.evict_accepting(node, EvictionCost { alive: true, lose_quorum: true }).await
-    }
-
-    /// As [`Self::evict`], if it costs no more than the operator accepts.
-    ///
-    /// # Errors
-    /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as [`Self::evict`].
-    pub async fn evict_accepting(&self, node: &str, accepted: EvictionCost) -> Result<NodeId, AdminError> {
+    /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as for any change of the fleet.
+    #[doc(hidden)]
+    pub async fn evict_node(&self, node: &str, accepted: EvictionCost) -> Result<NodeId, AdminError> {
         let id = self.find(node).or_else(|error| self.fleet.find_given_up(node).ok_or(error))?;
         let sign_of_life = if accepted.alive { None } else { self.fleet.sign_of_life(id).await };
         let alive = sign_of_life.map(|is_alive| {
@@ -302,11 +302,12 @@ impl Admin {
         self.fleet.await_recovery().await
     }
 
-    /// Raises the fleet's feature level to what this release knows, so that older ones are let in no more; answers with the level.
+    /// Raises the fleet's feature level to that of this release, and returns it.
     ///
     /// # Errors
-    /// [`AdminError::Unavailable`] names the nodes that do not know it, or the voters if this node is none.
-    pub async fn raise_feature_level(&self) -> Result<u32, AdminError> {
+    /// [`AdminError`], as for any change of the fleet.
+    #[doc(hidden)]
+    pub async fn raise_level(&self) -> Result<u32, AdminError> {
         self.change(Change::FeatureLevel(LEVEL_KNOWN)).await.map(|()| LEVEL_KNOWN.max(self.fleet.level()))
     }
 }

@@ -2,6 +2,7 @@
 
 use causeway_proto::id::Epoch;
 use causeway_rpc::naming::NotOneNode;
+use causeway_rpc::not_applied::not_applied;
 
 use crate::data_dir::DataDirError;
 use crate::epoch::EpochError;
@@ -108,6 +109,20 @@ pub enum AdminError {
     /// Not done in time; the outcome is unknown.
     #[error("{0}")]
     TimedOut(String),
+    /// The change was certainly not applied, and may succeed if it is repeated. Released methods return [`Self::Unavailable`] instead.
+    #[doc(hidden)]
+    #[error("{0}")]
+    NotApplied(String),
+}
+
+impl AdminError {
+    /// The same error, without the promise of [`Self::NotApplied`].
+    pub(crate) fn without_retry(self) -> Self {
+        match self {
+            Self::NotApplied(why) => Self::Unavailable(why),
+            other => other,
+        }
+    }
 }
 
 impl From<NotOneNode> for AdminError {
@@ -128,6 +143,7 @@ impl From<AdminError> for tonic::Status {
             AdminError::Refused(_) => Self::failed_precondition(message),
             AdminError::Unavailable(_) => Self::unavailable(message),
             AdminError::TimedOut(_) => Self::deadline_exceeded(message),
+            AdminError::NotApplied(_) => not_applied(message),
         }
     }
 }

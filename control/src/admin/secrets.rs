@@ -68,25 +68,26 @@ impl Secrets {
     /// # Errors
     /// [`AdminError::Refused`] if there is one; others as [`Self::put`].
     pub async fn put_first(&self, secret: &Secret) -> Result<(), AdminError> {
-        self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await
+        self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await.map_err(AdminError::without_retry)
     }
 
-    /// Keeps one, in place of what has its name. It is known here then.
+    /// Stores one, in place of any with its name, and waits briefly for this node to apply that.
     ///
     /// # Errors
-    /// [`AdminError::Unavailable`] names the nodes whose release does not know of secrets, or the voters if this node is none and no operator
-    /// has `signed` it.
-    pub async fn put(&self, secret: &Secret, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+    /// [`AdminError`], as for any change of the fleet.
+    #[doc(hidden)]
+    pub async fn store(&self, secret: &Secret, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         self.fleet.change(Change::Secret(self.sealed(secret)), signed).await?;
         self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, &secret.name).is_some()).await;
         Ok(())
     }
 
-    /// Forgets the one with this name.
+    /// Deletes the one with this name.
     ///
     /// # Errors
-    /// As [`Self::put`].
-    pub async fn remove(&self, name: &str, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+    /// As [`Self::store`].
+    #[doc(hidden)]
+    pub async fn delete(&self, name: &str, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         self.fleet.change(Change::DropSecret(record::removal(self.kind, name)), signed).await?;
         self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, name).is_none()).await;
         Ok(())

@@ -11,7 +11,7 @@ use prost::Message;
 use zeroize::Zeroizing;
 
 use super::Fleet;
-use super::change::Proposed;
+use super::change::{Proposed, interrupted};
 use crate::error::AdminError;
 use crate::identity::SealingKey;
 
@@ -52,22 +52,24 @@ impl Fleet {
 
     /// Commits the fleet's items, if this node leads.
     pub(super) async fn commit_restoration(&self, restoration: &Restoration) -> Result<Proposed, AdminError> {
-        for item in &restoration.items {
+        for (committed, item) in restoration.items.iter().enumerate() {
             let invalid = || AdminError::Invalid(format!("the leader cannot read the backup's item {:?}", item.kind));
             let value = self.unseal_item(item, &restoration.mesh_key).ok_or_else(invalid)?;
             let proposed = match item.kind.as_str() {
                 POLICY_ITEM => {
                     let content = Some(Content::decode(&value[..]).map_err(|_| invalid())?);
-                    self.commit_policy(&Draft { base: self.policy_number(), content }).await?
+                    self.commit_policy(&Draft { base: self.policy_number(), content }).await
                 }
                 TUNNELS_ITEM | LINKS_ITEM => {
                     let Records { records } = Records::decode(&value[..]).map_err(|_| invalid())?;
-                    self.commit_all(records.into_iter().filter_map(|record| self.records.command_to_restore(record))).await?
+                    self.commit_all(records.into_iter().filter_map(|record| self.records.command_to_restore(record))).await
                 }
                 _ => return Err(invalid()),
             };
-            if matches!(proposed, Proposed::NotLeader(_)) {
-                return Ok(proposed);
+            match proposed {
+                Ok(Proposed::Done) => {}
+                Ok(Proposed::NotLeader(_)) | Err(AdminError::NotApplied(_)) if committed > 0 => return Err(interrupted()),
+                failed => return failed,
             }
         }
         Ok(Proposed::Done)

@@ -4,12 +4,11 @@
 //! what clients are told of it. What an operator has signed any node may pass on.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::audit;
+use causeway_rpc::not_applied::is_not_applied;
 use causeway_rpc::policy::REPLICATION_TIMEOUT;
-use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::backup::Restoration;
 use causeway_rpc::wire::policy::Draft;
 use causeway_rpc::wire::tokens::TokenChange;
@@ -28,16 +27,13 @@ use crate::peers::ChannelUse;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
 use crate::records::{record, tokens, tunnels};
-use crate::verdict::Reach;
 
-/// How long a change waits for the next leader, and how often it looks.
-const ELECTION_MAX: Duration = Duration::from_secs(5);
-const LEADER_LOOK: Duration = Duration::from_millis(50);
+const UNKNOWN_OUTCOME: &str = "may still take effect; check `causeway cluster status` before you try again";
 
 /// What a proposal came to that did not fail.
 pub(super) enum Proposed {
     Done,
-    /// This node does not lead; who does, if that is known.
+    /// This node does not lead, and has applied no part of the change; who leads, if that is known.
     NotLeader(Option<NodeId>),
 }
 
@@ -135,6 +131,12 @@ impl Fleet {
         self.check_all_know(level).map_err(|error| AdminError::Unavailable(error.to_string()))?;
         self.expect_leader().await;
         let order = self.order_for(&change, signed)?;
+        if self.consensus.is_leader()
+            && self.frozen_by_split().is_none()
+            && let Err(no_quorum) = self.check_leader(self.own.id(), ChannelUse::Fleet).await
+        {
+            return Err(self.objection_to(&change).map_or(no_quorum, AdminError::Refused));
+        }
         // The signature is forwarded even if it does not count here: the leader's state may be ahead of this node's.
         let (is_signed, signed) = (order.is_some(), signed.cloned());
         let leader = match self.propose_change(change.clone(), order).await? {
@@ -169,6 +171,7 @@ impl Fleet {
             Change::Policy(_) | Change::Restore(_) => (ChannelUse::RaftSnapshot, REPLICATION_TIMEOUT),
             _ => (ChannelUse::Fleet, PROPOSE_TIMEOUT),
         };
+        self.check_leader(leader, channel).await?;
         let answer = match self.client_over(leader, channel) {
             Ok(mut client) => within(timeout, client.change(v1::ChangeRequest { change: Some(change), signed })).await,
             Err(status) => Err(status),
@@ -183,6 +186,7 @@ impl Fleet {
             return Ok(());
         }
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
+            _ if is_not_applied(&status) => AdminError::NotApplied(status.message().to_owned()),
             // All that it refuses of these it refuses otherwise.
             Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
                 "the leader, {}, runs an older release that does not support this change: upgrade it first",
@@ -191,31 +195,18 @@ impl Fleet {
             Code::InvalidArgument => AdminError::Invalid(status.message().to_owned()),
             Code::FailedPrecondition => AdminError::Refused(status.message().to_owned()),
             Code::DeadlineExceeded => self.not_in_time(),
+            // Only a transport error has a source.
+            _ if std::error::Error::source(&status).is_some() => AdminError::Unavailable(format!(
+                "the connection to the leader, {}, was lost ({}), and the change {UNKNOWN_OUTCOME}",
+                self.name_of(leader),
+                status.message()
+            )),
             _ => AdminError::Unavailable(format!(
                 "the request to the leader, {}, failed: {}",
                 self.name_of(leader),
                 status.message()
             )),
         })
-    }
-
-    /// Waits for the next leader if there is none and there will be: nobody needs to ask again.
-    async fn expect_leader(&self) {
-        let election = async {
-            // Followers name a leader that has stopped until they elect the next one.
-            while self.consensus.leader().is_none_or(|leader| !self.liveness(leader).can_vote())
-                && self.heard_voters().is_majority()
-            {
-                tokio::time::sleep(LEADER_LOOK).await;
-            }
-        };
-        // The caller reports a leader that is still missing.
-        drop(tokio::time::timeout(ELECTION_MAX, election).await);
-    }
-
-    /// The voters that are reachable and run Raft.
-    fn heard_voters(&self) -> Tally {
-        self.consensus.group().tally(|voter| self.reach(voter) == Reach::Direct && self.liveness(voter).can_vote())
     }
 
     /// Whether the fleet turns out to have evicted a node: the next leader tells.
@@ -243,13 +234,7 @@ impl Fleet {
             if !self.consensus.is_leader() {
                 return Ok(Proposed::NotLeader(self.consensus.leader().filter(|leader| *leader != self.own.id())));
             }
-            let against = || match &change {
-                Change::EvictNode(node) => self.majority_without(NodeId(*node)),
-                Change::FirstSecret(secret) => self.has_secret_like(secret),
-                Change::InvitationExpiry(record) => tunnels::objection_to_expiry(&self.records.state(), record),
-                Change::Lease(lease) => self.must_stay(lease),
-                _ => None,
-            };
+            let (against, is_signed) = (|| self.objection_to(&change), order.is_some());
             if let Some(order) = order {
                 // Whoever has to wait may show it again.
                 if let Some(reason) = against() {
@@ -259,14 +244,30 @@ impl Fleet {
                     return Ok(Proposed::NotLeader(leader));
                 }
             }
-            match means(change.clone()) {
+            let proposed = match means(change.clone()) {
                 Means::Command(command) => self.commit(&against, *command).await,
                 Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
                 Means::Policy(draft) => self.commit_policy(&draft).await,
                 Means::Restore(restoration) => self.commit_restoration(&restoration).await,
                 Means::Tokens(change) => self.commit_tokens(change).await,
+            };
+            match proposed? {
+                // The signature is used up, so the next leader needs a new one.
+                Proposed::NotLeader(_) if is_signed => Err(self.no_leader()),
+                proposed => Ok(proposed),
             }
         })
+    }
+
+    /// Why the leader refuses a change in the fleet's present state, if it does.
+    fn objection_to(&self, change: &Change) -> Option<String> {
+        match change {
+            Change::EvictNode(node) => self.majority_without(NodeId(*node)),
+            Change::FirstSecret(secret) => self.has_secret_like(secret),
+            Change::InvitationExpiry(record) => tunnels::objection_to_expiry(&self.records.state(), record),
+            Change::Lease(lease) => self.must_stay(lease),
+            _ => None,
+        }
     }
 
     /// Makes a change that the fleet itself calls for, and that therefore has no signature. Returns whether this node leads.
@@ -288,9 +289,9 @@ impl Fleet {
 
     /// Commits the commands one after the other, until one fails or this node no longer leads.
     pub(super) async fn commit_all(&self, commands: impl IntoIterator<Item = Kind>) -> Result<Proposed, AdminError> {
-        for command in commands {
+        for (committed, command) in commands.into_iter().enumerate() {
             if let Proposed::NotLeader(leader) = self.commit(&|| None, command).await? {
-                return Ok(Proposed::NotLeader(leader));
+                return if committed == 0 { Ok(Proposed::NotLeader(leader)) } else { Err(interrupted()) };
             }
         }
         Ok(Proposed::Done)
@@ -325,32 +326,19 @@ impl Fleet {
         Some(format!("removing {} ({node}) would leave the fleet without a quorum: {numbers}; {remedy}", self.name_of(node)))
     }
 
-    /// Nobody decides on a change: for a moment, or until voters are back.
-    pub(super) fn no_leader(&self) -> AdminError {
-        let tally = self.heard_voters();
-        AdminError::Unavailable(if tally.is_majority() {
-            "the fleet has no leader at the moment: try again".to_owned()
-        } else {
-            format!(
-                "the fleet has no quorum and cannot be changed: {} of its {} voters are available, and {} are needed; start \
-                 these voters first: {}. If they are gone permanently, run `causeway raft recover`",
-                tally.able.len(),
-                tally.total(),
-                tally.needed(),
-                self.directory.nodes().typed(tally.unable.iter())
-            )
-        })
-    }
-
     pub(super) fn not_in_time(&self) -> AdminError {
         let tally = self.consensus.group().tally(|voter| self.liveness(voter).is_available());
         AdminError::TimedOut(format!(
-            "the change was not committed in time ({} of {} voters are available) and may still take effect; check \
-             `causeway cluster status` before you try again",
+            "the change was not committed in time ({} of {} voters are available) and {UNKNOWN_OUTCOME}",
             tally.able.len(),
             tally.total()
         ))
     }
+}
+
+/// The error for a change of several steps, of which some may be committed.
+pub(super) fn interrupted() -> AdminError {
+    AdminError::Unavailable(format!("the leader changed during the change, which {UNKNOWN_OUTCOME}"))
 }
 
 /// The command of the log that replaces how the DERP map is made.

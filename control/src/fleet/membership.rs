@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::change::interrupted;
 use super::conflicts::other_region;
 use super::votes::{Member, Steadiness, next_voters};
 use super::{Fleet, now};
@@ -119,13 +120,15 @@ impl Fleet {
                 return match self.consensus.change_voters(wanted).await {
                     Ok(()) => Ok(()),
                     Err(NotDone::TimedOut) => Err(self.not_in_time()),
-                    Err(NotDone::Forward(_)) => Err(self.no_leader()),
+                    // The joint configuration may be committed, and the next leader completes it.
+                    Err(NotDone::Forward(_)) => Err(interrupted()),
+                    Err(NotDone::NotYet(why)) => Err(AdminError::NotApplied(why)),
                     Err(error) => Err(AdminError::Unavailable(error.to_string())),
                 };
             };
             drop(evicting);
             if Instant::now() >= deadline {
-                return Err(AdminError::Unavailable(why));
+                return Err(AdminError::NotApplied(why));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

@@ -17,6 +17,7 @@ mod heartbeat;
 mod incarnations;
 mod join;
 mod key_spaces;
+mod leader_check;
 mod leadership;
 mod leases;
 mod membership;

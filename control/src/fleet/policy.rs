@@ -90,7 +90,7 @@ impl Fleet {
         let uploads = stream::iter(parts).map(|part| self.consensus.propose(Command::new(Kind::PutPolicyPart(part))));
         let uploaded = uploads.buffered(PARTS_IN_FLIGHT).try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await;
         let parts = uploaded.map_err(|error| {
-            AdminError::Unavailable(format!(
+            AdminError::NotApplied(format!(
                 "the policy is unchanged, because its replication failed ({error}): check `causeway cluster status`"
             ))
         })?;

@@ -53,7 +53,7 @@ impl Fleet {
                 done => return done,
             }
         }
-        Err(AdminError::Unavailable(CONFLICT.to_owned()))
+        Err(AdminError::NotApplied(CONFLICT.to_owned()))
     }
 
     async fn reseal(&self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::PACKED_OP_LEN;
+use causeway_rpc::not_applied::not_applied;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
 use causeway_rpc::{convert, legacy};
@@ -274,7 +275,7 @@ impl FleetApi for FleetService {
         let who = order.as_ref().map(|order| format!("certificate {:?} through node {by}", order.who));
         let done = match self.fleet.propose_change(change, order).await {
             Ok(Proposed::Done) => Ok(Response::new(v1::ChangeResponse {})),
-            Ok(Proposed::NotLeader(_)) => Err(Status::unavailable("it is no longer the leader: try again")),
+            Ok(Proposed::NotLeader(_)) => Err(not_applied("the fleet's leader has just changed: try again")),
             Err(error) => Err(error.into()),
         };
         if let Some(who) = who {

@@ -1,9 +1,10 @@
-//! The methods of [`Admin`] that use the types of `causeway_rpc::v1`.
+//! The methods of [`Admin`] and [`Secrets`] that use the types of `causeway_rpc::v1`, or predate `AdminError::NotApplied`.
 
+use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::{v1, wire};
 
-use crate::{Admin, AdminError};
+use crate::{Admin, AdminError, EvictionCost, Secret, Secrets};
 
 impl Admin {
     /// Forms a fleet. On a formed fleet it only reports, unless `change_voters` is set.
@@ -23,7 +24,10 @@ impl Admin {
         request: v1::InitClusterRequest,
         level: Option<u32>,
     ) -> Result<v1::InitClusterResponse, AdminError> {
-        self.form_fleet(wire::v1::InitClusterRequest { feature_level: level, ..request.into() }).await.map(Into::into)
+        self.form_fleet(wire::v1::InitClusterRequest { feature_level: level, ..request.into() })
+            .await
+            .map(Into::into)
+            .map_err(AdminError::without_retry)
     }
 
     /// Takes a maintenance lease for this node. `why` is shown to operators, and may be one of the constants of [`v1::Lease`].
@@ -31,7 +35,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError::Refused`] names the node that is already out of service, and what to do.
     pub async fn take_lease(&self, why: &str) -> Result<(), AdminError> {
-        self.take_lease_for(Reason::decode(why)).await
+        self.take_lease_for(Reason::decode(why)).await.map_err(AdminError::without_retry)
     }
 
     /// Measures one round trip over the mesh to a node, given by name or ID.
@@ -57,6 +61,52 @@ impl Admin {
         new: v1::DerpMapSettings,
         dry_run: bool,
     ) -> Result<v1::SetDerpMapSettingsResponse, AdminError> {
-        self.set_map_settings(new.into(), dry_run).await.map(Into::into)
+        self.set_map_settings(new.into(), dry_run).await.map(Into::into).map_err(AdminError::without_retry)
+    }
+
+    /// Removes a node from the fleet for good, whatever that costs: its claims end, its connections are refused, it can only come back as
+    /// a new node.
+    ///
+    /// A voter passes it on to the leader, and any node what an operator has signed.
+    ///
+    /// # Errors
+    /// [`AdminError`]; [`AdminError::Unavailable`] names the voters if this node is none.
+    pub async fn evict(&self, node: &str) -> Result<NodeId, AdminError> {
+        self.evict_accepting(node, EvictionCost { alive: true, lose_quorum: true }).await
+    }
+
+    /// As [`Self::evict`], if it costs no more than the operator accepts.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as [`Self::evict`].
+    pub async fn evict_accepting(&self, node: &str, accepted: EvictionCost) -> Result<NodeId, AdminError> {
+        self.evict_node(node, accepted).await.map_err(AdminError::without_retry)
+    }
+
+    /// Raises the fleet's feature level to what this release knows, so that older ones are let in no more; answers with the level.
+    ///
+    /// # Errors
+    /// [`AdminError::Unavailable`] names the nodes that do not know it, or the voters if this node is none.
+    pub async fn raise_feature_level(&self) -> Result<u32, AdminError> {
+        self.raise_level().await.map_err(AdminError::without_retry)
+    }
+}
+
+impl Secrets {
+    /// Keeps one, in place of what has its name. It is known here then.
+    ///
+    /// # Errors
+    /// [`AdminError::Unavailable`] names the nodes whose release does not know of secrets, or the voters if this node is none and no operator
+    /// has `signed` it.
+    pub async fn put(&self, secret: &Secret, signed: Option<&wire::v1::SignedOrder>) -> Result<(), AdminError> {
+        self.store(secret, signed).await.map_err(AdminError::without_retry)
+    }
+
+    /// Forgets the one with this name.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn remove(&self, name: &str, signed: Option<&wire::v1::SignedOrder>) -> Result<(), AdminError> {
+        self.delete(name, signed).await.map_err(AdminError::without_retry)
     }
 }

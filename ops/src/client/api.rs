@@ -1,9 +1,10 @@
 //! A client of the operator API. For an operator who has a certificate it signs what changes the fleet, so that any node may be asked.
+//! Every change that needs the leader goes through [`Operator::write`].
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
@@ -37,6 +38,7 @@ use sha2::{Digest, Sha256};
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
+use super::retry::until_applied;
 use crate::base::failure::Failure;
 use crate::base::{ca, text};
 
@@ -63,6 +65,8 @@ pub(crate) struct Operator {
     identity: Option<Arc<CertifiedKey>>,
     /// Certificate and key files that are read only if the fleet requires signatures.
     if_required: Option<(PathBuf, PathBuf)>,
+    /// How long a change that was not applied is repeated.
+    retry_for: Duration,
 }
 
 impl std::fmt::Debug for Operator {
@@ -100,7 +104,7 @@ impl Operator {
     /// A client that signs if there is an `identity`.
     #[must_use]
     pub(crate) const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
-        Self { client, channel: None, identity, if_required: None }
+        Self { client, channel: None, identity, if_required: None, retry_for: Duration::ZERO }
     }
 
     /// The same client, which signs from now on.
@@ -109,13 +113,40 @@ impl Operator {
         Self { identity: Some(Arc::new(identity)), ..self }
     }
 
+    /// The same client, which repeats a change that was not applied for this long.
+    #[must_use]
+    pub(crate) fn retrying_for(self, retry_for: Duration) -> Self {
+        Self { retry_for, ..self }
+    }
+
+    /// Sends a change, and repeats it while the node says that it was not applied. `send` signs each attempt, because a
+    /// signature counts only once.
+    async fn write<R: Clone, T, F>(&mut self, request: R, send: impl Fn(Self, R) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        until_applied(self.retry_for, || send(self.clone(), request.clone())).await
+    }
+
+    /// Raises the fleet's feature level to that of the node's release, and returns it.
+    pub(crate) async fn raise_feature_level(&mut self) -> Answer<v1::RaiseFeatureLevelResponse> {
+        self.write(
+            v1::RaiseFeatureLevelRequest {},
+            |mut this, request| async move { this.client.raise_feature_level(request).await },
+        )
+        .await
+    }
+
     /// As the API has it, signed. A running node is refused unless `even_if_alive` is set.
     ///
     /// # Errors
     /// What the node says.
     pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
-        let signed = self.sign(Wish::EvictNode(request.clone())).await?;
-        self.client.evict_node(legacy::request(v1::EvictNodeRequest { signed, only_if_down: true, ..request })).await
+        self.write(request, |mut this, request| async move {
+            let signed = this.sign(Wish::EvictNode(request.clone())).await?;
+            this.client.evict_node(legacy::request(v1::EvictNodeRequest { signed, only_if_down: true, ..request })).await
+        })
+        .await
     }
 
     /// As the API has it, signed unless it is a dry run.
@@ -126,8 +157,11 @@ impl Operator {
         &mut self,
         request: v1::SetDerpMapSettingsRequest,
     ) -> Answer<v1::SetDerpMapSettingsResponse> {
-        let signed = if request.dry_run { None } else { self.sign(Wish::SetDerpMapSettings(request.clone())).await? };
-        self.client.set_derp_map_settings(v1::SetDerpMapSettingsRequest { signed, ..request }).await
+        self.write(request, |mut this, request| async move {
+            let signed = if request.dry_run { None } else { this.sign(Wish::SetDerpMapSettings(request.clone())).await? };
+            this.client.set_derp_map_settings(v1::SetDerpMapSettingsRequest { signed, ..request }).await
+        })
+        .await
     }
 
     /// As the API has it, signed where it changes a fleet.
@@ -135,9 +169,12 @@ impl Operator {
     /// # Errors
     /// What the node says.
     pub(crate) async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
-        let changes = request.change_access || request.change_voters;
-        let signed = if changes { self.sign(Wish::InitCluster(request.clone())).await? } else { None };
-        self.client.init_cluster(legacy::request(v1::InitClusterRequest { signed, ..request })).await
+        self.write(request, |mut this, request| async move {
+            let changes = request.change_access || request.change_voters;
+            let signed = if changes { this.sign(Wish::InitCluster(request.clone())).await? } else { None };
+            this.client.init_cluster(legacy::request(v1::InitClusterRequest { signed, ..request })).await
+        })
+        .await
     }
 
     /// As the API has it, signed.
@@ -145,9 +182,12 @@ impl Operator {
     /// # Errors
     /// What the node says.
     pub(crate) async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
-        let signed = self.sign(Wish::DrainNode(request.clone())).await?;
-        let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
-        legacy::from_response(self.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await?)
+        self.write(request, |mut this, request| async move {
+            let signed = this.sign(Wish::DrainNode(request.clone())).await?;
+            let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
+            legacy::from_response(this.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await?)
+        })
+        .await
     }
 
     /// The progress of the drain of `node`, or of the connected node if that is empty.
@@ -197,9 +237,12 @@ impl Operator {
         &mut self,
         request: v1::ChangeTx3CertificatesRequest,
     ) -> Answer<v1::Tx3Certificates> {
-        let changes = request.add || !request.remove.is_empty();
-        let signed = if changes { self.sign(Wish::ChangeTx3Certificates(request.clone())).await? } else { None };
-        self.client.change_tx3_certificates(v1::ChangeTx3CertificatesRequest { signed, ..request }).await
+        self.write(request, |mut this, request| async move {
+            let changes = request.add || !request.remove.is_empty();
+            let signed = if changes { this.sign(Wish::ChangeTx3Certificates(request.clone())).await? } else { None };
+            this.client.change_tx3_certificates(v1::ChangeTx3CertificatesRequest { signed, ..request }).await
+        })
+        .await
     }
 
     /// Undrains a node. With a certificate the request is signed, so that any node may forward it.
@@ -254,8 +297,11 @@ impl Operator {
 
     /// Commits a policy, with a signature if there is a certificate.
     pub(crate) async fn apply_policy(&mut self, draft: Draft) -> Result<Applied, Status> {
-        let signed = self.sign(Wish::ApplyPolicy(Sha256::digest(draft.encode_to_vec()).to_vec().into())).await?;
-        Ok(self.policy_client()?.apply_policy(ApplyPolicyRequest { draft: Some(draft), signed }).await?.into_inner())
+        self.write(draft, |mut this, draft| async move {
+            let signed = this.sign(Wish::ApplyPolicy(Sha256::digest(draft.encode_to_vec()).to_vec().into())).await?;
+            Ok(this.policy_client()?.apply_policy(ApplyPolicyRequest { draft: Some(draft), signed }).await?.into_inner())
+        })
+        .await
     }
 
     pub(crate) fn backup_client(&self) -> Result<BackupClient<Channel>, Status> {
@@ -264,11 +310,14 @@ impl Operator {
 
     /// Restores sealed items, with a signature if there is a certificate.
     pub(crate) async fn restore(&mut self, restoration: Restoration) -> Result<Restored, Status> {
-        let signed = self.sign(Wish::Restore(Sha256::digest(restoration.encode_to_vec()).to_vec().into())).await?;
-        supported(
-            "sealed backups",
-            self.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
-        )
+        self.write(restoration, |mut this, restoration| async move {
+            let signed = this.sign(Wish::Restore(Sha256::digest(restoration.encode_to_vec()).to_vec().into())).await?;
+            supported(
+                "sealed backups",
+                this.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
+            )
+        })
+        .await
     }
 
     pub(crate) async fn tokens(&self) -> Result<TokenList, Status> {
@@ -277,10 +326,13 @@ impl Operator {
 
     /// Creates or revokes a token, with a signature if there is a certificate.
     pub(crate) async fn change_tokens(&mut self, action: token_change::Action) -> Result<TokenList, Status> {
-        let change = TokenChange { action: Some(action) };
-        let signed = self.sign(Wish::ChangeTokens(Sha256::digest(change.encode_to_vec()).to_vec().into())).await?;
-        let request = ChangeTokensRequest { change: Some(change), signed };
-        supported("tokens", TokensClient::new(self.channel()?).change_tokens(request).await)
+        self.write(action, |mut this, action| async move {
+            let change = TokenChange { action: Some(action) };
+            let signed = this.sign(Wish::ChangeTokens(Sha256::digest(change.encode_to_vec()).to_vec().into())).await?;
+            let request = ChangeTokensRequest { change: Some(change), signed };
+            supported("tokens", TokensClient::new(this.channel()?).change_tokens(request).await)
+        })
+        .await
     }
 
     /// The same client, which no longer signs.
@@ -304,14 +356,17 @@ impl Operator {
     }
 
     async fn send_tunnel_change(&mut self, action: tunnel_change::Action, extends: bool) -> Result<TunnelStatus, Status> {
-        let change = Some(TunnelChange { action: Some(action) });
-        let mut request = ChangeTunnelsRequest { change, extends, ..Default::default() };
-        if let Some(identity) = self.signer(false).await? {
-            let (fleet_id, signed_at_us) = self.order_context().await?;
-            let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
-            request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
-        }
-        supported("tunnels", TunnelsClient::new(self.channel()?).change_tunnels(request).await)
+        self.write(action, |mut this, action| async move {
+            let change = Some(TunnelChange { action: Some(action) });
+            let mut request = ChangeTunnelsRequest { change, extends, ..Default::default() };
+            if let Some(identity) = this.signer(false).await? {
+                let (fleet_id, signed_at_us) = this.order_context().await?;
+                let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
+                request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
+            }
+            supported("tunnels", TunnelsClient::new(this.channel()?).change_tunnels(request).await)
+        })
+        .await
     }
 
     /// The same client, which signs with these certificate and key files if the fleet requires signatures.

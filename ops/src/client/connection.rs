@@ -66,7 +66,7 @@ pub(crate) struct Global {
     /// Fleet CA certificate (PEM) from `causeway cluster ca` [env: CAUSEWAY_CA].
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
-    /// Time to wait for a response, such as 500ms, 30s or 1h30m [env: CAUSEWAY_TIMEOUT] [default: 30s].
+    /// Time to wait for a response, and to retry a change that was not applied, such as 500ms, 30s or 1h30m [env: CAUSEWAY_TIMEOUT] [default: 30s].
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
 }
@@ -190,7 +190,8 @@ impl Settings {
     /// As [`Self::open`], for calls that replicate megabytes. A node that does not respond still fails within the usual time.
     pub(crate) async fn open_for_replication(&self) -> Result<Client, Failure> {
         self.open().await?.cluster_status().await?;
-        Self { timeout: self.limit.unwrap_or(causeway_rpc::policy::REPLICATION_TIMEOUT), ..self.clone() }.open().await
+        let patient = Self { timeout: self.limit.unwrap_or(causeway_rpc::policy::REPLICATION_TIMEOUT), ..self.clone() };
+        Ok(patient.open().await?.retrying_for(self.timeout))
     }
 }
 
@@ -254,14 +255,14 @@ fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSetti
     }
 }
 
-/// Connects to the operator API at `target`; each call may take `timeout`.
+/// Connects to the operator API at `target`. Each call may take `timeout`, and a change that was not applied is repeated for as long.
 ///
 /// At a socket, `CAUSEWAY_CERT` and `CAUSEWAY_KEY` sign changes if the fleet requires signatures.
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
 pub(crate) async fn open(target: &Target, timeout: Duration) -> Result<Client, Failure> {
-    connect_with(target, endpoint(timeout), usize::MAX).await
+    connect_with(target, endpoint(timeout), usize::MAX).await.map(|client| client.retrying_for(timeout))
 }
 
 /// As [`open`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may

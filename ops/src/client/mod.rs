@@ -5,4 +5,5 @@ pub(crate) mod connection;
 pub(crate) mod machines;
 pub(crate) mod monitor;
 pub(crate) mod names;
+mod retry;
 pub(crate) mod token;

@@ -16,6 +16,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::retry::{Refusal, until_applied};
 use crate::base::failure::Failure;
 use crate::base::text;
 
@@ -32,6 +33,19 @@ pub(crate) struct TokenClient {
     pub(crate) ticket: Ticket,
     /// The relays of the last map, which outlive those in the token.
     learned: watch::Sender<Vec<Endpoint>>,
+}
+
+/// No relay gave the fleet's answer.
+struct Unanswered {
+    failure: Failure,
+    /// The relays' reasons, if each one that received the request said that it was not applied.
+    not_applied: Option<String>,
+}
+
+impl Refusal for Unanswered {
+    fn not_applied_because(&self) -> Option<&str> {
+        self.not_applied.as_deref()
+    }
 }
 
 impl TokenClient {
@@ -77,6 +91,15 @@ impl TokenClient {
 
     /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.
     pub(crate) async fn call(&self, request: impl Fn() -> request::Kind) -> Result<Answer, Failure> {
+        self.ask_relays(request).await.map_err(|unanswered| unanswered.failure)
+    }
+
+    /// As [`Self::call`], for a change. It is repeated for `timeout` while the fleet says that it was not applied.
+    pub(crate) async fn write(&self, timeout: Duration, request: impl Fn() -> request::Kind) -> Result<Answer, Failure> {
+        until_applied(timeout, || self.ask_relays(&request)).await.map_err(|unanswered| unanswered.failure)
+    }
+
+    async fn ask_relays(&self, request: impl Fn() -> request::Kind) -> Result<Answer, Unanswered> {
         let relays = self.relays();
         let dial = async |(turn, relay)| {
             sleep(HEAD_START * turn).await;
@@ -84,17 +107,21 @@ impl TokenClient {
         };
         let mut dialled: FuturesUnordered<_> = (0_u32..).zip(&relays).map(dial).collect();
         let (mut failures, mut is_unknown, mut is_known) = (Vec::new(), false, false);
+        let mut is_not_applied = true;
         while let Some((relay, session)) = dialled.next().await {
-            is_known |= session.is_ok();
+            let is_sent = session.is_ok();
+            is_known |= is_sent;
             let exchange = async {
                 let mut session = session?;
                 session.send(&Request { kind: Some(request()) }.encode_to_vec()).await?;
                 Ok(Answer::decode(&session.receive().await?[..])?)
             };
-            let why = match within(ANSWER_TIMEOUT, exchange).await {
+            let answer = within(ANSWER_TIMEOUT, exchange).await;
+            is_not_applied &= !is_sent || answer.as_ref().is_ok_and(|answer| answer.not_applied);
+            let why = match answer {
                 Ok(answer) if answer.error.is_empty() => return Ok(answer),
                 Ok(answer) if answer.try_another => answer.error,
-                Ok(answer) => return Err(anyhow!(answer.error).into()),
+                Ok(answer) => return Err(Unanswered { failure: anyhow!(answer.error).into(), not_applied: None }),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     format!("{error}, so it runs an older release, or its proxy does not pass WebSockets below /derp")
                 }
@@ -109,13 +136,14 @@ impl TokenClient {
         failures.dedup();
         let failures = failures[..failures.len().min(FAILURES_SHOWN)].join("; ");
         if is_unknown && !is_known {
-            return Err(
-                anyhow!("the token is revoked, or another fleet answers ({failures}): create one with `causeway token`").into()
-            );
+            let revoked =
+                anyhow!("the token is revoked, or another fleet answers ({failures}): create one with `causeway token`");
+            return Err(Unanswered { failure: revoked.into(), not_applied: None });
         }
-        Err(Failure::Unreachable(format!(
+        let failure = Failure::Unreachable(format!(
             "no node of the fleet can answer ({failures}): check its DERP port, and `causeway status` there"
-        )))
+        ));
+        Err(Unanswered { failure, not_applied: (is_known && is_not_applied).then_some(failures) })
     }
 }
 

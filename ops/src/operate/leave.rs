@@ -23,10 +23,11 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, note};
 use crate::base::values::parse_duration;
 use crate::client::api::{Operator, receive};
-use crate::client::connection::{DEFAULT_TIMEOUT, Settings, Target};
+use crate::client::connection::{DEFAULT_TIMEOUT, QUESTION_TIMEOUT, Settings, Target};
 use crate::client::names::{Names, node_id_text};
 
-/// A drain and a change of voters may each be followed by an election.
+/// A drain and a change of voters may each be followed by an election. Each attempt reads the fleet again, so it may also follow
+/// one whose outcome is unknown.
 const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
 /// With `1`, nobody needs to leave: the whole fleet goes.
@@ -181,12 +182,22 @@ pub(crate) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, setti
             }
         }
     };
-    match settings.limit {
-        None => leaving.await,
-        Some(limit) => tokio::time::timeout(limit, leaving).await.unwrap_or_else(|_| {
-            Err(Failure::Late(format!("{node} did not leave within {} s; run the command again", limit.as_secs())))
-        }),
+    let Some(limit) = settings.limit else { return leaving.await };
+    if let Ok(done) = tokio::time::timeout(limit, leaving).await {
+        return done;
     }
+    let late = format!("{node} did not leave within {} s", limit.as_secs());
+    // A change that was still being retried has the exit code of any other.
+    if machine.unreachable.is_none() && lacks_quorum(settings).await {
+        return Err(Failure::Unreachable(format!("{late}, because the fleet has no quorum: see `causeway cluster status`")));
+    }
+    Err(Failure::Late(format!("{late}; run the command again")))
+}
+
+async fn lacks_quorum(settings: &Settings) -> bool {
+    let settings = Settings { timeout: QUESTION_TIMEOUT, ..settings.clone() };
+    let Ok(mut operator) = settings.open().await else { return false };
+    operator.cluster_status().await.is_ok_and(|fleet| !fleet.quorum)
 }
 
 /// `answered` becomes the time of the last answer.
@@ -260,6 +271,7 @@ async fn try_to_leave(
     }
     warn_unless_handed_over(&operator, &record).await;
     let removed = remove(&mut operator, &record, summary.heard).await;
+    *answered = Instant::now();
     if started_drain && removed.is_err() {
         match operator.undrain(NodeId(record.node_id)).await {
             Ok(_) => note(&format!("{} stays in the fleet and accepts clients again", record.name)),

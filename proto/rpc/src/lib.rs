@@ -13,6 +13,8 @@ pub mod invitations;
 pub mod legacy;
 mod listeners;
 pub mod naming;
+#[doc(hidden)]
+pub mod not_applied;
 pub mod order;
 #[doc(hidden)]
 pub mod policy;

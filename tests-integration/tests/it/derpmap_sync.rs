@@ -53,9 +53,7 @@ async fn headscales_file_follows_any_node_and_keeps_the_last_good_map() -> anyho
 
     cluster.kill("a-1").await?;
     fs::write(&settings, "[regions.902]\navoid = true\n")?;
-    let apply = ["derpmap", "apply", settings.to_str().context("UTF-8")?];
-    wait_for("a new leader", DEADLINE, async || Ok(cluster.causeway("b-1", &apply).await?.status.success().then_some(())))
-        .await?;
+    cluster.causeway_json("b-1", &["derpmap", "apply", settings.to_str().context("UTF-8")?]).await?;
     let last_good = until(&file, "avoid: true").await?;
 
     // A new process finds the other nodes in the published file, which every command reads.

@@ -21,6 +21,7 @@ mod dns;
 mod doctor;
 mod doors;
 mod drain;
+mod elections;
 mod embed;
 mod embed_server;
 mod enrolment;

@@ -132,7 +132,7 @@ async fn without_a_quorum_a_change_counts_the_voters_and_a_backup_warns() -> any
         cluster.kill(&node.name).await?;
     }
     let file = cluster.dir().join("fleet.toml").display().to_string();
-    let (change, backup) = (["cluster", "access", "--join", "closed"], ["cluster", "backup", &file]);
+    let (change, backup) = (["cluster", "access", "--join", "closed", "--timeout=8s"], ["cluster", "backup", &file]);
     let (change, backup) = tokio::try_join!(cluster.causeway(&leader, &change), cluster.causeway(&leader, &backup))?;
     failed(&change, 4, &["3 voters are available"])?;
     failed(&backup, 0, &["the backup may lack recent changes"])?;

@@ -208,7 +208,7 @@ async fn one_server_grows_to_three_regions_and_a_refused_join_leaves_nothing() -
     fra.stop(first).await?;
     hs.until(&sync, 0, "up to date").await?;
     nyc.until("causeway status", 1, "2 of 3 relays").await?;
-    nyc.until(&format!("causeway token revoke {link}"), 0, "").await?;
+    nyc.run(&format!("causeway token revoke {link}"), 0, "").await?;
     hs.until(&sync, 1, "is revoked").await.map(drop)
 }
 
@@ -263,7 +263,7 @@ async fn a_standalone_node_grows_without_a_restart_and_another_joins_it_with_its
     let _first = a.start(node, "serving").await?;
     a.until("causeway status", 0, "2 of 2").await?;
 
-    a.until("causeway node leave b", 0, "").await?;
+    a.run("causeway node leave b", 0, "").await?;
     tokio::time::timeout(DEADLINE, second.wait()).await??;
     b.start(&join, VERIFIED).await.map(drop)
 }

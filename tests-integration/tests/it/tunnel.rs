@@ -161,12 +161,7 @@ fn failed_with(output: &Output, message: &str) -> anyhow::Result<()> {
 
 /// Enables tunnels at node `a-1`, and returns an invitation that names `relay`, or else the fleet's nodes.
 async fn invite(cluster: &Cluster, name: &str, relay: Option<&str>) -> anyhow::Result<String> {
-    wait_for("a leader to enable tunnels", DEADLINE, async || match cluster.causeway_json("a-1", &["tunnel", "enable"]).await {
-        // A restart or a partition may have started an election.
-        Err(error) if error.to_string().contains("try again") => Ok(None),
-        result => result.map(Some),
-    })
-    .await?;
+    cluster.causeway_json("a-1", &["tunnel", "enable"]).await?;
     let arguments: Vec<&str> =
         ["tunnel", "invite", name].into_iter().chain(relay.into_iter().flat_map(|at| ["--relay", at])).collect();
     Ok(cluster.causeway_json("a-1", &arguments).await?["invitation"].as_str().context("an invitation")?.to_owned())

@@ -108,6 +108,7 @@ impl Fleet {
         let voters: Vec<_> = ["a-1", "b-1", "c-1"].into_iter().filter(|voter| *voter != restarting).collect();
         let through = voters[edition as usize / 2 % voters.len()];
         let file = file.to_str().context("path")?;
+        // A CLI or a node before 0.5.0 does not retry during an election.
         let mut said = None;
         let applied = wait_for("the settings to be taken", DONE, async || {
             let applied = self.json(by, through, &["derpmap", "apply", file]).await;

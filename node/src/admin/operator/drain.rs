@@ -11,6 +11,7 @@ use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlSt
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_rpc::legacy;
+use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::drain_call::Wish;
@@ -160,7 +161,7 @@ impl DrainDesk {
     }
 
     fn owner(&self) -> Result<&Owner, Status> {
-        self.0.get().ok_or_else(|| Status::unavailable("the node is still starting: try again"))
+        self.0.get().ok_or_else(|| not_applied("the node is still starting: try again"))
     }
 
     /// Carries out a call on this node, and reports the node's state.
@@ -180,7 +181,7 @@ impl DrainDesk {
         };
         if let Some(wish) = owner.prepare(call) {
             let (done, answer) = oneshot::channel();
-            let busy = |_| Status::unavailable("the node is busy with other drain requests: try again");
+            let busy = |_| not_applied("the node is busy with other drain requests: try again");
             owner.asked.try_send((wish, done)).map_err(busy)?;
             answer.await.map_err(|_| Status::unavailable("the node is shutting down"))??;
         }
@@ -298,6 +299,7 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
         Ok(Ok(answer)) => legacy::from_response(answer).map(Response::into_inner),
         // Only a transport error has a source.
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
+        Ok(Err(status)) if is_not_applied(&status) => Err(not_applied(status.message())),
         Ok(Err(status)) => Err(Status::new(status.code(), status.message())),
         Err(_) => Err(unreachable(&format!("no answer within {} s", deadline.as_secs()))),
     }

@@ -247,7 +247,7 @@ impl Operator for OperatorService {
             if !even_if_alive {
                 eviction::check_not_isolated(&self.parts, &node).await?;
             }
-            self.parts.admin.signed(signed).evict_accepting(&node, accepted).await
+            self.parts.admin.signed(signed).evict_node(&node, accepted).await
         };
         let done = evict.await;
         let details = format!("node={node:?} even_if_alive={even_if_alive} lose_quorum={lose_quorum}");
@@ -293,7 +293,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RaiseFeatureLevelRequest>,
     ) -> Result<Response<v1::RaiseFeatureLevelResponse>, Status> {
-        let done = self.parts.admin.raise_feature_level().await;
+        let done = self.parts.admin.raise_level().await;
         let feature_level = audit::record(&Caller::of(&request), "raise_feature_level", "", done)?;
         Ok(Response::new(v1::RaiseFeatureLevelResponse { feature_level }))
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_client::tx3::{CertDigest, Identity};
-use causeway_control::{ChannelUse, Secret, Status as ControlStatus};
+use causeway_control::{AdminError, ChannelUse, Secret, Status as ControlStatus};
 use causeway_proto::presence::ClaimKey;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::tx3_client::Tx3Client;
@@ -71,7 +71,7 @@ pub(super) async fn certificates(
             caller,
             "change_tx3_certificates",
             &details,
-            fleet.put(&Secret { name, value }, request.signed.as_ref()).await,
+            fleet.store(&Secret { name, value }, request.signed.as_ref()).await,
         )?;
     }
     if !request.remove.is_empty() {
@@ -89,8 +89,13 @@ pub(super) async fn certificates(
             caller,
             "change_tx3_certificates",
             &format!("remove={name}"),
-            fleet.remove(&name, request.signed.as_ref()).await,
-        )?;
+            fleet.delete(&name, request.signed.as_ref()).await,
+        )
+        .map_err(|error| match error {
+            // Repeating the request would add a second certificate.
+            AdminError::NotApplied(why) if request.add => AdminError::Unavailable(why),
+            error => error,
+        })?;
     }
     Ok(v1::Tx3Certificates { digests: fleet.names() })
 }

@@ -44,9 +44,9 @@ fn connection_options(path: &str) -> Option<&'static [&'static str]> {
         "node enrol" | "derpmap check" | "tx3 digest" | "tx3 import-config" | "turbo id" | "quicpipe token" => &[],
         "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" | "container" => &[],
         "version" | "completion" | "man" | "login" | "expose" => &[],
-        "init" | "join" | "link" => &[],
+        "init" | "link" => &[],
         "upgrade" => &["ssh", "cert", "key", "timeout"],
-        "receive" | "connect" | "tx3 connect" | "turbo connect" => TIMEOUT,
+        "join" | "receive" | "connect" | "tx3 connect" | "turbo connect" => TIMEOUT,
         "local leave" | "local rollout" | "machine rollout" => SIGNING,
         _ => return None,
     })

@@ -251,7 +251,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
         ClusterCommand::Restore { file, selection } => backup::restore(&file, selection, settings, output).await,
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {
-            let response = settings.open().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;
+            let response = settings.open().await?.raise_feature_level().await?;
             let raised = Raised { feature_level: response.get_ref().feature_level };
             Ok(output.one(&raised, || format!("the fleet uses feature level {}\n", raised.feature_level))?)
         }

@@ -10,18 +10,20 @@ use crate::base::output::{Output, note, one_line};
 use crate::base::prompt;
 use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
+use crate::client::connection::Settings;
 use crate::client::token::TokenClient;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
 use crate::install::setup::options::PublicPorts;
 use crate::install::setup::{embedded_relay, proxy};
 
-pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = Request {
         fleet: TokenClient::new(Kind::Join, &args.token)?,
         node: options(args.host.as_deref().unwrap_or_default(), &args.node),
         accepts_loss: args.accept_loss,
         is_dry_run: args.node.dry_run,
+        timeout: settings.timeout,
     };
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let stop = interrupted()?;

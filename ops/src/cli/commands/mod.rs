@@ -86,7 +86,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
             None => init::run(&args, output).await,
         },
         #[cfg(target_os = "linux")]
-        Command::Join(args) => join::run(&args, output).await,
+        Command::Join(args) => join::run(&args, &settings, output).await,
         #[cfg(target_os = "linux")]
         Command::Link(args) => crate::install::link::service::run(&args, output).await,
         #[cfg(not(target_os = "linux"))]

@@ -33,6 +33,8 @@ pub(crate) struct Request {
     /// A standalone node may discard its own fleet.
     pub(crate) accepts_loss: bool,
     pub(crate) is_dry_run: bool,
+    /// How long to retry while the fleet has no leader.
+    pub(crate) timeout: Duration,
 }
 
 /// A node that is about to join. Only [`Self::join`] uses up the token or changes a file.
@@ -107,7 +109,7 @@ impl<'a> Candidate<'a> {
     pub(crate) async fn join(self, installation: &mut Installation, stop: &CancellationToken) -> Result<(), Failure> {
         let snapshot = Snapshot::take(installation).await?;
         let join = async {
-            let redeem = ask(&self.request.fleet, Join { redeem: true, ..describe(self.request, &self.wanted, &self.config) });
+            let redeem = ask(self.request, Join { redeem: true, ..describe(self.request, &self.wanted, &self.config) });
             let offer = stop.run_until_cancelled(redeem).await.context("interrupted")??;
             check_region_id(self.request.node.region_id, &offer)?;
             let text = self.render(&offer, installation)?;
@@ -261,7 +263,7 @@ async fn check_from_fleet(request: &Request, wanted: &Use, config: &Config) -> R
         listeners.extend(TcpListener::bind(&addresses[..]).await.map(|listener| (port, listener)));
     }
     let ports = own.iter().copied().chain(is_proxied.then_some(derp)).map(u32::from).collect();
-    let offer = ask(&request.fleet, Join { ports, ..describe(request, wanted, config) }).await?;
+    let offer = ask(request, Join { ports, ..describe(request, wanted, config) }).await?;
     for (port, listener) in listeners {
         if timeout(DIAL_TIMEOUT, listener.accept()).await.is_err() {
             let host = offer.place.unwrap_or_default().host;
@@ -279,8 +281,11 @@ async fn check_from_fleet(request: &Request, wanted: &Use, config: &Config) -> R
     Ok(offer)
 }
 
-async fn ask(fleet: &TokenClient, join: Join) -> Result<Offer, Failure> {
-    let offer = match fleet.call(|| request::Kind::Join(Join { clock_us: unix_us(SystemTime::now()), ..join.clone() })).await {
+async fn ask(Request { fleet, timeout, .. }: &Request, join: Join) -> Result<Offer, Failure> {
+    let offer = match fleet
+        .write(*timeout, || request::Kind::Join(Join { clock_us: unix_us(SystemTime::now()), ..join.clone() }))
+        .await
+    {
         Err(Failure::Unreachable(why)) => {
             return Err(Failure::Unreachable(format!(
                 "{why}. If the token's servers are lost, run `causeway token join` on one that remains"

@@ -54,7 +54,7 @@ impl Server {
     }
 
     async fn join_command(&self) -> anyhow::Result<String> {
-        Ok(format!("join {}", word(&self.shell.until("causeway token join --uses 9", 0, "").await?, "cwj1:")?))
+        Ok(format!("join {}", word(&self.shell.run("causeway token join --uses 9", 0, "").await?, "cwj1:")?))
     }
 
     async fn pins(&self) -> anyhow::Result<String> {
@@ -159,7 +159,7 @@ async fn the_policy_survives_a_repeated_init_on_the_only_voter() -> anyhow::Resu
     let recover = "run `causeway raft recover --accept-loss` on node `nyc-1`";
     nyc.shell.until("causeway status", 1, recover).await?;
     nyc.shell.until("causeway token join", 4, "run `causeway raft recover` here").await?;
-    fra.exits(&format!("{join} --yes"), 4, recover).await?;
+    fra.exits(&format!("{join} --yes --timeout 1s"), 4, recover).await?;
 
     fra.start(INIT).await?;
     nyc.shell.until("causeway status", 1, "change no key").await?;

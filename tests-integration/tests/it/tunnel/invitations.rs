@@ -167,7 +167,6 @@ async fn a_relay_that_has_missed_an_invitation_does_not_end_its_service() -> any
     let earlier = User::new(cluster.dir(), "earlier")?;
     earlier.login(&invite(&cluster, "earlier", Some(&cluster.node("c-1").listeners.derp)).await?).await?;
     cluster.stop("c-1").await?;
-    wait_for("a leader", DEADLINE, async || Ok(cluster.causeway_json("a-1", &["tunnel", "enable"]).await.ok())).await?;
     let (user, _) = carol(&cluster, "--expires=30d").await?;
     cluster.kill("a-1").await?;
     cluster.kill("b-1").await?;

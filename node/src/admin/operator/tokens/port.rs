@@ -12,6 +12,7 @@ use causeway_proto::derpmap::is_host_name;
 use causeway_proto::enrolment::TOKEN_PATH;
 use causeway_proto::id::NodeId;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
+use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::wire::networks::NameList;
 use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::tokens::{Answer, Join, Offer, Redemption, Request, Use};
@@ -22,7 +23,7 @@ use rustls::ServerConfig;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::predecessor::{Predecessors, inheritance};
@@ -40,8 +41,6 @@ use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 const REQUESTS_MAX: usize = 8;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-const ELECTION_WAIT: Duration = Duration::from_secs(4);
-const ELECTION_CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The DERP port and the mesh port.
 const PORTS_MAX: usize = 2;
 const NAME_LEN_MAX: usize = 63;
@@ -93,6 +92,7 @@ impl TokenPort {
         let answer = answer.unwrap_or_else(|status| Answer {
             error: status.message().to_owned(),
             try_another: status.code() == Code::Unavailable,
+            not_applied: is_not_applied(&status),
             ..Answer::default()
         });
         session.send(&answer.encode_to_vec()).await?;
@@ -114,16 +114,15 @@ impl TokenPort {
         {
             return Ok(Answer { is_evicted: self.parts.admin.is_evicted_by_name(NodeId(node)), ..Answer::default() });
         }
-        if matches!(request.kind, Some(Kind::Join(_))) {
-            self.await_election().await;
+        let is_join = matches!(request.kind, Some(Kind::Join(_)));
+        if is_join && !self.parts.site.health.has_quorum() {
+            self.parts.admin.await_leader().await;
         }
         // Without a quorum, its map may be outdated, and the token revoked.
         if !self.parts.site.health.has_quorum() {
-            return Err(Status::unavailable(match (&request.kind, self.parts.admin.steps_to_replace_voters()) {
-                (Some(Kind::Join(_)), Some(steps)) => {
-                    format!("it has no quorum. Start the voters, or if their disks are lost, {steps}")
-                }
-                _ => "it has no quorum".to_owned(),
+            return Err(not_applied(match self.parts.admin.steps_to_replace_voters().filter(|_| is_join) {
+                Some(steps) => format!("it has no quorum. Start the voters, or if their disks are lost, {steps}"),
+                None => "it has no quorum".to_owned(),
             }));
         }
         let caller = Caller { role: Role::Operator, local: false, who: format!("token {} from {address}", token.id).into() };
@@ -156,14 +155,6 @@ impl TokenPort {
                 let unanswered = networks.push_names(&caller, list).await?.unanswered;
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
-        }
-    }
-
-    /// A `join` often follows a recovery or the loss of the leader at once.
-    async fn await_election(&self) {
-        let deadline = Instant::now() + ELECTION_WAIT;
-        while !self.parts.site.health.has_quorum() && Instant::now() < deadline {
-            self.parts.status.tick(ELECTION_CHECK_PERIOD).await;
         }
     }
 

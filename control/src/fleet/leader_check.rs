@@ -1,0 +1,91 @@
+//! Checks that the fleet can commit, before a change is sent to its leader.
+//!
+//! A change that gets no answer has an unknown outcome. One that is held back here was certainly not applied, and may be repeated.
+
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::quorum::Tally;
+use causeway_rpc::wire::v1;
+
+use super::{CALL_TIMEOUT, Fleet, PROPOSE_TIMEOUT, within};
+use crate::error::AdminError;
+use crate::peers::ChannelUse;
+use crate::verdict::Reach;
+
+/// How long a change waits for the next leader, and how often it looks.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
+const LEADER_LOOK: Duration = Duration::from_millis(50);
+
+impl Fleet {
+    /// Waits for the next leader if an election is under way, because clients before 0.5.0 do not retry.
+    pub(crate) async fn expect_leader(&self) {
+        let election = async {
+            // Followers name a leader that has stopped until they elect the next one.
+            while self.consensus.leader().is_none_or(|leader| !self.liveness(leader).can_vote())
+                && self.heard_voters().is_majority()
+            {
+                tokio::time::sleep(LEADER_LOOK).await;
+            }
+        };
+        // The caller reports a leader that is still missing.
+        drop(tokio::time::timeout(ELECTION_MAX, election).await);
+    }
+
+    /// Checks that `leader`, which may be this node, answers over `channel` and has a quorum. A consistent read shows both, and the
+    /// leaders of all releases serve it.
+    ///
+    /// # Errors
+    /// [`AdminError::NotApplied`].
+    pub(crate) async fn check_leader(&self, leader: NodeId, channel: ChannelUse) -> Result<(), AdminError> {
+        if leader == self.own.id() {
+            return self.consensus.ensure_linearizable().await.map_err(|_| self.no_leader());
+        }
+        let read = async {
+            let timeout = if self.reach(leader) == Reach::Down { CALL_TIMEOUT } else { PROPOSE_TIMEOUT };
+            let any_key = v1::ReadPresenceRequest { key: vec![1; 32].into(), ..Default::default() };
+            within(timeout, self.client_over(leader, channel)?.read_presence(any_key)).await
+        };
+        // Both may be dropped, because a read changes nothing.
+        let answer = tokio::select! {
+            answer = read => answer,
+            _ = self.consensus.leader_other_than(Some(leader)) => {
+                return Err(AdminError::NotApplied("the fleet's leader has just changed: try again".to_owned()));
+            }
+        };
+        match answer {
+            Ok(_) => Ok(()),
+            Err(_) if !self.heard_voters().is_majority() => Err(self.no_leader()),
+            Err(status) => Err(AdminError::NotApplied(format!(
+                "nothing was changed, because the request to the leader, {}, failed: {}",
+                self.name_of(leader),
+                status.message()
+            ))),
+        }
+    }
+
+    /// The voters that are reachable and run Raft.
+    fn heard_voters(&self) -> Tally {
+        self.consensus.group().tally(|voter| self.reach(voter) == Reach::Direct && self.liveness(voter).can_vote())
+    }
+
+    /// The error for a change that no leader has received.
+    pub(super) fn no_leader(&self) -> AdminError {
+        let tally = self.heard_voters();
+        if tally.total() == 0 {
+            return AdminError::Unavailable("this node has not joined a fleet yet".to_owned());
+        }
+        AdminError::NotApplied(if tally.is_majority() {
+            "the fleet has no leader at the moment: try again".to_owned()
+        } else {
+            format!(
+                "the fleet has no quorum and cannot be changed: {} of its {} voters are available, and {} are needed; start \
+                 these voters first: {}. If they are gone permanently, run `causeway raft recover`",
+                tally.able.len(),
+                tally.total(),
+                tally.needed(),
+                self.directory.nodes().typed(tally.unable.iter())
+            )
+        })
+    }
+}
