@@ -19,7 +19,7 @@ install)
         exit 1
     fi
     # The node's account owns these once it has started.
-    if [ ! -O /etc/causeway ] || [ ! -O /etc/causeway/install ]; then
+    if [ -n "$(find -H /etc/causeway /etc/causeway/install -prune ! -user root)" ]; then
         echo "a node has run on this machine, but $config is missing: restore it, or increment the machine's \`generation\`" >&2
         exit 1
     fi
