@@ -129,7 +129,9 @@ mod tests {
             PushedNames::new(&causeway_control::testing::released::dir(release).join("data")).load(&networks);
             let mut key = [0; 32];
             key[31] = 7;
-            assert_eq!(networks.default_network().machine(&NodePublic::from_bytes(key)), Some(Machine::new("7", "nas", "ann")));
+            let machine = networks.default_network().machine(&NodePublic::from_bytes(key)).expect("a machine");
+            assert_eq!(machine.expiry.is_some(), release >= "0.4.0");
+            assert_eq!(Machine { expiry: None, ..machine }, Machine::new("7", "nas", "ann"));
         }
     }
 }
