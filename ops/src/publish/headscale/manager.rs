@@ -279,8 +279,8 @@ impl Manager {
     fn check_served(&self) -> anyhow::Result<()> {
         ensure!(
             self.status.served.as_ref().is_none_or(|served| *served == self.state.delivered),
-            "Headscale does not serve all of {}: check that it runs with {}, and that no \
-             later file in `derp.paths` has the same regions",
+            "Headscale does not serve all of {}: check that it runs with {}, and that no later file in `derp.paths` has the \
+             same regions",
             self.settings.copy().display(),
             self.settings.config.display()
         );
