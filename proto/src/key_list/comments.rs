@@ -98,6 +98,13 @@ fn footnote_len(text: &str, close: &str) -> Option<usize> {
     word.position(|byte| close.as_bytes().last() == Some(&byte)).map(|end| end + 1)
 }
 
+/// The length of a remark in parentheses such as `(* on loan)` at the start of `text`, which ends on its line without `*)`.
+fn legend_len(text: &str) -> Option<usize> {
+    let inside = text.strip_prefix("(*")?;
+    let end = inside.find(['(', ')', '\r', '\n'])?;
+    (inside[end..].starts_with(')') && !inside[..end].ends_with('*')).then_some("(*".len() + end + 1)
+}
+
 /// The block comments of a list. Both lists are in order.
 #[derive(Default)]
 pub(super) struct Blocks {
@@ -151,6 +158,15 @@ impl Blocks {
             return;
         }
         let inside = at + open.len();
+        // A later `*)` can make it the first line of a block, unless that is a footnote too.
+        let ends_footnote =
+            |last: usize| text.as_bytes()[..last].iter().rev().take(FOOTNOTE_LEN_MAX).find(|byte| **byte != b'*') == Some(&b'(');
+        if let Some(len) = legend_len(&text[at..])
+            && last_close.is_none_or(|last| last < inside || ends_footnote(last))
+        {
+            self.blocks.push((at..at + len, Commented::Probably));
+            return;
+        }
         let len = last_close.filter(|last| *last >= inside).and_then(|_| text[inside..].find(close));
         match (len.map(|len| inside + len + close.len()), starts_line) {
             (Some(end), true) if !is_doubtful => self.blocks.push((at..end, Commented::Yes)),

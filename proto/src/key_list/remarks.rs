@@ -72,7 +72,8 @@ impl Remarks {
     #[doc(hidden)]
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
-        let advice = ": to remove a key, start its line with `# `; to list it, delete the mark before it";
+        let advice =
+            ": to remove a key, start its line with `# `; to list it, delete the comment mark before it or on a line above";
         let sentences = [
             self.doubtful_ignored.describe(
                 "key may be commented out, and is not admitted",

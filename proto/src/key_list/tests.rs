@@ -58,7 +58,17 @@ fn a_commented_key_is_not_allowed_and_stays_denied() {
 #[test]
 fn a_key_behind_a_doubtful_mark_is_reported_and_neither_allowed_nor_released_from_denial() {
     let marks = ["-- ", "--old ", "% ", "%old ", "! ", "!", "REM ", ":: ", "' ", "＃ ", "~~", "\\\\ ", "pc,!", ";old;"];
-    let blocks = ["(* KEY *)", "(*KEY*)", "<#\nKEY\n#>", "{# pc KEY #}", "pc /* KEY */", "pc <!-- KEY\n-->", "/* open\nKEY"];
+    let blocks = [
+        "(* KEY *)",
+        "(*KEY*)",
+        "(* KEY)",
+        "(* old 1)\nKEY\n*)",
+        "<#\nKEY\n#>",
+        "{# pc KEY #}",
+        "pc /* KEY */",
+        "pc <!-- KEY\n-->",
+        "/* open\nKEY",
+    ];
     for line in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
         let text = format!("KEY nas\n{line}");
         for text in [portable(&with_keys(&text), Purpose::Allow), text.clone()] {
@@ -90,6 +100,8 @@ fn a_key_behind_a_name_or_after_a_block_mark_within_a_line_is_listed_and_reporte
 fn footnotes_and_remarks_without_a_key_hide_nothing() {
     for text in [
         "name,key,note\na,KEY,(*)\nb,KEY,\nc,KEY,(*)\n(*) on loan",
+        "KEY a\n(* on loan)\nKEY b\n(** lost in May)\nKEY c",
+        "note,name,key\n(*on loan),a,KEY\n,b,KEY\n(*),c,KEY",
         "note,name,key\n(*),a,KEY\n,b,KEY\n(**),c,KEY",
         "note,name,key,more\n{#},a,KEY,{#}\n<#>,b,KEY,\n(*1),c,KEY,<#>",
         "KEY a\nrem lost\n% lost\n!lost\nKEY b\n(* lost\nin May *)\nKEY c",
