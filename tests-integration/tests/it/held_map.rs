@@ -254,9 +254,13 @@ async fn a_port_that_was_changed_by_hand_is_kept_only_if_a_link_reports_it() -> 
     }
     std::net::TcpListener::bind(unreported)?;
     fleet.report(ControlServer::Headscale, &DerpMap::default(), None).await?;
-    wait_for("the notice", DEADLINE, async || Ok(fleet.run("status", 0, "for up to 2 more minutes").await.ok())).await?;
+    // That map has no relay, which fails `status`.
+    wait_for("the notice", DEADLINE, async || Ok(fleet.run("status", 1, "for up to 2 more minutes").await.ok())).await?;
     cluster.wait_healthy("a-2", DEADLINE).await?;
-    fleet.cluster.finish(&["a-1", "a-2"], &Expected::default().line("previous_entry").line("map_behind")).await
+    fleet
+        .cluster
+        .finish(&["a-1", "a-2"], &Expected::default().line("previous_entry").line("map_behind").line("map_without_relay"))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
