@@ -18,7 +18,7 @@ use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
 pub use crate::released::operator::change_voters;
 
 /// A node may count as reachable for this long after it has stopped.
-const SILENCE_WAIT: Duration = Duration::from_secs(8);
+pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(8);
 
 /// What a formed fleet on this machine should be.
 #[derive(Debug, Clone, Default)]

@@ -72,6 +72,13 @@ pub(crate) enum MachineCommand {
         #[command(flatten)]
         how: GoArgs,
     },
+    /// Check that all nodes can be removed, without changing anything.
+    ///
+    /// Fails on an SSH error other than silence, and if the fleet still reaches the node of a machine that would be skipped.
+    CheckRemoval {
+        #[command(flatten)]
+        machines: MachinesArg,
+    },
     /// Form a fleet from the machines and wait until it is healthy.
     ///
     /// If the fleet exists, sets its voters and evicts the nodes that are not listed.

@@ -56,6 +56,12 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             Removals::of_terraform().add(&machine.name);
             Ok(output.one(&Named { node: &machine.name }, || format!("{} {outcome}", machine.name))?)
         }
+        MachineCommand::CheckRemoval { machines } => {
+            let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
+            removal::check_removable(&machines).await?;
+            let nodes: Vec<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
+            Ok(output.one(&serde_json::json!({ "nodes": nodes }), || "every node can be removed".to_owned())?)
+        }
         MachineCommand::Init { machines, voters, before_policy, wait } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
             if let Some(voter) = voters.iter().find(|voter| machines.iter().all(|machine| machine.name != **voter)) {

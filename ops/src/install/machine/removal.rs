@@ -11,7 +11,9 @@ use super::ssh::Ssh;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::reported::SshFailure;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::operate::leave::{self, GoArgs};
+use crate::operate::members::SILENCE_WAIT;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +33,7 @@ pub(crate) enum Removal {
 pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }: GoArgs) -> Result<Removal, Failure> {
     let name = &machine.name;
     let teardown = leave::is_teardown();
-    let is_declared_gone = list(GONE_VARIABLE, "").contains(name);
+    let is_declared_gone = is_declared_gone(machine);
     let (wait, patience) = (format!("{}ms", wait.as_millis()), format!("{}ms", after.as_millis()));
     let mut leave = vec!["machine", "here", "leave", name, "--wait", &wait, "--after", &patience];
     leave.extend(successor.then_some("--successor"));
@@ -73,22 +75,81 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
     }
 }
 
+/// Fails if [`remove`] would leave a node of `machines` running. Changes nothing.
+///
+/// In a teardown all nodes go at once, so afterwards none is left to ask.
+pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure> {
+    let mut reached = Vec::new();
+    let mut skipped = Vec::new();
+    let log_in = async |machine| {
+        let ssh = Ssh::to(machine).await?;
+        ssh.script("true", &[]).await.map(|_| ssh)
+    };
+    for (machine, login) in machines.iter().zip(join_all(machines.iter().map(log_in)).await) {
+        match login {
+            Ok(ssh) => reached.push((machine, ssh)),
+            Err(Failure::Unreachable(why)) => {
+                if !is_declared_gone(machine) {
+                    check_ssh_is_silent(machine, &why, SshFailure::of(&why)).await?;
+                }
+                skipped.push((&machine.name, why));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    let deadline = Instant::now() + SILENCE_WAIT;
+    for (witness, ssh) in reached {
+        // A machine whose own node is down knows nothing.
+        let Ok(tunnel) = ssh.operator().await else { continue };
+        let node = Asked { name: witness.name.clone(), socket: tunnel.socket.clone() };
+        loop {
+            let heard = heard_by(&node).await;
+            let Some((name, why)) = skipped.iter().find(|(name, _)| heard.contains(name)) else { break };
+            if Instant::now() >= deadline {
+                return Err(Failure::Unreachable(format!(
+                    "{why}\nNothing was removed, because {} still reaches {name}. Make SSH to {name} work, or run `causeway node \
+                     leave {name}` on {0} and uninstall it yourself, and try again.",
+                    witness.name
+                )));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+/// The names of the nodes that `node` reaches. Empty if it does not answer.
+async fn heard_by(node: &Asked) -> Vec<String> {
+    let status = async { node.open(DEFAULT_TIMEOUT).await.ok()?.cluster_status().await.ok() };
+    let nodes = status.await.map(|cluster| cluster.nodes).unwrap_or_default();
+    nodes.into_iter().filter(|summary| summary.heard).filter_map(|summary| Some(summary.node?.name)).collect()
+}
+
+fn is_declared_gone(machine: &Machine) -> bool {
+    list(GONE_VARIABLE, "").contains(&machine.name)
+}
+
 /// Terraform deletes such a machine after this command.
 const fn is_in_cloud(machine: &Machine) -> bool {
     matches!(machine.ssh.host_key, HostKey::Vouched { .. })
 }
 
-/// Fails unless both the machine's SSH port and its node's ports are silent.
-async fn check_gone(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
+async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
     let is_silent = match cause {
         SshFailure::Unanswered => true,
         SshFailure::NoGreeting if Ssh::has_working_jump_host(machine).await => true,
         // One whose first boot has failed accepts the login, but cannot vouch for its key.
         _ => is_in_cloud(machine),
     };
-    if !is_silent {
-        return Err(refusal(machine, why, cause));
-    }
+    if is_silent { Ok(()) } else { Err(refusal(machine, why, cause)) }
+}
+
+/// Fails unless both the machine's SSH port and its node's ports are silent.
+async fn check_gone(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
+    check_ssh_is_silent(machine, why, cause).await?;
     let host = machine.ssh.host.as_str();
     let dial = async |port: String| {
         let port: u16 = port.parse().ok()?;

@@ -328,6 +328,12 @@ async fn only_a_silent_machine_counts_as_gone() -> anyhow::Result<()> {
             }
         }
 
+        // A destroy stops before it has removed the other node.
+        for (ssh_config, cause) in [("HostName 127.0.0.1", "fra-1 still reaches fra-2"), ("ProxyCommand false", "work from here")]
+        {
+            expect(&format!("Host {target}\n{ssh_config}"), "CAUSEWAY_TEARDOWN=1 terraform destroy", &[cause])?;
+            ensure!(fleet.root.shell("terraform state list")?.contains("terraform_data.status"));
+        }
         // Only the SSH port is closed.
         expect("HostName 127.0.0.1", "CAUSEWAY_TEARDOWN=1 terraform destroy", &["still answers on port 8443"])?;
         let declared = format!("CAUSEWAY_GONE=nyc-1,fra-2 {}", remove(&right));
