@@ -100,6 +100,14 @@ impl<'a> ControlServer<'a> {
         self.problem().or(matches!(self, Self::Managed { is_late: true, .. }).then_some(MANAGER_SILENT))
     }
 
+    /// Which clients no map would help, with the remedy.
+    pub(super) fn uncovered(&self) -> Option<&str> {
+        match self {
+            Self::Managed { status: Some(status), .. } => status.uncovered.as_deref(),
+            _ => None,
+        }
+    }
+
     /// What the operator should know, although maps are delivered.
     pub(super) fn warnings(&self) -> &[String] {
         match self {

@@ -131,7 +131,7 @@ impl<'a> Publisher<'a> {
     pub(super) fn report(&self, interval: Duration, mut problems: Vec<String>, failure: Option<&str>) -> MapReport {
         let observed = self.destination.observed();
         let off = (!self.wants_failover).then_some(FAILOVER_OFF);
-        let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off);
+        let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off).or(self.server.uncovered());
         let mut warnings = self.server.warnings().to_vec();
         warnings.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
         problems.extend(self.written.conflicts.iter().cloned());

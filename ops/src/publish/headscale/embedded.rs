@@ -27,12 +27,26 @@ pub(crate) fn shared_address(config: &Config, map: &DerpMap) -> Option<String> {
     })
 }
 
-/// For an embedded relay that `config` enables, and that is not running. Headscale exits if its STUN port is taken.
-pub(crate) fn taken_stun_port(config: &Config) -> Option<String> {
-    if config.flag(ENABLED) != Some(true) {
-        return None;
-    }
-    let port: u16 = config.text("derp.server.stun_listen_addr")?.rsplit_once(':')?.1.parse().ok()?;
+/// Why losing Headscale's server would strand clients, whatever the fleet does.
+pub(crate) fn lack_of_failover(config: &Config) -> Option<String> {
+    (config.flag(ENABLED) == Some(true)).then(|| {
+        format!(
+            "the clients of Headscale's embedded relay have no other if its server fails: to move them to the fleet, set \
+             `{ENABLED}: false` in {}, and restart Headscale",
+            config.origin(ENABLED)
+        )
+    })
+}
+
+/// `None` if the embedded relay is off.
+fn stun_port(config: &Config) -> Option<u16> {
+    let address = config.text("derp.server.stun_listen_addr").filter(|_| config.flag(ENABLED) == Some(true))?;
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Headscale exits at a start with `config` if its STUN port is taken, other than by the `running` server.
+pub(crate) fn taken_stun_port(config: &Config, running: Option<&Config>) -> Option<String> {
+    let port = stun_port(config).filter(|port| Some(*port) != running.and_then(stun_port))?;
     // Binding the port as a test could take it from a Headscale that is starting.
     let suffix = format!(":{port:04X}");
     let is_taken = ["/proc/net/udp", "/proc/net/udp6"].into_iter().any(|file| {

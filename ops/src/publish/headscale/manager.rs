@@ -243,6 +243,7 @@ impl Manager {
     /// Updates what the link must know before it publishes.
     fn assess(&mut self, config: &Config, run: Run) {
         self.status.order_problem = self.state.order.problem(config);
+        self.status.uncovered = embedded::lack_of_failover(config);
         self.status.other_regions = config.other_regions(&self.settings.copy()).0;
         self.status.other_regions.extend_from_slice(&self.preflight.remote_regions);
 
@@ -288,13 +289,12 @@ impl Manager {
     }
 
     async fn check_edits(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
-        let policy = if edits::policy_file(config, &self.settings).is_some() { self.server.policy(config).await } else { None };
+        let policy = if self.settings.policy_file(config).is_some() { self.server.policy(config).await } else { None };
         let checked = self.state.edits.check(config, &self.settings, run, policy.as_deref());
         // The operator's next step is a restart, which this would make fail.
         if checked.is_err()
             && !self.settings.is_in_container
-            && config.flag("derp.server.enabled") != Some(true)
-            && let Some(conflict) = embedded::taken_stun_port(&config.as_written())
+            && let Some(conflict) = embedded::taken_stun_port(&config.as_written(), Some(config))
         {
             return checked.context(conflict);
         }

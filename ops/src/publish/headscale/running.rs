@@ -6,9 +6,10 @@ use reqwest::Url;
 use serde_json::Value;
 
 /// Each setting that Causeway depends on, and its place in `/debug/config`.
-const SETTINGS: [(&str, &str); 22] = [
+const SETTINGS: [(&str, &str); 23] = [
     ("server_url", "/ServerURL"),
     ("listen_addr", "/Addr"),
+    ("metrics_listen_addr", "/MetricsAddr"),
     ("tls_cert_path", "/TLS/CertPath"),
     ("tls_key_path", "/TLS/KeyPath"),
     ("tls_letsencrypt_hostname", "/TLS/LetsEncrypt/Hostname"),
@@ -51,6 +52,15 @@ impl Running {
             shown.extend(value.map(|value| (key, value)));
         }
         Self { shown, variables: BTreeMap::new() }
+    }
+
+    pub(crate) fn has_page(&self) -> bool {
+        !self.shown.is_empty()
+    }
+
+    /// Takes the settings on `page`, and keeps the variables.
+    pub(crate) fn add_page(&mut self, page: Self) {
+        self.shown = page.shown;
     }
 
     /// Adds the variables of Headscale's process. It ignores empty ones.

@@ -88,7 +88,7 @@ impl Edits {
     /// Fails if an edit is pending. `policy` is the active one.
     pub(super) fn check(&mut self, config: &Config, settings: &Settings, run: Run, policy: Option<&str>) -> anyhow::Result<()> {
         let mut outcome = self.check_file(&config.file, run, Content::of_config(config)?);
-        if let Some(file) = policy_file(config, settings) {
+        if let Some(file) = settings.policy_file(config) {
             let content = Content::of_policy(&read(&file)?);
             if policy.is_some_and(|policy| self.note_policy(policy, run)) {
                 self.loaded.insert(file, Loaded { run, content });
@@ -164,13 +164,6 @@ impl Edits {
         self.loaded.insert(file.to_owned(), Loaded { run, content });
         Ok(())
     }
-}
-
-pub(super) fn policy_file(config: &Config, settings: &Settings) -> Option<PathBuf> {
-    if config.text("policy.mode").is_some_and(|mode| mode != "file") {
-        return None;
-    }
-    settings.file_of(config, "policy.path")
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -15,7 +15,6 @@ use rustls::sign::CertifiedKey;
 use serde_json::{Map, Value};
 use url::Host;
 
-use super::edits::policy_file;
 use super::process::Process;
 use super::settings::Settings;
 use crate::base::{text, web};
@@ -33,7 +32,7 @@ const NOISE_KEY_FILE: &str = "noise.private_key_path";
 pub(super) fn files(config: &Config, settings: &Settings) -> Vec<PathBuf> {
     let mut files = config.other_map_files(&settings.copy());
     files.extend(TLS_FILES.into_iter().chain([RECORDS_FILE, NOISE_KEY_FILE]).filter_map(|key| settings.file_of(config, key)));
-    files.extend(policy_file(config, settings));
+    files.extend(settings.policy_file(config));
     files.push(config.file.clone());
     files
 }

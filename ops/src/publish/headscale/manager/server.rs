@@ -22,6 +22,7 @@ use crate::publish::headscale::debug_page::DebugPage;
 use crate::publish::headscale::embedded;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::output::unknown_release;
+use crate::publish::headscale::running::Running;
 
 const UNIT: &str = "headscale.service";
 /// `reset-failed` clears systemd's start limit, which would otherwise leave Headscale down after five quick restarts.
@@ -58,6 +59,8 @@ struct Instance {
     run: Run,
     /// Or why it is unknown.
     process: Result<Process, String>,
+    settings: Running,
+    working_dir: Option<PathBuf>,
     kind: Option<Kind>,
     log: Option<LogFile>,
     release_warning: Option<String>,
@@ -97,16 +100,20 @@ impl Server {
 
     /// Adds the settings that `run` uses to `config`.
     pub(super) async fn inspect(&mut self, mut config: Config, run: Run) -> Config {
-        if let Ok(listener) = self.listener(&config) {
-            config.running = listener.debug_page.settings().await;
+        let mut instance = match self.instance.take() {
+            Some(instance) if instance.run == run => instance,
+            _ => self.find_instance(&config, run).await,
+        };
+        config.working_dir = instance.working_dir.clone();
+        config.running = instance.settings.clone();
+        // This comes after the variables, because one of them can move the listener.
+        if !config.running.has_page()
+            && let Ok(listener) = self.listener(&config)
+        {
+            config.running.add_page(listener.debug_page.settings().await);
+            instance.settings = config.running.clone();
         }
-        if self.instance.as_ref().is_none_or(|instance| instance.run != run) {
-            self.instance = Some(self.find_instance(&config, run).await);
-        }
-        if let Ok(process) = self.process() {
-            config.running.add_variables(|name| process.variable(name));
-            config.working_dir = process.uid().and_then(|_| process.entry("cwd").read_link().ok());
-        }
+        self.instance = Some(instance);
         config
     }
 
@@ -116,8 +123,10 @@ impl Server {
         } else {
             async { Process::of_socket(&connect(config).await?.peer_cred()?) }.await
         };
-        let mut release = None;
+        let (mut settings, mut working_dir, mut release) = (Running::default(), None, None);
         if let Ok(process) = &process {
+            settings.add_variables(|name| process.variable(name));
+            working_dir = process.uid().and_then(|_| process.entry("cwd").read_link().ok());
             release = configtest::version(process).await;
         }
         if release.is_none() {
@@ -125,6 +134,8 @@ impl Server {
         }
         Instance {
             run,
+            settings,
+            working_dir,
             kind: process.as_ref().ok().and_then(Process::kind),
             log: process.as_ref().ok().and_then(LogFile::of),
             release_warning: release.as_deref().and_then(unknown_release),
@@ -218,7 +229,7 @@ impl Server {
 
     /// Describes a Headscale that is not running, with the remedy.
     pub(super) async fn absence(&self, config: &Config) -> String {
-        if let Some(conflict) = embedded::taken_stun_port(config).filter(|_| !self.settings.is_in_container) {
+        if let Some(conflict) = embedded::taken_stun_port(config, None).filter(|_| !self.settings.is_in_container) {
             return conflict;
         }
         if let Some(error) = self.own_error().await {

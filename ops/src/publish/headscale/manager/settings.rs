@@ -72,6 +72,11 @@ impl Settings {
         (!self.is_in_container || file.starts_with(atomic_file::parent(&config.file))).then_some(file)
     }
 
+    /// `None` for a policy in the database.
+    pub(super) fn policy_file(&self, config: &Config) -> Option<PathBuf> {
+        self.file_of(config, "policy.path").filter(|_| config.text("policy.mode").is_none_or(|mode| mode == "file"))
+    }
+
     pub(crate) fn backup(&self) -> PathBuf {
         self.config.with_added_extension("before-causeway")
     }

@@ -31,8 +31,13 @@ fn variables_override_the_file() -> anyhow::Result<()> {
         hs.run("echo export HEADSCALE_DNS_BASE_DOMAIN=a.test HEADSCALE_DERP_AUTO_UPDATE_ENABLED=1 >hook; ./restart", 0, "")
             .await?;
         let (linked, _) = hs.start(&link, "false in Headscale's variable HEADSCALE_DERP_AUTO_UPDATE_ENABLED").await?;
-        hs.run("echo export HEADSCALE_DNS_BASE_DOMAIN=a.test >hook; ./restart", 0, "").await?;
-        hs.until(STATUS, 0, r#""order_problem":null"#).await?;
+        hs.run(
+            "echo export HEADSCALE_DNS_BASE_DOMAIN=a.test HEADSCALE_METRICS_LISTEN_ADDR=127.0.0.1:9191 >hook; ./restart",
+            0,
+            "",
+        )
+        .await?;
+        hs.until(r#"grep '"served":{' default.status.json"#, 0, r#""order_problem":null"#).await?;
         hs.stop(linked).await?;
         hs.run("causeway link --dir . --unmanage; cmp stock config.yaml", 0, "").await.map(drop)
     })
@@ -80,6 +85,15 @@ fn conflicts_with_the_embedded_relay_are_named() -> anyhow::Result<()> {
         drop(stun);
         hs.run("echo export HEADSCALE_SERVER_URL=https://a.invalid >hook; ./restart", 0, "").await?;
         server.publish(901, "a")?;
-        hs.until(STATUS, 0, "embedded relay has the same address as a relay of the fleet (a.invalid:443)").await.map(drop)
+        hs.until(STATUS, 0, "embedded relay has the same address as a relay of the fleet (a.invalid:443)").await?;
+        hs.run(STATUS, 0, r#""uncovered":"the clients of Headscale's embedded relay"#).await?;
+
+        // Its own port is no conflict, but a new one can be.
+        hs.run("echo 'mine: 1' >>config.yaml", 0, "").await?;
+        ensure!(!hs.until(STATUS, 0, "(`mine`)").await?.contains("/udp"));
+        let stun = tokio::net::UdpSocket::bind("127.0.0.1:0").await?;
+        let other = stun.local_addr()?.port();
+        hs.run(&format!("sed -i s/:{port}/:{other}/ config.yaml"), 0, "").await?;
+        hs.until(STATUS, 0, &format!("has {other}/udp")).await.map(drop)
     })
 }
