@@ -420,3 +420,31 @@ fn write_if_changed(file: &Path, content: &[u8], mode: u32) -> anyhow::Result<()
     }
     atomic_file::replace(file, content, Mode::Exact(mode)).with_context(|| format!("failed to write {}", file.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_release_0_4_0_are_read_and_show_no_edit() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let here = dir.path().to_str().expect("UTF-8");
+        let stored = |name: &str| causeway_test_support::document(&format!("control/tests/released/0.4.0/manager/{name}"));
+        let moved = |name: &str| stored(name).replace("/etc/headscale", here).replace("/var/lib/causeway-manager", here);
+        for name in ["default.state.json", "default.status.json"] {
+            std::fs::write(dir.path().join(name), moved(name)).expect("written");
+        }
+        std::fs::write(dir.path().join("acl.json"), stored("acl.json")).expect("written");
+        let settings: Settings = serde_json::from_str(&moved("default.manager.json")).expect("settings");
+        // This hides the key files, which are not stored.
+        let mut manager = Manager::open(Settings { is_in_container: true, ..settings }).expect("a manager");
+        assert_eq!(manager.status.served.as_ref(), Some(&manager.state.delivered));
+
+        let run = manager.state.run.expect("a run");
+        for (addition, is_edit) in [("", false), ("# A note.\n", false), ("log: {level: warn}\n", true)] {
+            std::fs::write(&manager.settings.config, stored("config.yaml") + addition).expect("written");
+            let config = Config::load(&manager.settings.config).expect("valid");
+            assert_eq!(manager.state.edits.check(&config, &manager.settings, run, None).is_err(), is_edit, "{addition}");
+        }
+    }
+}
