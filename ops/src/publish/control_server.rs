@@ -18,7 +18,7 @@ const AGE_LATE: Duration = Duration::from_secs(AGE_MAX.as_secs() / 3);
 
 pub(super) enum ControlServer<'a> {
     Tailscale,
-    Managed { status_file: &'a Path, status: Option<ManagerStatus>, is_late: bool, is_stopped: bool, started: Instant },
+    Managed { status_file: &'a Path, status: Option<Box<ManagerStatus>>, is_late: bool, is_stopped: bool, started: Instant },
     Unmanaged(Box<Unmanaged<'a>>),
 }
 
@@ -41,7 +41,7 @@ impl<'a> ControlServer<'a> {
             Self::Tailscale => {}
             Self::Managed { status_file, status, is_late, is_stopped, started } => match ManagerStatus::read(status_file) {
                 Ok((read, age)) => {
-                    *status = Some(read);
+                    *status = Some(Box::new(read));
                     *is_late = age > AGE_LATE;
                     // After a reboot, the link may start first.
                     *is_stopped = age.min(started.elapsed()) > AGE_MAX;
