@@ -24,6 +24,18 @@ impl OtherRegion {
         self.region.nodes.is_empty() || !self.region.nodes.iter().all(is_ours)
     }
 
+    /// Why its clients get no failover from the fleet, unless a region of `map` replaces it or it has no relay.
+    pub(crate) fn lack_of_failover(&self, map: &DerpMap) -> Option<String> {
+        let id = self.region.region_id;
+        (!map.regions.contains_key(&id) && self.region.nodes.iter().any(|node| !node.stun_only)).then(|| {
+            format!(
+                "the fleet does not replace the relays of region {id} in {}: to move their clients to the fleet, remove that \
+                 region, and restart Headscale",
+                self.source
+            )
+        })
+    }
+
     /// Describes a conflict, with the remedy.
     pub(crate) fn conflict(&self) -> String {
         format!(

@@ -243,9 +243,10 @@ impl Manager {
     /// Updates what the link must know before it publishes.
     fn assess(&mut self, config: &Config, run: Run) {
         self.status.order_problem = self.state.order.problem(config);
-        self.status.uncovered = embedded::lack_of_failover(config);
         self.status.other_regions = config.other_regions(&self.settings.copy()).0;
         self.status.other_regions.extend_from_slice(&self.preflight.remote_regions);
+        let other_gap = || self.status.other_regions.iter().find_map(|other| other.lack_of_failover(&self.state.delivered));
+        self.status.uncovered = embedded::lack_of_failover(config).or_else(other_gap);
 
         let mut warnings = Vec::from_iter(self.server.release_warning());
         warnings.extend(self.preflight.warning());
@@ -317,7 +318,7 @@ impl Manager {
     /// Fails unless the successor of `run` would start with `config`.
     async fn check_start(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
         self.server.check_restartable().await?;
-        self.state.edits.check_unit(&self.server.unit_files().await, run)?;
+        self.state.edits.check_unit(&self.server.unit_files().await?, run)?;
         self.preflight.check(config, &self.settings, self.server.process()).await?;
         if !self.preflight.is_tested() {
             self.state.edits.check_access(config, &self.settings, run)?;

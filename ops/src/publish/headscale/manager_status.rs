@@ -28,7 +28,7 @@ pub(crate) struct ManagerStatus {
     /// What the operator should know, although maps are delivered.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
-    /// Which clients no map would help if Headscale's server failed, with the remedy.
+    /// Which clients no map would help if a relay outside the fleet failed, with the remedy.
     #[serde(default)]
     pub(crate) uncovered: Option<String>,
     pub(crate) other_regions: Vec<OtherRegion>,

@@ -6,10 +6,12 @@ use reqwest::Url;
 use serde_json::Value;
 
 /// Each setting that Causeway depends on, and its place in `/debug/config`.
-const SETTINGS: [(&str, &str); 23] = [
+const SETTINGS: [(&str, &str); 25] = [
     ("server_url", "/ServerURL"),
     ("listen_addr", "/Addr"),
     ("metrics_listen_addr", "/MetricsAddr"),
+    ("grpc_listen_addr", "/GRPCAddr"),
+    ("grpc_allow_insecure", "/GRPCAllowInsecure"),
     ("tls_cert_path", "/TLS/CertPath"),
     ("tls_key_path", "/TLS/KeyPath"),
     ("tls_letsencrypt_hostname", "/TLS/LetsEncrypt/Hostname"),

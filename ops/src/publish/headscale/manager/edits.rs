@@ -29,6 +29,9 @@ pub(super) struct Edits {
     /// The owner and mode of each file that Headscale has opened.
     #[serde(default)]
     access: BTreeMap<PathBuf, Loaded>,
+    /// The names of the unit's files.
+    #[serde(default)]
+    unit: Option<Loaded>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -105,10 +108,18 @@ impl Edits {
     /// As [`Self::check`], for the files that define Headscale's systemd unit and its variables.
     pub(super) fn check_unit(&mut self, files: &[PathBuf], run: Run) -> anyhow::Result<()> {
         let mut outcome = Ok(());
-        for file in files.iter().filter(|file| file.exists()) {
+        for file in files {
             outcome = outcome.and(self.check_file(file, run, Content::without_comments(&read(file)?, &["#", ";"])));
         }
-        outcome
+        outcome?;
+        let content = Content::of_text(format!("{files:?}").as_bytes());
+        ensure!(
+            self.unit.as_ref().is_none_or(|loaded| loaded.run != run || loaded.content.digest == content.digest),
+            "a file of Headscale's unit was added or removed after it started, so Causeway does not restart it: see `systemctl cat \
+             headscale`, and restart Headscale"
+        );
+        self.unit = Some(Loaded { run, content });
+        Ok(())
     }
 
     /// For a Headscale that cannot be asked: fails if it may no longer be allowed to read one of its files.

@@ -47,12 +47,19 @@ pub(super) fn tail(file: &File, start: u64) -> String {
     String::from_utf8_lossy(&bytes[..read]).into_owned()
 }
 
-/// The error of the unit's last process.
+/// The error of the unit's last process, or else systemd's reason for not starting one.
 pub(super) async fn journal_error(unit: &str) -> Option<String> {
     drop(Command::new("journalctl").arg("--sync").output().await);
     // Unlike --unit, this leaves out systemd's own messages.
-    let only_headscale = format!("_SYSTEMD_UNIT={unit}");
-    let shown =
-        Command::new("journalctl").args(["--lines=20", "--output=cat", "--quiet", &only_headscale]).output().await.ok()?;
-    fatal_error(&String::from_utf8_lossy(&shown.stdout))
+    if let Some(error) = fatal_error(&journal(&["--lines=20", &format!("_SYSTEMD_UNIT={unit}")]).await?) {
+        return Some(error);
+    }
+    let errors = journal(&["--lines=5", "--priority=err", "--unit", unit]).await?;
+    // systemd adds "Failed to start", which names no cause.
+    errors.lines().rfind(|line| !line.starts_with("Failed to start ")).map(str::to_owned)
+}
+
+async fn journal(filter: &[&str]) -> Option<String> {
+    let shown = Command::new("journalctl").args(["--output=cat", "--quiet", "--boot"]).args(filter).output().await.ok()?;
+    Some(String::from_utf8_lossy(&shown.stdout).into_owned())
 }

@@ -1,6 +1,8 @@
-//! Checks what Headscale needs in order to start, but `headscale configtest` does not look at: its maps, its certificate and
-//! its extra records.
+//! Checks what Headscale needs in order to start, but `headscale configtest` does not look at: its maps, its certificate,
+//! its extra records and the addresses of its listeners.
 
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -41,7 +43,11 @@ pub(super) fn files(config: &Config, settings: &Settings) -> Vec<PathBuf> {
 pub(super) async fn check_files(config: &Config, settings: &Settings, process: Option<&Process>) -> anyhow::Result<()> {
     if let Some(process) = process {
         let (config, settings) = (config.clone(), settings.clone());
-        let check = move |_: &Process| check_state(&config, &settings).and_then(|()| check_contents(&config, &settings));
+        let check = move |_: &Process| {
+            check_state(&config, &settings)?;
+            check_addresses(&config)?;
+            check_contents(&config, &settings)
+        };
         if let Ok(result) = process.enter(check).await {
             return result;
         }
@@ -55,6 +61,23 @@ fn check_state(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     let keys = [NOISE_KEY_FILE].into_iter().chain(has_sqlite.then_some("database.sqlite.path"));
     for file in keys.filter_map(|key| settings.file_of(config, key)) {
         file.metadata().with_context(|| format!("restore {}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// A listener outlives its address, but cannot be opened again without it.
+fn check_addresses(config: &Config) -> anyhow::Result<()> {
+    let has_tls = ["tls_cert_path", "tls_letsencrypt_hostname"].iter().any(|key| config.text(key).is_some());
+    let listeners = [
+        ("listen_addr", true),
+        ("metrics_listen_addr", true),
+        ("grpc_listen_addr", has_tls || config.flag("grpc_allow_insecure") == Some(true)),
+        ("derp.server.stun_listen_addr", config.flag("derp.server.enabled") == Some(true)),
+    ];
+    for (key, _) in listeners.into_iter().filter(|(_, is_open)| *is_open) {
+        let Some(Ok(address)) = config.text(key).map(str::parse::<SocketAddr>) else { continue };
+        let is_gone = UdpSocket::bind((address.ip(), 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
+        ensure!(!is_gone, "its machine no longer has the address {}: restore it, or change `{key}`", address.ip());
     }
     Ok(())
 }

@@ -258,10 +258,21 @@ impl Server {
         self.run(config).await == Some(run)
     }
 
-    /// The files that define the systemd unit and its variables. None with a restart command.
-    pub(super) async fn unit_files(&self) -> Vec<PathBuf> {
+    /// The files that define the systemd unit and its variables. None with a restart command. Fails if a required one is missing.
+    pub(super) async fn unit_files(&self) -> anyhow::Result<Vec<PathBuf>> {
         let shown = self.unit_properties("FragmentPath,DropInPaths,EnvironmentFiles").await.unwrap_or_default();
-        shown.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from).collect()
+        for required in shown.lines().filter_map(|line| line.strip_suffix(" (ignore_errors=no)")) {
+            ensure!(
+                Path::new(required).exists() || required.contains(['*', '?', '[']),
+                "Causeway does not restart Headscale, because {UNIT} cannot start without {required}: restore that file"
+            );
+        }
+        Ok(shown
+            .split_whitespace()
+            .filter(|word| word.starts_with('/'))
+            .map(PathBuf::from)
+            .filter(|file| file.exists())
+            .collect())
     }
 
     async fn unit_state(&self) -> Option<String> {

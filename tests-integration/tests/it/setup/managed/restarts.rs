@@ -12,6 +12,7 @@ const CLI: &str = "headscale -c config.yaml";
 #[test]
 fn a_headscale_that_would_not_start_is_left_running() -> anyhow::Result<()> {
     with_server(async |server, hs| {
+        hs.run("ip address add 192.0.2.9 dev lo; sed -i 's/^\\(grpc_listen_addr:\\).*/\\1 192.0.2.9:50443/; s/insecure: false/insecure: true/' config.yaml", 0, "").await?;
         hs.run(&format!("{STOP}; {AS_OWN_USER}; ./restart; {CLI} users create bob"), 0, "").await?;
         hs.run(r#"echo '{"nodeAttrs": [{"target": ["bob@"], "attr": ["drive:access"]}]}' >acl; ./restart"#, 0, "").await?;
         let mut manager = server.manage("drop").await?;
@@ -20,6 +21,7 @@ fn a_headscale_that_would_not_start_is_left_running() -> anyhow::Result<()> {
         for (letter, fault, cause, repair) in [
             ("a", "chmod 600 config.yaml", "permission denied", "chmod 640 config.yaml"),
             ("b", &*destroy, "user not found", &*create),
+            ("d", "ip address del 192.0.2.9/32 dev lo", "change `grpc_listen_addr`", "ip address add 192.0.2.9 dev lo"),
             ("c", "mv noise_private.key key", "restore", "test ! -e noise_private.key; mv key noise_private.key"),
         ] {
             hs.stop(manager).await?;
@@ -75,6 +77,7 @@ fn only_a_changed_setting_holds_a_map_back() -> anyhow::Result<()> {
         server.publish(901, "a")?;
         server.serves("901", "a").await?;
         hs.run(DEBUG_PAGE, 0, "p.invalid").await?;
+        hs.run(STATUS, 0, r#""uncovered":"the fleet does not replace the relays of region 900"#).await?;
         hs.until(STATUS, 0, r#""warnings":[]"#).await?;
 
         hs.run("sed -i 's/level: info/level: warn/' config.yaml", 0, "").await?;
