@@ -1,6 +1,7 @@
 //! A background job that retries by itself. It is a warning while it keeps failing.
 
 use std::fmt::Display;
+use std::panic::UnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,9 @@ pub(crate) struct Job {
     grace: Duration,
     outage: Arc<Mutex<Outage>>,
 }
+
+// Released types that hold a job have this trait, and a panic cannot leave an outage half recorded.
+impl UnwindSafe for Job {}
 
 impl Job {
     /// A job that needs only this machine.
