@@ -146,6 +146,13 @@ impl Status {
         (summaries, findings)
     }
 
+    /// Whether each node can take clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn availabilities(&self) -> BTreeMap<NodeId, v1::Availability> {
+        self.fleet.verdicts().map(|(node, verdict)| (node, verdict.availability)).collect()
+    }
+
     /// The nodes that claim to accept clients, against the evidence.
     #[doc(hidden)]
     #[must_use]
@@ -204,6 +211,7 @@ impl Status {
             verdict: verdict.state.into(),
             proofs: verdict.proofs.iter().copied().map(i32::from).collect(),
             unusable: verdict.service < Service::Usable,
+            availability: verdict.availability.into(),
         }
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::{self, Proof};
+use causeway_rpc::wire::v1::{self, Availability, Proof};
 
 pub use moved::readdress_step;
 pub(crate) use probes::Observation;
@@ -122,6 +122,7 @@ pub(crate) struct Verdict {
     pub(crate) listener: Service,
     /// For a new client of its best network.
     pub(crate) service: Service,
+    pub(crate) availability: Availability,
     /// The checks that its current process passes.
     pub(crate) proofs: BTreeSet<Proof>,
     pub(crate) findings: Vec<Finding>,
@@ -193,7 +194,26 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     if evidence.is_admission_verified && !has_failing_source {
         proofs.insert(Proof::Admission);
     }
-    Verdict { state, has_own_fault, listener, service: listener.min(admission), proofs, findings }
+    let availability = if evidence.reach == Reach::Down {
+        Availability::Down
+    } else if matches!(listener, Service::Broken | Service::Doubtful) {
+        Availability::Failing
+    } else if !evidence.refusals.is_empty() {
+        Availability::Closed
+    } else if is_cut_off {
+        Availability::CutOff
+    } else if admission < Service::Usable {
+        Availability::NotAdmitting
+    } else if evidence.is_leased {
+        Availability::Maintenance
+    } else if !is_open {
+        Availability::Full
+    } else if evidence.degradations.iter().any(|finding| finding.code == Code::EgressBudgetSpent) {
+        Availability::Throttled
+    } else {
+        Availability::Open
+    };
+    Verdict { state, has_own_fault, listener, service: listener.min(admission), availability, proofs, findings }
 }
 
 /// Why the node is not fully connected or has not caught up. A broken link is its own fault only if it `is_lost_to_clients` too.

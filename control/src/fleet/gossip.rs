@@ -118,6 +118,7 @@ impl Fleet {
             previous_entries: self.reports.previous_entries.lock().clone(),
             has_mesh_address: *self.reports.has_mesh_address.lock(),
             host: *self.reports.host.lock(),
+            relay: Some(self.reports.relay.lock().clone()),
             findings: Some(self.usability.of(self.own.id()).to_findings()),
         };
         let progress = peer::Progress { admission_sequence: *self.reports.admission_sequence.lock(), ..progress };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Report};
-use causeway_rpc::wire::tokens::Host;
+use causeway_rpc::wire::tokens::{Host, RelayFacts};
 use causeway_rpc::wire::v1::RelayEndpoint;
 use parking_lot::Mutex;
 
@@ -108,6 +108,7 @@ pub(crate) struct Reports {
     pub(crate) previous_entries: Mutex<Vec<RelayEndpoint>>,
     pub(crate) has_mesh_address: Mutex<bool>,
     pub(crate) host: Mutex<Option<Host>>,
+    pub(crate) relay: Mutex<RelayFacts>,
     pub(crate) admission_sequence: Mutex<u64>,
 }
 
@@ -169,6 +170,10 @@ impl Reports {
     /// Like the node's findings, this holds while the node is down.
     pub(crate) fn last_admits(&self, node: NodeId) -> Admits {
         self.last.lock().get(&node).map(|known| known.condition.admits()).unwrap_or_default()
+    }
+
+    pub(crate) fn last_relay_facts(&self, node: NodeId) -> Option<RelayFacts> {
+        self.last.lock().get(&node)?.condition.relay.clone()
     }
 
     pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::peer::{Admission, Admits, Probe};
-use causeway_rpc::wire::tokens::Host;
+use causeway_rpc::wire::tokens::{Host, RelayFacts};
 
 use super::Status;
 use crate::derpmap::build::{endpoint, new_node, published_entry};
@@ -98,6 +98,17 @@ impl Status {
     #[must_use]
     pub fn host_of(&self, node: NodeId) -> Option<Host> {
         if node == self.own() { *self.fleet.reports.host.lock() } else { self.fleet.report_of(node)?.condition.host }
+    }
+
+    /// Changes what this node reports for links.
+    pub fn update_relay_facts(&self, update: impl FnOnce(&mut RelayFacts)) {
+        update(&mut self.fleet.reports.relay.lock());
+    }
+
+    /// What a node last reported for links, even if it is down. `None` if this process has no such report of it.
+    #[must_use]
+    pub fn relay_facts_of(&self, node: NodeId) -> Option<RelayFacts> {
+        if node == self.own() { Some(self.fleet.reports.relay.lock().clone()) } else { self.fleet.reports.last_relay_facts(node) }
     }
 
     /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.

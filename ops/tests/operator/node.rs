@@ -51,6 +51,7 @@ fn summaries() -> Vec<v1::NodeSummary> {
         epoch: 3,
         heard: true,
         unusable: false,
+        availability: v1::Availability::Open.into(),
         fenced: false,
         claims,
         feature_level: 2,
@@ -311,9 +312,9 @@ impl Operator for Node {
         if request.get_ref().dst == UNANSWERED.as_slice() {
             hops.truncate(1);
             let unanswered = Some(v1::Unanswered { node_id: B_1, why: "no answer in time".to_owned() });
-            return Ok(Response::new(v1::TraceResponse { hops, delivered: false, unanswered }));
+            return Ok(Response::new(v1::TraceResponse { hops, delivered: false, unanswered, ..Default::default() }));
         }
-        Ok(Response::new(v1::TraceResponse { hops, delivered: true, unanswered: None }))
+        Ok(Response::new(v1::TraceResponse { hops, delivered: true, ..Default::default() }))
     }
 
     async fn reload_configuration(

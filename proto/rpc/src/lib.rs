@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod audit;
+mod availability;
 mod calls;
 pub mod convert;
 mod host;

@@ -312,6 +312,7 @@ impl Link {
             no_working_entry: self.has_no_working_entry(relays),
             fetched_at_us: self.record.contact.at_us,
             next_step: self.next_step(),
+            ..MapLink::default()
         }
     }
 }

@@ -43,6 +43,7 @@ impl Report {
             warnings: sent.warnings.iter().take(PROBLEMS_MAX).map(String::as_str).map(bounded).collect(),
             other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
             failover_obstacle: sent.failover_obstacle.as_deref().map(bounded),
+            ..MapReport::default()
         };
         Self { message, written, served }
     }

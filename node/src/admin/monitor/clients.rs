@@ -240,6 +240,7 @@ impl Measured {
             drops_to: connection.outbox().drops().by_label(),
             drops_from: connection.traffic().drops.by_label(),
             measurement: None,
+            displacement: None,
         }
     }
 }

@@ -63,6 +63,7 @@ impl Monitor {
             probes: self.probes.latest(),
             open: self.admission.admits_strangers(),
             operator_addr: self.operator_addr().unwrap_or_default(),
+            displaced_clients: 0,
         }
     }
 

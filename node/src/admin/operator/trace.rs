@@ -26,5 +26,5 @@ pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> 
         last.why = format!("the sender is in the network {from}, which is isolated from the receiver's network {to}");
     }
     let delivered = unanswered.is_none() && hops.last().is_some_and(|hop| hop.action == "deliver");
-    Ok(v1::TraceResponse { delivered, hops, unanswered })
+    Ok(v1::TraceResponse { delivered, hops, unanswered, start: String::new() })
 }
