@@ -1,41 +1,34 @@
 //! A node's life from the command line to shutdown. `startup` builds its parts.
 
-mod aside;
 mod bootstrap;
 pub mod cli;
 mod command;
+mod conditions;
 mod disk;
 mod doors;
-mod drain;
 mod dual_stack;
 mod enrol;
 mod entries;
-mod failback;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;
 mod growth;
 pub(crate) mod host;
-mod last_resort;
 mod limits;
 mod listeners;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub(crate) mod mesh_port;
 mod metrics_address;
+mod moves;
 mod packets;
 mod pod;
 pub mod preflight;
 mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
-mod restart;
 pub(crate) mod sections;
 pub(crate) mod settings;
-mod spent;
 mod startup;
-mod substitutes;
-mod takeover;
-mod trial;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,7 +53,6 @@ use crate::base::telemetry::traces::Traces;
 pub use crate::released::app::{config, run};
 use crate::server::http::metrics_port::METRICS;
 use crate::server::listener::metrics::IngressMetrics;
-use crate::server::protocol::contract::DrainPlan;
 pub use command::main;
 use host::{Host, Process};
 use listeners::Listeners;
@@ -185,9 +177,6 @@ async fn live<H: Host>(
     host.serving(&node.serving)?;
     tracing::info!(ready = ?node.serving.ready, "serving");
     let mut restored = std::pin::pin!(node.key_files.replaced.cancelled().then(|()| sleep(REPLY_TIME)).fuse());
-    let handover = node.drainer.handover.clone();
-    let takeover = node.drainer.takeover.clone();
-    let mut drainer = std::pin::pin!(node.drainer.run());
     let restart = loop {
         tokio::select! {
             wanted = host.next_request() => match wanted {
@@ -211,7 +200,6 @@ async fn live<H: Host>(
                     break Some(reloader.source.clone());
                 }
             }
-            () = &mut drainer => {}
             fatal = fatal(&mut node.control) => {
                 if fatal != Fatal::Rejoining || !host.restarting() {
                     return Err(fatal.into());
@@ -222,14 +210,7 @@ async fn live<H: Host>(
         }
     };
     // A restart within this process needs every connection closed, because they keep the data directory locked.
-    if restart.is_none() && takeover.are_clients_left_waiting().await {
-        hurry.cancel();
-        restart::relay_until_exit(&takeover, &node.doors, &handover).await;
-    } else {
-        // Nobody shall wait for a leader while clients find their way.
-        tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
-        handover.before_exit().await;
-    }
+    node.stopper.stop(restart.is_none().then_some(hurry)).await;
     Ok(restart)
 }
 

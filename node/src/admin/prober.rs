@@ -18,6 +18,7 @@ use causeway_client::{ClientBuilder, NodePrivate};
 use causeway_control::status::ProbeTarget;
 use causeway_control::{Handles, Status};
 use causeway_proto::checks::Code;
+use causeway_proto::derpmap::Node;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::monitor;
 use causeway_rpc::wire::peer::FailedCheck;
@@ -34,6 +35,7 @@ use baseline::Baseline;
 use config::ProberSettings;
 use metrics::ProbeMetrics;
 use schedule::Schedule;
+pub(crate) use steps::Dialled;
 use steps::{Outcome, Steps};
 
 /// The time limit of a probe for which an operator waits.
@@ -76,8 +78,12 @@ impl Probes {
         let Some(prober) = &self.0 else { return false };
         let all = prober.status.probe_targets();
         let Some(target) = all.iter().find(|target| target.node == node && !target.is_connected) else { return false };
-        targets::is_unambiguous(&all, target)
-            && timeout(LOGIN_TIMEOUT, prober.steps.accepts_login(&target.entry)).await.unwrap_or(false)
+        targets::is_unambiguous(&all, target) && self.dial(&target.entry).await == Some(Dialled::LoggedIn)
+    }
+
+    /// Connects to `entry` and logs in, as a client would. `None` if the prober is off.
+    pub(crate) async fn dial(&self, entry: &Node) -> Option<Dialled> {
+        Some(timeout(LOGIN_TIMEOUT, self.0.as_ref()?.steps.dial(entry)).await.unwrap_or(Dialled::Failed))
     }
 
     /// Gives access to the stored origins of admission URLs. `update` returns whether it has changed them.

@@ -4,7 +4,6 @@ use std::any::TypeId;
 #[cfg(test)]
 use std::net::Ipv4Addr;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use causeway_proto::derp::handshake::server::MeshKeys;
 use futures::future::{BoxFuture, join_all};
@@ -21,7 +20,6 @@ use crate::ingress::quicpipe::{QuicpipeDoor, QuicpipeSettings};
 use crate::ingress::stun::{StunServer, StunSettings};
 use crate::ingress::turbo::{TurboDoor, TurboSettings};
 use crate::ingress::tx3::{AccessSettings, Tx3Door, Tx3Settings};
-use crate::server::listener::gate::Gate;
 use crate::server::listener::tcp::BindError;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
@@ -109,16 +107,13 @@ impl BoundDoors {
     /// Serves clients at all of them.
     pub(super) fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDoors> {
         let doors = self.0.into_iter().map(|door| door.open(node)).collect::<Result<_, _>>()?;
-        Ok(OpenDoors { doors, accepting: Arc::clone(&node.accepting), gate: Arc::clone(&node.gate) })
+        Ok(OpenDoors { doors })
     }
 }
 
 /// Doors that serve.
 pub(super) struct OpenDoors {
     doors: Vec<Box<dyn Open>>,
-    accepting: Arc<Gate>,
-    /// Opens by itself when clients can use the node.
-    gate: Arc<Gate>,
 }
 
 impl OpenDoors {
@@ -128,34 +123,20 @@ impl OpenDoors {
         self.doors.iter().for_each(|door| door.reload(config, file));
     }
 
-    /// Empties the node: new clients are refused, so that whoever comes back at once comes back elsewhere, and each door lets its own go
-    /// according to `plan`. Who stays all the same is cut with the node's tasks. Returns how many tunnel streams were cut.
+    /// Disconnects the clients of every protocol according to `plan`. The listeners must be closed, so that they reconnect elsewhere.
+    /// Returns how many tunnel streams were cut.
     pub(super) async fn drain(&self, plan: DrainPlan) -> usize {
-        self.close();
         join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
     /// As [`Self::drain`] for a shutdown, but the clients of DERP stay connected.
     pub(super) async fn drain_all_but_derp(&self) {
-        self.close();
         join_all(self.doors.iter().filter(|door| !door.is_derp()).map(|door| door.let_go(DrainPlan::default()))).await;
-    }
-
-    /// Returns when new clients are refused. Connected ones stay.
-    pub(super) async fn refuse_new(&self) {
-        self.close();
-        self.gate.settled().await;
-    }
-
-    fn close(&self) {
-        self.accepting.set_for_clients(false);
-        self.gate.set_for_clients(false);
     }
 
     /// Takes clients again, however far the node was emptied.
     pub(super) fn take_again(&self) {
         self.doors.iter().for_each(|door| door.take_again());
-        self.accepting.set_for_clients(true);
     }
 }
 

@@ -16,29 +16,26 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use super::aside::{self, StepAside};
 use super::doors::OpenDoors;
-use super::drain::Drainer;
 use super::entries::Entries;
 use super::growth::ClosedMeshPort;
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
+use super::moves::{self, Stopper, Surveyor};
 use super::packets::PacketPath;
 use super::reach::{self, MapPin, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
 use super::settings::{Config, FileConfig};
-use super::spent::SpentNode;
-use super::takeover::Takeover;
-use super::{bootstrap, disk, failback, last_resort};
+use super::{bootstrap, conditions, disk};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
-    BackupService, ConfigurationService, KeyFiles, ListDependents, MaintenanceService, NetworksService, OperatorParts,
-    OperatorService, ReadConfig, ReloadHandle, TokenPort, TunnelsService, Tx3Service,
+    BackupService, ConfigurationService, KeyFiles, MaintenanceService, NetworksService, OperatorParts, OperatorService,
+    ReadConfig, ReloadHandle, TokenPort, TunnelsService, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::{Handover, Owner, Usage, Wire};
@@ -68,7 +65,6 @@ use crate::server::http::bootstrap_dns::SystemResolver;
 use crate::server::http::metrics_port::{METRICS, MetricsPort};
 use crate::server::http::{BootstrapDns, DebugEndpoint, DerpMapDocument, Site};
 use crate::server::listener::addresses::Listing;
-use crate::server::listener::gate::Gate;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::handles::ProtocolHandles;
@@ -81,7 +77,7 @@ pub(super) struct Node {
     pub(super) key_files: Arc<KeyFiles>,
     pub(super) networks: NetworksService,
     pub(super) doors: Arc<OpenDoors>,
-    pub(super) drainer: Drainer,
+    pub(super) stopper: Stopper,
     pub(super) config_metrics: ConfigMetrics,
     pub(super) listing: Listing,
     pub(super) serving: Serving,
@@ -126,8 +122,7 @@ impl Startup<'_> {
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
         let links = Links::start(&self.config.node.data_dir, &core.control, Arc::clone(&core.policy.admission), &context);
         Invitations::start(&core.control, Arc::clone(&core.policy), &context);
-        let step_aside =
-            StepAside::new(core.health.clone(), &core.control, Arc::clone(&context.gate), context.published.subscribe());
+        let client_listeners = moves::Listeners::new(&core.control, &context);
         let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());
 
         // The operator socket can fail to bind, so it comes before the first client.
@@ -164,32 +159,26 @@ impl Startup<'_> {
         if let Some(entries) = core.entries.take() {
             entries.start(&core.control, links.clone(), key_files.replaced.clone(), &context);
         }
-        aside::add_rejections(&context, links.clone());
-        let takeover = Takeover {
+        conditions::add_rejections(&context, links.clone());
+        let surveyor = Surveyor {
             admission: Arc::clone(&core.policy.admission),
-            admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
-            fleet: context.fleet(),
             is_behind_proxy: reach::may_be_proxied(self.config, &listeners.bound),
             links,
             peers: core.control.peers.clone(),
-            status: core.control.status.clone(),
             probes,
+            status: core.control.status.clone(),
         };
-        let guards =
-            futures::future::join(failback::run(takeover.clone()), last_resort::run(takeover.clone(), core.health.clone()));
-        self.tasks.spawn_on(self.runtimes.control(), self.tasks.cancel.clone().run_until_cancelled_owned(guards).map(drop));
-        let drainer = Drainer {
-            doors: Arc::clone(&doors),
+        let stopper = moves::Parts {
             admin: core.control.admin.clone(),
-            orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
             desk: drain,
-            handover: self.share_usage(&core, &context, takeover.clone()),
-            takeover: takeover.clone(),
-            pending: None,
-        };
-        drainer.desk.set_dependents(ListDependents(Box::new(move || takeover.clone().dependents().boxed())));
-        drainer.desk.set_admission(Arc::clone(&core.policy.admission));
+            doors: Arc::clone(&doors),
+            handover: self.share_usage(&core),
+            listeners: client_listeners,
+            surveyor,
+            usage: Arc::clone(&core.networks.usage),
+        }
+        .start(&context);
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
@@ -197,7 +186,7 @@ impl Startup<'_> {
             context.handles.register(self.closed_mesh_port(&core.control, &mesh).spawn());
         }
         listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
-        self.maintain_certificate(&core, step_aside);
+        self.maintain_certificate(&core);
         if self.file.enrolment.bootstrap_expect > 0 {
             let form = bootstrap::form_fleet(&core.control, self.file.enrolment.bootstrap_expect);
             self.tasks.spawn_on(runtime, self.tasks.cancel.clone().run_until_cancelled_owned(form).map(drop));
@@ -220,7 +209,7 @@ impl Startup<'_> {
             key_files,
             networks,
             doors,
-            drainer,
+            stopper,
             config_metrics,
             listing,
             serving,
@@ -286,14 +275,11 @@ impl Startup<'_> {
         }
     }
 
-    /// Starts copying usage to other nodes, and moving clients to them when the budget is spent.
-    fn share_usage(&self, core: &Core, context: &NodeContext, takeover: Takeover) -> Handover {
-        let usage = &core.networks.usage;
-        let handover = Handover::new(Arc::clone(usage), OtherNodes::new(&core.control));
-        let spent =
-            SpentNode { usage: Arc::clone(usage), takeover, gate: Arc::clone(&context.gate), health: core.health.clone() };
-        let both = futures::future::join(handover.clone().run(core.control.status.clone()), spent.run());
-        self.tasks.spawn_on(self.runtimes.control(), self.tasks.cancel.clone().run_until_cancelled_owned(both).map(drop));
+    /// Starts copying usage to other nodes.
+    fn share_usage(&self, core: &Core) -> Handover {
+        let handover = Handover::new(Arc::clone(&core.networks.usage), OtherNodes::new(&core.control));
+        let copy = handover.clone().run(core.control.status.clone());
+        self.tasks.spawn_on(self.runtimes.control(), self.tasks.cancel.clone().run_until_cancelled_owned(copy).map(drop));
         handover
     }
 
@@ -425,7 +411,7 @@ impl Startup<'_> {
             control: self.runtimes.control().clone(),
             packet: self.runtimes.packet().clone(),
             tasks: self.tasks.clone(),
-            accepting: drain_gate(&core.health),
+            accepting: conditions::drain_gate(&core.health),
             gate: identity.certificate.challenges().gate(),
             health: core.health.clone(),
             exporter: core.exporter.clone(),
@@ -510,10 +496,9 @@ impl Startup<'_> {
     }
 
     /// Watches and renews the certificate. The listeners must be open, because an ACME server validates through them.
-    fn maintain_certificate(&self, core: &Core, step_aside: StepAside) {
+    fn maintain_certificate(&self, core: &Core) {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
         let certificate = Arc::clone(&core.identity.certificate);
-        tasks.spawn_on(runtime, step_aside.keep_looking(certificate.standing(), tasks.cancel.clone()));
         if let Some(pin) = &core.identity.pin {
             if let Some(published) = pin.published() {
                 reach::tell_map_entry(&published, &core.control.nodes.borrow());
@@ -535,32 +520,18 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     let (health, own) = (Health::default(), control.identity.node_id);
     let status = control.status.clone();
     health.add(Cause::Fleet, move || status.not_ready_because());
-    aside::add_mesh_key(&health, &control.status);
+    conditions::add_mesh_key(&health, &control.status);
     let status = control.status.clone();
     health.set_quorum_check(move || {
         let (fleet, findings) = status.cluster_with_findings();
         fleet.quorum && !findings.iter().any(|finding| finding.code == Code::RaftFault && finding.node == Some(own))
     });
-    aside::add_certificate(&health, certificate);
+    conditions::add_certificate(&health, certificate);
     health.add_job(&EXPORTING_TRACES);
     health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
     let policy = Arc::clone(policy);
     health.add_findings(move || policy.findings());
     health
-}
-
-/// The gate that a drain closes. The node is not ready while it is closed.
-fn drain_gate(health: &Health) -> Arc<Gate> {
-    let gate = Arc::<Gate>::default();
-    let accepting = Arc::clone(&gate);
-    health.add(Cause::Drained, move || {
-        if accepting.is_for_clients() {
-            Vec::new()
-        } else {
-            vec!["the node is drained (run `causeway node undrain` to accept clients again)".to_owned()]
-        }
-    });
-    gate
 }
 
 /// The gRPC services for other nodes.

@@ -1,7 +1,6 @@
-//! Clients are sent away only if the map that they hold has another node, and return to their own afterwards.
+//! Clients are sent away only if the map that they hold has another node.
 
 use std::net::SocketAddrV4;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -212,29 +211,6 @@ async fn a_full_node_that_is_the_only_known_one_uses_every_slot() -> anyhow::Res
     wait_for("the withdrawal", DEADLINE, async || Ok(dial().await.err())).await?;
     clients.remove(0).close().await;
     wait_for("the listener", DEADLINE, async || Ok(dial().await.ok())).await?;
-    fleet.finish().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_return_to_their_own_node_once() -> anyhow::Result<()> {
-    let fleet = Fleet::start().await?;
-    let region = *fleet.map.regions.keys().next().context("no region")?;
-    let connect =
-        async |map: &DerpMap, key| TestClient::connect_region(&fleet.cluster, &Arc::new(map.clone()), region, key).await;
-    fleet.cluster.kill("a-1").await?;
-    let mut resident = TestClient::connect(&fleet.cluster, "a-2").await?;
-    let mut guest = connect(&fleet.map, NodePrivate::generate()).await?;
-    fleet.cluster.start_node("a-1").await?;
-    guest.ping().await?;
-    disconnected(&mut guest).await?;
-
-    // It comes straight back, as if a firewall blocked `a-1`.
-    let mut blocked = fleet.map.clone();
-    blocked.regions.get_mut(&region).context("no region")?.nodes[0].stun_only = true;
-    let mut guest = connect(&blocked, guest.private()).await?;
-    ensure!(guest.node() == "a-2" && guest.packet_within(Duration::from_secs(3)).await?.is_none());
-    guest.ping().await?;
-    resident.ping().await?;
     fleet.finish().await
 }
 

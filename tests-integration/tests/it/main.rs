@@ -51,6 +51,7 @@ mod prometheus;
 mod proxies;
 mod quicpipe;
 mod report;
+mod returns;
 mod rollout;
 mod rotation;
 mod runbooks;

@@ -2,6 +2,7 @@
 
 use causeway_control::AdminError;
 use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1::Availability;
 
 use super::OperatorParts;
 use crate::admin::prober::Probes;
@@ -10,7 +11,7 @@ use crate::admin::prober::Probes;
 pub(super) async fn check_not_isolated(parts: &OperatorParts, node: &str) -> Result<(), AdminError> {
     let is_connected = |id: NodeId| id == parts.status.own() || parts.view.hears(id);
     let Some(id) = parts.admin.find(node).ok().filter(|id| !is_connected(*id)) else { return Ok(()) };
-    let (nodes, unusable) = (parts.nodes.borrow().clone(), parts.status.unusable_nodes());
+    let (nodes, availabilities) = (parts.nodes.borrow().clone(), parts.status.availabilities());
     let address = nodes.get(id).map(|entry| &entry.record.mesh_addr);
     if nodes.iter().any(|other| is_connected(other.id()) && Some(&other.record.mesh_addr) == address) {
         // Its successor runs on its server.
@@ -20,7 +21,8 @@ pub(super) async fn check_not_isolated(parts: &OperatorParts, node: &str) -> Res
     let (near, far): (Vec<_>, Vec<_>) =
         nodes.iter().filter(|other| is_connected(other.id())).partition(|other| Some(other.region_id()) == region);
     let others = if near.is_empty() { far } else { near };
-    let reason = if others.iter().all(|other| unusable.contains(&other.id())) {
+    let fails = |other: NodeId| matches!(availabilities.get(&other), Some(Availability::Failing | Availability::NotAdmitting));
+    let reason = if others.iter().all(|other| fails(other.id())) {
         "it may still serve clients, which cannot use the nodes that would take over. Repair those"
     } else if parts.handles.get::<Probes>().unwrap_or_default().serves_in_isolation(id).await {
         "it is running and accepts logins. Repair the connection, stop that node"

@@ -17,6 +17,16 @@ use crate::dataplane::router::Router;
 use crate::dataplane::router::probes::Mailbox;
 use crate::ingress::derp::prober_keys::{ProberKeys, mailbox_key};
 
+/// What happens to a client that dials an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialled {
+    LoggedIn,
+    /// It gets no TCP connection, and tries its next entry.
+    Unreachable,
+    /// It gets a TCP connection but no login, and keeps trying this entry.
+    Failed,
+}
+
 /// The checks that were made. Those that depend on a failed one are absent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
@@ -141,9 +151,15 @@ impl Steps {
         Some((self.client.clone(), endpoint.clone()))
     }
 
-    pub(super) async fn accepts_login(&self, entry: &Node) -> bool {
-        let Some(endpoint) = Endpoint::of_node(&without_needless_lookup(entry)) else { return false };
-        Visitor::log_in(&self.as_prober(self.client.clone(), endpoint)).await.is_ok()
+    pub(super) async fn dial(&self, entry: &Node) -> Dialled {
+        let Some(endpoint) = Endpoint::of_node(&without_needless_lookup(entry)) else { return Dialled::Unreachable };
+        match Visitor::log_in(&self.as_prober(self.client.clone(), endpoint.clone())).await {
+            Ok(_) => Dialled::LoggedIn,
+            Err(error) => match probe::classify(&error, &endpoint) {
+                Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable => Dialled::Unreachable,
+                _ => Dialled::Failed,
+            },
+        }
     }
 
     fn as_prober(&self, client: ClientBuilder, endpoint: Endpoint) -> ClientBuilder {

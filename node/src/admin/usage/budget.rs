@@ -131,6 +131,10 @@ impl Budget {
         self.update(wall_clock(), |state| state.is_throttle_deferred = is_deferred && state.throttle == 0);
     }
 
+    pub(crate) fn is_spent(&self) -> bool {
+        *self.is_spent.borrow()
+    }
+
     /// Waits until the budget is spent, or until it is not.
     pub(crate) async fn until_spent(&self, wanted: bool) {
         // The sender lives as long as this.

@@ -62,17 +62,24 @@ pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// Returns the findings of one health check; none if it passes.
 type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
-/// Set if clients may know no other node. This one then withdraws only if it cannot serve them at all.
+/// What the node has decided about a condition under which it could both serve and withdraw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Stance {
+    #[default]
+    Normal,
+    /// It refuses clients as a full node does, for this reason, although it would serve them if it were needed.
+    Standby(&'static str),
+    /// Clients may reach no other node, so it withdraws only if it cannot serve them at all.
+    LastResort,
+}
+
+/// Lets a condition read the [`Stance`] without holding the [`Health`] that holds the condition.
 #[derive(Clone, Default)]
-pub(crate) struct LastResort(Arc<AtomicBool>);
+pub(crate) struct SharedStance(Arc<RwLock<Stance>>);
 
-impl LastResort {
-    pub(crate) fn set(&self, is_set: bool) {
-        self.0.store(is_set, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+impl SharedStance {
+    pub(crate) fn get(&self) -> Stance {
+        *self.0.read()
     }
 }
 
@@ -81,8 +88,7 @@ impl LastResort {
 pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
     warnings: Arc<RwLock<Vec<Check>>>,
-    standby: Arc<RwLock<Option<&'static str>>>,
-    last_resort: LastResort,
+    stance: SharedStance,
     is_certificate_fault_shared: Arc<AtomicBool>,
     quorum: Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>,
 }
@@ -99,13 +105,12 @@ impl Health {
         self.conditions.write().push((cause, Box::new(condition)));
     }
 
-    /// Makes the node refuse clients as a full one does, although it would serve them if it were needed. `None` ends that.
-    pub(crate) fn set_standby(&self, reason: Option<&'static str>) {
-        *self.standby.write() = reason;
+    pub(crate) fn set_stance(&self, stance: Stance) {
+        *self.stance.0.write() = stance;
     }
 
-    pub(crate) fn last_resort(&self) -> LastResort {
-        self.last_resort.clone()
+    pub(crate) fn stance(&self) -> SharedStance {
+        self.stance.clone()
     }
 
     /// Whether the node refuses clients because of a connection limit.
@@ -115,8 +120,7 @@ impl Health {
 
     /// Whether the node is on standby, and nothing else is amiss.
     pub(crate) fn is_only_on_standby(&self) -> bool {
-        let standby = *self.standby.read();
-        standby.is_some_and(|reason| self.not_ready_because() == [reason])
+        matches!(self.stance.get(), Stance::Standby(reason) if self.not_ready_because() == [reason])
     }
 
     /// Adds a condition that leaves the node ready: what clients could have better.
@@ -220,8 +224,10 @@ impl Health {
             let code = cause.code();
             condition().into_iter().map(move |reason| code.of_fleet(reason))
         };
-        let standby =
-            self.standby.read().filter(|_| of(Cause::Full)).map(|reason| Cause::Full.code().of_fleet(reason.to_owned()));
+        let standby = match self.stance.get() {
+            Stance::Standby(reason) if of(Cause::Full) => Some(Cause::Full.code().of_fleet(reason.to_owned())),
+            _ => None,
+        };
         self.conditions.read().iter().filter(|(cause, _)| of(*cause)).flat_map(findings).chain(standby).collect()
     }
 

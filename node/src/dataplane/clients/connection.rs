@@ -64,6 +64,14 @@ pub(crate) struct Software {
     pub(crate) ideal_node: Option<Box<str>>,
 }
 
+/// When a client that would rather use another node is next sent there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReturnPlan {
+    /// How often in a row it has come straight back, as from behind a firewall.
+    pub(crate) failures: u32,
+    pub(crate) not_before: Option<Instant>,
+}
+
 /// A packet queued for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
@@ -125,7 +133,7 @@ pub struct ClientConnection {
     pub(super) has_newer: AtomicBool,
     pub(super) is_active: AtomicBool,
     pub(super) preferred: AtomicBool,
-    pub(super) is_confined: AtomicBool,
+    pub(super) return_plan: Mutex<ReturnPlan>,
     /// The clock of the newest claim of the key that was known at login, or that has since triggered a liveness check.
     pub(super) known_us: AtomicU64,
     /// The connection is in the list of pending liveness checks.
@@ -145,13 +153,12 @@ impl PartialEq for ClientConnection {
 }
 
 impl ClientConnection {
-    /// Whether the client came here although the node that it wanted was serving, as behind a firewall.
-    pub(crate) fn is_confined(&self) -> bool {
-        self.is_confined.load(Ordering::Relaxed)
+    pub(crate) fn return_plan(&self) -> ReturnPlan {
+        *self.return_plan.lock()
     }
 
-    pub(crate) fn set_confined(&self) {
-        self.is_confined.store(true, Ordering::Relaxed);
+    pub(crate) fn set_return_plan(&self, plan: ReturnPlan) {
+        *self.return_plan.lock() = plan;
     }
 
     /// Unique among the connections of this process.

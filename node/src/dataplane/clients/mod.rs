@@ -18,8 +18,8 @@ pub mod set;
 pub mod traffic;
 mod watchers;
 
-pub(crate) use connection::Software;
 pub use connection::{ClientConnection, ClientFacts, CloseReason, Delivery};
+pub(crate) use connection::{ReturnPlan, Software};
 pub use departed::NotKept;
 pub use limits::{CONNECTIONS_PER_KEY, ClientLimits};
 pub use pace::Rates;

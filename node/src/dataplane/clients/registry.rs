@@ -464,7 +464,7 @@ impl Registry {
             has_newer: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
             preferred: AtomicBool::new(false),
-            is_confined: AtomicBool::new(false),
+            return_plan: Mutex::default(),
             known_us: AtomicU64::new(0),
             has_pending_check: AtomicBool::new(false),
             closed_because: OnceLock::new(),

@@ -14,7 +14,7 @@ use super::outside_logins::OutsideLogins;
 use super::{DerpParts, DerpServer, KEEP_ALIVE, KEEP_ALIVE_PROXIED};
 use crate::base::config::Cidr;
 use crate::base::lifecycle::descriptors::Descriptor;
-use crate::base::lifecycle::health::{Cause, LastResort};
+use crate::base::lifecycle::health::{Cause, SharedStance, Stance};
 use crate::dataplane::clients::{ClientLimits, Registry};
 use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::server::http;
@@ -114,7 +114,7 @@ impl Door for DerpDoor {
         let server = DerpServer::with(parts, node.handles.get(), Some(outside_logins), is_proxied);
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
-        node.health.add(Cause::Full, full(Arc::clone(&gate), node.health.last_resort()));
+        node.health.add(Cause::Full, full(Arc::clone(&gate), node.health.stance()));
         let front = Frontend::new(FrontendParts {
             tls: node.tls.clone(),
             certificate: Arc::clone(&node.certificate),
@@ -170,10 +170,10 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
 
 /// Reports that a limit is reached, until 5 % of it is free again: the listener must not reopen for each client that leaves.
 /// A last resort uses every free slot.
-fn full(connections: Arc<ConnectionGate>, last_resort: LastResort) -> impl Fn() -> Vec<String> + Send + Sync {
+fn full(connections: Arc<ConnectionGate>, stance: SharedStance) -> impl Fn() -> Vec<String> + Send + Sync {
     let was_full = AtomicBool::new(false);
     move || {
-        let keeps_margin = was_full.load(Ordering::Relaxed) && !last_resort.is_set();
+        let keeps_margin = was_full.load(Ordering::Relaxed) && stance.get() != Stance::LastResort;
         let margin = |limit: usize| if keeps_margin { (limit / 20).clamp(1, limit) } else { 1 };
         let reached = |(used, limit): (usize, usize)| (used > limit - margin(limit)).then_some(limit);
         let by_connections = reached(connections.occupancy()).map(|limit| format!("limits.connections is {limit}"));

@@ -126,3 +126,15 @@ async fn a_spent_node_sends_clients_away_only_while_its_region_has_budget() -> a
     wait_health(&mut accepted().await?, Some("spent its monthly traffic budget")).await?;
     cluster.finish(&["a-1", "a-2"], &Expected::default().line("monthly egress budget")).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spent_node_behind_its_own_proxy_keeps_its_clients() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 2, &[r#"http.trusted_proxies=["192.0.2.0/24"]"#]).await?;
+    let mut client = TestClient::connect(&cluster, "a-1").await?;
+    let file = cluster.node_dir("a-1").join("node.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file)? + "\n[limits]\negress_bytes_per_month = 1\n")?;
+    cluster.causeway_json("a-1", &["node", "reload"]).await?;
+    wait_health(&mut client, Some("spent its monthly traffic budget")).await?;
+    TestClient::connect(&cluster, "a-1").await?.ping().await?;
+    cluster.finish(&["a-1", "a-2"], &Expected::default().line("monthly egress budget")).await
+}

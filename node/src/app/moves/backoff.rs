@@ -1,0 +1,154 @@
+//! When each guest may next be returned. A guest that comes straight back, as from behind a firewall, waits twice as long each
+//! time. Pure.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use causeway_proto::key::NodePublic;
+
+use crate::dataplane::clients::ReturnPlan;
+
+/// The age of a connection at its first return. Whatever made the client miss its node may still last.
+const FIRST_WAIT: Duration = Duration::from_secs(3);
+/// The wait after the first failure, and the longest.
+const WAIT_MIN: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(2 * 3600);
+
+/// A client dials for at most this long, so one that is back later has been elsewhere.
+const DIAL_TIME: Duration = Duration::from_secs(10);
+
+/// How long the failures of a guest are remembered after it has left. Clients close idle connections to their peers' regions.
+const MEMORY: Duration = Duration::from_secs(3600);
+
+/// A client at another address may be behind another firewall.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Guest {
+    pub(super) key: NodePublic,
+    pub(super) address: IpAddr,
+    /// The first entry of the region that it has dialled.
+    pub(super) ideal_node: Box<str>,
+}
+
+struct Record {
+    failures: u32,
+    state: State,
+}
+
+enum State {
+    Returned { at: Instant },
+    CameBack { not_before: Instant, seen_at: Instant },
+}
+
+/// Has a record only for the guests that have been returned.
+#[derive(Default)]
+pub(super) struct Backoff(HashMap<Guest, Record>);
+
+impl Backoff {
+    /// The plan for a connection of `guest` that is open now.
+    pub(super) fn observe(&mut self, guest: &Guest, connected_at: Instant, now: Instant) -> ReturnPlan {
+        let earliest = connected_at + FIRST_WAIT;
+        let Some(record) = self.0.get_mut(guest) else { return ReturnPlan { failures: 0, not_before: Some(earliest) } };
+        let not_before = match record.state {
+            // The connection is still closing.
+            State::Returned { at } if connected_at < at => at + DIAL_TIME,
+            State::Returned { at } if connected_at > at + DIAL_TIME => {
+                self.0.remove(guest);
+                return ReturnPlan { failures: 0, not_before: Some(earliest) };
+            }
+            State::Returned { .. } => {
+                let not_before = connected_at + WAIT_MIN.saturating_mul(2_u32.saturating_pow(record.failures)).min(WAIT_MAX);
+                *record =
+                    Record { failures: record.failures.saturating_add(1), state: State::CameBack { not_before, seen_at: now } };
+                not_before
+            }
+            State::CameBack { not_before, .. } => {
+                record.state = State::CameBack { not_before, seen_at: now };
+                not_before.max(earliest)
+            }
+        };
+        ReturnPlan { failures: record.failures, not_before: Some(not_before) }
+    }
+
+    pub(super) fn record_return(&mut self, guest: Guest, at: Instant) {
+        let failures = self.0.get(&guest).map_or(0, |record| record.failures);
+        self.0.insert(guest, Record { failures, state: State::Returned { at } });
+    }
+
+    /// Call this after all open connections have been observed.
+    pub(super) fn forget_old(&mut self, now: Instant) {
+        self.0.retain(|_, record| match record.state {
+            State::Returned { at } => now <= at + DIAL_TIME,
+            State::CameBack { seen_at, .. } => now <= seen_at + MEMORY,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn guest(address: u8) -> Guest {
+        Guest { key: NodePublic::default(), address: [192, 0, 2, address].into(), ideal_node: "a-1".into() }
+    }
+
+    /// Returns the guest when it is due, and lets it reconnect after `away`. Returns the time of that.
+    fn return_once(backoff: &mut Backoff, connected_at: Instant, away: Duration) -> Instant {
+        let due = backoff.observe(&guest(1), connected_at, connected_at).not_before.expect("a time");
+        backoff.observe(&guest(1), connected_at, due);
+        backoff.forget_old(due);
+        backoff.record_return(guest(1), due);
+        due + away
+    }
+
+    #[test]
+    fn a_client_behind_a_firewall_is_disconnected_ever_more_rarely() {
+        let (mut backoff, start) = (Backoff::default(), Instant::now());
+        let mut connected_at = start;
+        let mut returns = Vec::new();
+        while connected_at < start + 86_400 * SECOND {
+            connected_at = return_once(&mut backoff, connected_at, Duration::ZERO);
+            returns.push((connected_at - start).as_secs());
+        }
+        assert_eq!(returns[..5], [3, 33, 93, 213, 453]);
+        assert_eq!(returns.len(), 20, "on the first day");
+
+        assert_eq!(backoff.observe(&guest(1), connected_at, connected_at).failures, 20);
+        let elsewhere = backoff.observe(&guest(2), connected_at, connected_at);
+        assert_eq!(elsewhere, ReturnPlan { failures: 0, not_before: Some(connected_at + FIRST_WAIT) });
+    }
+
+    #[test]
+    fn a_return_that_works_ends_the_backoff() {
+        let mut backoff = Backoff::default();
+        let came_back = return_once(&mut backoff, Instant::now(), 2 * SECOND);
+        let next_blip = return_once(&mut backoff, came_back, DIAL_TIME + SECOND);
+        let plan = backoff.observe(&guest(1), next_blip, next_blip);
+        assert_eq!(plan, ReturnPlan { failures: 0, not_before: Some(next_blip + FIRST_WAIT) });
+    }
+
+    #[test]
+    fn a_connection_that_is_still_closing_is_no_failure() {
+        let (mut backoff, start) = (Backoff::default(), Instant::now());
+        let returned_at = return_once(&mut backoff, start, Duration::ZERO);
+        let plan = backoff.observe(&guest(1), start, returned_at + SECOND);
+        assert_eq!(plan, ReturnPlan { failures: 0, not_before: Some(returned_at + DIAL_TIME) });
+    }
+
+    #[test]
+    fn a_guest_that_has_left_is_forgotten() {
+        for (comes_back, kept_for) in [(false, DIAL_TIME), (true, MEMORY)] {
+            let mut backoff = Backoff::default();
+            let at = return_once(&mut backoff, Instant::now(), Duration::ZERO);
+            if comes_back {
+                backoff.observe(&guest(1), at, at);
+            }
+            backoff.forget_old(at + kept_for);
+            assert_eq!(backoff.0.len(), 1);
+            backoff.forget_old(at + kept_for + SECOND);
+            assert!(backoff.0.is_empty());
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Returns guests to a node that they would rather use.
+//!
+//! A client that cannot reach the first entry of a region names it in `Ideal-Node`, and stays on its substitute until that
+//! connection closes. It then dials the region's entries in order again.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_proto::network::NetworkId;
+use futures::future::join_all;
+
+use super::backoff::{Backoff, Guest};
+use super::decide::{Earlier, better_node};
+use super::slot::Slot;
+use super::snapshot::{Relay, Snapshot};
+use super::survey::Surveyor;
+use super::time_to_move;
+use crate::admin::links::relays;
+use crate::base::lifecycle::clock::now;
+use crate::dataplane::clients::ClientConnection;
+
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+/// The most connections that are closed before their nodes are checked again.
+const BATCH_LEN: usize = 200;
+
+type Connections = Vec<Arc<ClientConnection>>;
+
+pub(super) struct Returns {
+    surveyor: Surveyor,
+    backoff: Backoff,
+    /// Each node's entry when this process first saw it. By name, which a reinstalled node keeps.
+    first_entries: HashMap<String, Node>,
+    check_at: Instant,
+    /// Yields the guests that were disconnected, and when.
+    batch: Slot<Vec<(Guest, Instant)>>,
+}
+
+impl Returns {
+    pub(super) fn new(surveyor: Surveyor) -> Self {
+        Self { surveyor, backoff: Backoff::default(), first_entries: HashMap::new(), check_at: now(), batch: Slot::default() }
+    }
+
+    pub(super) fn check_if_due(&mut self) {
+        if !self.batch.is_idle() || now() < self.check_at {
+            return;
+        }
+        self.check_at = now() + CHECK_PERIOD;
+        self.remember_entries();
+        let due = self.due_guests();
+        if due.is_empty() {
+            return;
+        }
+        let fleet = Snapshot::of(&self.surveyor.status);
+        let group = |((network, ideal_node), guests): ((NetworkId, Box<str>), Connections)| {
+            let served: Vec<_> = self.surveyor.links.of_network(network).into_iter().filter_map(|link| link.served).collect();
+            Some(Group { network, route: route(&ideal_node, &served, &self.first_entries, &fleet)?, guests })
+        };
+        let groups: Vec<Group> = due.into_iter().filter_map(group).collect();
+        if !groups.is_empty() {
+            self.batch.start(return_batch(self.surveyor.clone(), fleet, groups));
+        }
+    }
+
+    /// Returns when a batch has ended. Cancel safe.
+    pub(super) async fn advance(&mut self) {
+        let returned = self.batch.finished().await;
+        self.check_at = if returned.len() == BATCH_LEN { now() } else { now() + CHECK_PERIOD };
+        for (guest, at) in returned {
+            self.backoff.record_return(guest, at);
+        }
+    }
+
+    fn remember_entries(&mut self) {
+        let targets = self.surveyor.status.probe_targets();
+        if !self.surveyor.clients.is_substitute() {
+            self.first_entries.retain(|name, _| targets.iter().any(|target| target.entry.name == *name));
+        }
+        for target in targets {
+            self.first_entries.entry(target.entry.name.clone()).or_insert(target.entry);
+        }
+    }
+
+    /// By network and ideal node.
+    fn due_guests(&mut self) -> BTreeMap<(NetworkId, Box<str>), Connections> {
+        let clients = &self.surveyor.clients;
+        let connections = if clients.is_substitute() { clients.real_connections() } else { Vec::new() };
+        let (mut due, now) = (BTreeMap::<_, Connections>::new(), now());
+        for connection in connections {
+            let Some(guest) = guest_of(&connection) else { continue };
+            let plan = self.backoff.observe(&guest, connection.connected_at, now);
+            connection.set_return_plan(plan);
+            if plan.not_before <= Some(now) {
+                due.entry((connection.network, guest.ideal_node)).or_default().push(connection);
+            }
+        }
+        self.backoff.forget_old(now);
+        due
+    }
+}
+
+fn guest_of(connection: &ClientConnection) -> Option<Guest> {
+    // A link appends a suffix to make clients reconnect.
+    let ideal_node = connection.software.ideal_node.as_deref()?.split(SUFFIX_SEPARATOR).next()?.into();
+    Some(Guest { key: connection.facts().key, address: connection.facts().remote.ip(), ideal_node })
+}
+
+/// Guests that would dial the same entries.
+struct Group {
+    network: NetworkId,
+    route: Route,
+    guests: Connections,
+}
+
+/// The entries that a guest would dial before this node's.
+struct Route {
+    entries: Vec<Entry>,
+    /// The guest's entry may have an outdated pin, with which it would be cut off: after a failed TLS handshake it tries no
+    /// other entry. A login of another client of its network shows that the entry works.
+    needs_login: bool,
+}
+
+/// One of the entries that a relay serves.
+#[derive(Clone, PartialEq)]
+struct Entry {
+    /// In [`Snapshot::others`].
+    relay: usize,
+    entry: Node,
+}
+
+/// `served` are the maps that the links of the guest's network report.
+fn route(ideal_node: &str, served: &[Arc<DerpMap>], first_entries: &HashMap<String, Node>, fleet: &Snapshot) -> Option<Route> {
+    let is_dialled = |region: &&Region| region.nodes.first().is_some_and(|entry| entry.name == ideal_node);
+    let mut regions = served.iter().flat_map(|map| map.regions.values()).filter(is_dialled);
+    if let Some(entries) = regions.find_map(|region| entries_before_own(region, fleet)) {
+        return Some(Route { entries, needs_login: false });
+    }
+    // In another region than its own, an entry is named `NAME@REGION`.
+    let is_ideal =
+        |relay: &Relay| ideal_node.strip_prefix(&relay.entry.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'));
+    if is_ideal(&fleet.own) {
+        return None;
+    }
+    let (index, relay) = best(fleet, is_ideal)?;
+    let is_held = if served.is_empty() {
+        first_entries.get(&relay.entry.name).is_some_and(|first| relay.is_reached_by(first))
+    } else {
+        served.iter().all(|map| relays(map).any(|entry| relay.is_reached_by(entry)))
+    };
+    Some(Route { entries: vec![Entry { relay: index, entry: relay.entry.clone() }], needs_login: !is_held })
+}
+
+/// Ends at the first entry that leads to no node of the fleet, because nothing is known about what a client finds there.
+fn entries_before_own(region: &Region, fleet: &Snapshot) -> Option<Vec<Entry>> {
+    let own = region.nodes.iter().position(|entry| fleet.own.is_reached_by(entry))?;
+    let resolve = |held: &Node| {
+        let (index, relay) = best(fleet, |relay| relay.is_reached_by(held))?;
+        Some(Entry { relay: index, entry: relay.entry_for(held)?.clone() })
+    };
+    let entries: Vec<Entry> = region.nodes[..own].iter().filter(|entry| !entry.stun_only).map_while(resolve).collect();
+    (!entries.is_empty()).then_some(entries)
+}
+
+/// The nodes behind a load balancer share one entry.
+fn best(fleet: &Snapshot, matches: impl Fn(&Relay) -> bool) -> Option<(usize, &Relay)> {
+    fleet.others.iter().enumerate().filter(|(_, relay)| matches(relay)).max_by_key(|(_, relay)| relay.peer.availability)
+}
+
+async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -> Vec<(Guest, Instant)> {
+    let mut entries: Vec<Entry> = Vec::new();
+    for entry in groups.iter().flat_map(|group| &group.route.entries) {
+        if !entries.contains(entry) {
+            entries.push(entry.clone());
+        }
+    }
+    let mut checks = Vec::new();
+    for entry in &entries {
+        let guests = groups.iter().filter(|group| group.route.entries.contains(entry)).flat_map(|group| group.guests.clone());
+        checks.push(surveyor.earlier(&fleet.others[entry.relay], &entry.entry, guests.collect(), &fleet));
+    }
+    let outcomes = join_all(checks).await;
+    let checked: Vec<(Entry, Earlier)> = entries.into_iter().zip(outcomes).collect();
+
+    let mut returned = Vec::new();
+    for (relay, connections) in choose(groups, &checked) {
+        let node = &fleet.others[relay].peer.name;
+        tracing::info!(node, connections = connections.len(), "returning clients to a node that they prefer");
+        for connection in connections {
+            returned.extend(guest_of(&connection).map(|guest| (guest, now())));
+            surveyor.clients.send_away(&connection, "closed");
+            tokio::time::sleep(time_to_move(1)).await;
+        }
+    }
+    returned
+}
+
+/// The connections to close, by the relay at which they will arrive.
+fn choose(groups: Vec<Group>, checked: &[(Entry, Earlier)]) -> BTreeMap<usize, Connections> {
+    let outcome = |entry: &Entry| checked.iter().find(|(checked, _)| checked == entry).map(|(_, outcome)| outcome);
+    let mut chosen: BTreeMap<usize, Connections> = BTreeMap::new();
+    let mut left = BATCH_LEN;
+    for Group { network, route, guests } in groups {
+        let earlier: Vec<&Earlier> = route.entries.iter().map_while(outcome).collect();
+        let Some(position) = better_node(network, &earlier) else { continue };
+        let (room, has_login) = match earlier[position] {
+            // They never fill it, because it would then withdraw.
+            Earlier::Asked(offer) => (usize::try_from(offer.room / 2).unwrap_or(usize::MAX), offer.in_use.contains(&network)),
+            Earlier::Dialled(..) => (usize::MAX, false),
+        };
+        let arriving = chosen.entry(route.entries[position].relay).or_default();
+        if has_login || !route.needs_login {
+            let count = guests.len().min(left).min(room.saturating_sub(arriving.len()));
+            arriving.extend(guests.into_iter().take(count));
+            left -= count;
+        }
+    }
+    chosen.retain(|_, connections| !connections.is_empty());
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use causeway_proto::id::RegionId;
+
+    use super::*;
+
+    /// `NAME[@REGION]`, with `!` for an outdated pin and `?` for a STUN copy.
+    fn entry(text: &str) -> Node {
+        let name = text.trim_end_matches(['!', '?']);
+        let cert_name = if text.ends_with('!') { "old" } else { "" }.to_owned();
+        Node { name: name.into(), host_name: name[..1].into(), cert_name, stun_only: text.ends_with('?'), ..Node::default() }
+    }
+
+    /// The route of a guest on node `c`, as the nodes' names and whether it needs a login.
+    fn route_of(ideal_node: &str, served: Option<&str>, first_seen: &str) -> Option<(String, bool)> {
+        let relay = |name| Relay { entry: entry(name), ..Relay::default() };
+        let fleet = Snapshot { own: relay("c"), others: ["a", "b", "d"].map(relay).into() };
+        let map = |text: &str| {
+            let region = Region { nodes: text.split(' ').map(entry).collect(), ..Region::default() };
+            Arc::new(DerpMap { regions: [(RegionId(1), region)].into(), ..DerpMap::default() })
+        };
+        let first_entries = [("a".to_owned(), entry(first_seen))].into();
+        let route = route(ideal_node, &Vec::from_iter(served.map(map)), &first_entries, &fleet)?;
+        Some((route.entries.iter().map(|entry| entry.entry.name.as_str()).collect(), route.needs_login))
+    }
+
+    #[test]
+    fn a_guest_is_returned_only_to_entries_that_precede_this_node() {
+        for (ideal_node, served, expected) in [
+            ("a", "a a? a? b@1 c@1 d@1", Some(("ab", false))),
+            ("a@7", "a@7 c@7 b@7", Some(("a", false))),
+            ("a", "a x b c", Some(("a", false))),
+            ("a", "a b! d c", Some(("a", false))),
+            // The guest holds another order.
+            ("b", "a b c", Some(("b", false))),
+            ("a", "a! b c", Some(("a", true))),
+            ("c", "c a", None),
+            ("c@2", "a c", None),
+            ("ab", "a c", None),
+            ("", "a c", None),
+        ] {
+            let expected = expected.map(|(nodes, needs_login)| (nodes.to_owned(), needs_login));
+            assert_eq!(route_of(ideal_node, Some(served), "a"), expected, "{ideal_node} in {served}");
+        }
+    }
+
+    #[test]
+    fn without_a_served_map_an_entry_counts_until_it_is_seen_to_change() {
+        assert_eq!(route_of("a", None, "a"), Some(("a".to_owned(), false)));
+        assert_eq!(route_of("a", None, "a!"), Some(("a".to_owned(), true)));
+    }
+}

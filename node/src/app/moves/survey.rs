@@ -1,0 +1,202 @@
+//! Gathers the [`Facts`]. Other nodes are asked and probed now, because their verdicts may be half a minute old.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use causeway_control::{PeerChannels, Status};
+use causeway_proto::derpmap::Node;
+use causeway_proto::network::NetworkId;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::wire::v1::maintenance_options::Action;
+use futures::future::join_all;
+
+use super::decide::{Decision, Earlier, Intent, candidates, decide};
+use super::facts::{Facts, Held, NetworkFacts, Offer, Peer};
+use super::held;
+use super::snapshot::{Relay, Snapshot};
+use crate::admin::links::Links;
+use crate::admin::operator::{CLIENTS_CHECKED, ask_other};
+use crate::admin::prober::{Dialled, Probes};
+use crate::dataplane::clients::{ClientConnection, Registry};
+use crate::dataplane::networks::Network;
+use crate::server::admission::Policy;
+
+/// A node that refuses this many clients of a network is taken to refuse them all.
+const SAMPLE_PER_NETWORK: u64 = 3;
+
+#[derive(Clone)]
+pub(in crate::app) struct Surveyor {
+    pub(in crate::app) admission: Arc<Policy>,
+    pub(in crate::app) clients: Arc<Registry>,
+    pub(in crate::app) is_behind_proxy: bool,
+    pub(in crate::app) links: Links,
+    pub(in crate::app) peers: PeerChannels,
+    pub(in crate::app) probes: Probes,
+    pub(in crate::app) status: Status,
+}
+
+/// How thoroughly another node is checked. Each step includes those before it, and can take several seconds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Depth {
+    /// One call for its state.
+    State,
+    Probe,
+    /// It asks its admission services about some of the clients.
+    Admission,
+}
+
+impl Depth {
+    const fn of(intent: Intent) -> Self {
+        match intent {
+            Intent::Restart | Intent::Full | Intent::WrongMeshKey => Self::State,
+            Intent::Drain { even_if_crowded: true, .. } => Self::Probe,
+            Intent::Drain { .. } | Intent::SaveBudget => Self::Admission,
+        }
+    }
+}
+
+/// The clients that would move.
+#[derive(Default)]
+struct Moving {
+    counts: BTreeMap<NetworkId, u64>,
+    sample: Vec<(NetworkId, v1::MovingClient)>,
+}
+
+impl Moving {
+    fn of(mut connections: Vec<Arc<ClientConnection>>) -> Self {
+        connections.sort_unstable_by_key(|connection| connection.facts().key);
+        connections.dedup_by_key(|connection| connection.facts().key);
+        let mut moving = Self::default();
+        for connection in connections {
+            let count = moving.counts.entry(connection.network).or_default();
+            *count += 1;
+            if *count <= SAMPLE_PER_NETWORK && moving.sample.len() < CLIENTS_CHECKED {
+                let key = connection.facts().key.as_bytes().to_vec().into();
+                let address = connection.facts().remote.ip().to_canonical().to_string();
+                moving.sample.push((connection.network, v1::MovingClient { key, address }));
+            }
+        }
+        moving
+    }
+
+    fn refused_by(&self, answer: &v1::DrainStatus) -> Vec<NetworkId> {
+        let mut is_admitted: BTreeMap<NetworkId, bool> = BTreeMap::new();
+        for (index, (network, _)) in self.sample.iter().enumerate() {
+            // Releases before 0.4.0 give one answer for all.
+            *is_admitted.entry(*network).or_default() |= answer.admitted.get(index).copied().unwrap_or(!answer.admission_failed);
+        }
+        is_admitted.into_iter().filter(|(_, is_admitted)| !is_admitted).map(|(network, _)| network).collect()
+    }
+}
+
+impl Surveyor {
+    /// The relays that matter for `intent`.
+    pub(super) fn candidates<'a>(&self, intent: Intent, fleet: &'a Snapshot) -> Vec<&'a Relay> {
+        let peers = fleet.others.iter().map(|relay| relay.peer.clone()).collect();
+        let chosen = candidates(intent, peers, !self.links.all().is_empty());
+        fleet.others.iter().filter(|relay| chosen.iter().any(|peer| peer.node == relay.peer.node)).collect()
+    }
+
+    pub(super) async fn facts(&self, intent: Intent) -> Facts {
+        let (fleet, depth) = (Snapshot::of(&self.status), Depth::of(intent));
+        let connections = self.clients.real_connections();
+        let has_confined_client = connections.iter().any(|connection| connection.return_plan().failures > 0);
+        let moving = Moving::of(connections);
+        let offers = join_all(self.candidates(intent, &fleet).into_iter().map(|relay| self.offer(relay, &moving, &fleet, depth)));
+        let (offers, admits_new) = tokio::join!(offers, async { depth == Depth::Admission && self.admission.admits_now().await });
+
+        let closed = self.admission.closed_networks();
+        let network = |network: Arc<Network>| {
+            let (held, link) = held::judge(network.id, &self.links.of_network(network.id), &fleet, &offers);
+            let clients = moving.counts.get(&network.id).copied().unwrap_or_default();
+            NetworkFacts { id: network.id, name: network.name(), clients, is_closed: closed.contains(&network.id), held, link }
+        };
+        let networks = self.clients.networks().all().into_iter().map(network).collect();
+        let is_failing = fleet.is_own_listener_failing();
+        Facts { is_behind_proxy: self.is_behind_proxy, has_confined_client, is_failing, admits_new, offers, networks }
+    }
+
+    pub(super) async fn decide(&self, intent: Intent) -> Decision {
+        decide(intent, &self.facts(intent).await)
+    }
+
+    /// Finds out what would happen to `guests` at the `entry` of `relay`.
+    pub(super) async fn earlier(
+        &self,
+        relay: &Relay,
+        entry: &Node,
+        guests: Vec<Arc<ClientConnection>>,
+        fleet: &Snapshot,
+    ) -> Earlier {
+        let peer = &relay.peer;
+        if peer.is_connected && peer.availability == Availability::Open {
+            return Earlier::Asked(self.offer(relay, &Moving::of(guests), fleet, Depth::Admission).await);
+        }
+        // Without the prober, the node's reports have to do.
+        let dialled = self.probes.dial(entry).await.unwrap_or(match peer.availability {
+            Availability::Down | Availability::Closed | Availability::Full => Dialled::Unreachable,
+            _ => Dialled::Failed,
+        });
+        Earlier::Dialled(peer.clone(), dialled)
+    }
+
+    async fn offer(&self, relay: &Relay, moving: &Moving, fleet: &Snapshot, depth: Depth) -> Offer {
+        let (peer, summary) = (relay.peer.clone(), &relay.summary);
+        let probe = async {
+            // A fault of this node may make its probes fail.
+            let may_probe = depth >= Depth::Probe && !fleet.is_own_listener_failing();
+            peer.availability == Availability::Failing || (may_probe && self.probes.fails_now(summary, &fleet.own.summary).await)
+        };
+        let (answer, is_listener_failing) = tokio::join!(self.ask(&peer, moving, depth), probe);
+        if answer.stage() != v1::DrainStage::Serving {
+            // A node that has just been drained fails the probe before its report arrives.
+            return Offer { peer, ..Offer::default() };
+        }
+        let closed = self.admission.closed_networks();
+        // Release 0.3.0 fails this check for any network's outage. Its verdict shows whether that is the one that this node has.
+        let has_known_outage =
+            peer.availability.works() && !closed.is_empty() && !summary.proofs().any(|proof| proof == v1::Proof::Admission);
+        let (is_admission_failing, refused) = if answer.admission_failed && !answer.by_network && has_known_outage {
+            (false, closed)
+        } else {
+            let closed_there = answer.closed_networks.iter().copied().map(NetworkId).filter(|network| !closed.contains(network));
+            (answer.admission_failed, moving.refused_by(&answer).into_iter().chain(closed_there).collect())
+        };
+        let in_use = answer.networks_in_use.iter().copied().map(NetworkId).collect();
+        Offer { peer, room: answer.room, is_listener_failing, is_admission_failing, refused, in_use }
+    }
+
+    /// A node that is not connected is taken to have room. One that does not answer has none.
+    async fn ask(&self, peer: &Peer, moving: &Moving, depth: Depth) -> v1::DrainStatus {
+        if !peer.is_connected {
+            return v1::DrainStatus { room: u64::MAX, ..Default::default() };
+        }
+        let mut call = v1::DrainCall {
+            options: Some(v1::MaintenanceOptions { action: Some(Action::ListNetworksInUse(true)) }),
+            ..Default::default()
+        };
+        if depth == Depth::Admission {
+            call.check_admission = true;
+            call.clients = moving.sample.iter().map(|(_, client)| client.clone()).collect();
+        }
+        ask_other(&self.peers, peer.node, call).await.unwrap_or_default()
+    }
+
+    /// What a command needs to know before it removes or restarts this node.
+    pub(super) async fn dependents(self) -> v1::Dependents {
+        let drain = Intent::Drain { even_if_crowded: true, on_trial: false };
+        let (facts, restart) = tokio::join!(self.facts(drain), self.decide(Intent::Restart));
+        let needs_this_node = |network: &&NetworkFacts| network.link.as_ref().is_some_and(|link| link.needs_this_node);
+        let describe = |network: &NetworkFacts| v1::DependentClients {
+            problem: network.problem(),
+            is_certain: network.held == Held::No,
+            is_being_delivered: network.link.as_ref().is_some_and(|link| link.is_delivering),
+        };
+        v1::Dependents {
+            clients: facts.clients_at_risk().map(describe).collect(),
+            links: facts.networks.iter().filter(needs_this_node).map(|network| network.name.clone()).collect(),
+            can_move: Some(restart == Decision::Move),
+        }
+    }
+}
