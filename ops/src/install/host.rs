@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
@@ -25,7 +26,7 @@ use super::plan::Plan;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
-use crate::operate::drain;
+use crate::operate::{drain, restart};
 
 /// What other operators see while the node restarts.
 const DRAIN_REASON: &str = "its configuration has changed";
@@ -71,7 +72,7 @@ impl Host {
 
     /// Applies `plan`, calls `on_written`, and waits until the node serves with the new files.
     ///
-    /// A running service reloads them, and drains and restarts only if it must.
+    /// A running service reloads them, and restarts only if it must.
     pub(crate) async fn install(&mut self, plan: &Plan, wait: Duration, on_written: impl FnOnce()) -> Result<(), StartError> {
         plan.apply()?;
         on_written();
@@ -81,7 +82,7 @@ impl Host {
             if reload(&self.socket).await?.problems.is_empty() {
                 return Ok(());
             }
-            self.drain(deadline).await?;
+            self.prepare_restart(deadline).await?;
         }
         self.restart(wait).await
     }
@@ -139,15 +140,15 @@ impl Host {
         .await
     }
 
-    /// Waits for the node's turn in its fleet, and moves its clients away.
-    async fn drain(&self, deadline: Instant) -> anyhow::Result<()> {
+    /// Waits for the node's turn in its fleet, and moves its clients away if they have somewhere to go.
+    async fn prepare_restart(&self, deadline: Instant) -> anyhow::Result<()> {
         let mut operator = connect(&self.socket).await?;
         let status = operator.node_status().await.map_err(Failure::from)?;
         if !status.fleet_id.is_empty() {
-            let name = status.node.unwrap_or_default().name;
+            let node = status.node.unwrap_or_default();
             drain::end_abandoned(&mut operator).await;
-            let begun = drain::begin(&mut operator, &name, "", Reason::Maintenance(DRAIN_REASON).into(), deadline).await;
-            drain::follow(&mut operator, &name, begun.map_err(Failure::from)?).await?;
+            restart::prepare(&mut operator, &node.name, NodeId(node.node_id), Reason::Maintenance(DRAIN_REASON).into(), deadline)
+                .await?;
         }
         Ok(())
     }

@@ -75,5 +75,5 @@ pub(crate) async fn warn_before_eviction(operator: &mut Operator, node: &v1::Nod
 
 async fn is_another_away(operator: &mut Operator, node: &v1::NodeRecord) -> Result<bool, Failure> {
     let is_other = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|other| other.node_id != node.node_id);
-    Ok(operator.cluster_status().await?.nodes.iter().filter(is_other).any(|other| other.unusable || !other.heard))
+    Ok(operator.cluster_status().await?.nodes.iter().filter(is_other).any(|other| !other.availability_in_any_release().works()))
 }

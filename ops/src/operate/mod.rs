@@ -13,6 +13,7 @@ pub mod mesh_key;
 pub(crate) mod policy;
 pub(crate) mod relay_key;
 pub mod release;
+pub(crate) mod restart;
 pub(crate) mod rollout;
 pub(crate) mod roster;
 pub(crate) mod tokens;

@@ -6,7 +6,6 @@
 mod downgrade;
 mod gate;
 mod lock;
-mod method;
 mod order;
 
 use std::process::Stdio;
@@ -18,15 +17,13 @@ use causeway_rpc::wire::v1;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 use self::gate::{Before, Turn};
 use self::lock::Lock;
-use self::method::Method;
 pub(crate) use self::order::runs;
 use self::order::{Next, Rollout};
 use super::release::Release;
-use super::{drain, members};
+use super::{members, restart};
 use crate::VERSION;
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, Table, note};
@@ -316,35 +313,14 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
 
     /// Takes the node's lease, and drains it if that is better for its clients.
     async fn prepare(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
-        let method = Method::choose(&mut self.operator, node).await?;
-        if let Some(why) = method.why_no_drain() {
-            note(&format!("{} serves until it restarts, and its clients then reconnect: {why}", node.name));
-        }
-        if method == Method::RestartWithoutLease {
-            return Ok(());
-        }
         let deadline = Instant::now() + self.args.wait;
         let drain = v1::Drain {
             over_ms: self.args.over.map_or(0, whole_ms),
             without_lease: !node.takes_lease || turn != Turn::Regular,
             even_if_crowded: self.args.even_if_crowded || turn == Turn::Repair,
-            keep_serving: method == Method::Restart,
             ..self.rollout.reason().into()
         };
-        let begun = drain::begin(&mut self.operator, &node.name, &node.id, drain, deadline).await;
-        match begun {
-            Ok(_) if method == Method::Restart => Ok(()),
-            Ok(status) => drain::follow(&mut self.operator, &node.name, status).await.map(drop),
-            Err(refused) if refused.code() == Code::Unimplemented => {
-                note(&format!(
-                    "{} is not drained, so its clients move when it stops: it, or the connected node, runs a release without \
-                     drain support",
-                    node.name
-                ));
-                Ok(())
-            }
-            Err(refused) => Err(refused.into()),
-        }
+        restart::prepare(&mut self.operator, &node.name, node.node, drain, deadline).await
     }
 
     /// Waits until the node has run the release for long enough, with nothing worse than `before`.

@@ -419,7 +419,9 @@ fn has_no_substitute(node: &v1::NodeSummary, all: &[v1::NodeSummary]) -> bool {
     let (near, far): (Vec<_>, Vec<_>) =
         all.iter().filter(|other| *other != node && is_relay(other)).partition(|other| region(other) == region(node));
     let others = if near.is_empty() { far } else { near };
-    is_relay(node) && !(node.heard && node.unusable) && !others.is_empty() && others.iter().all(|other| other.unusable)
+    let works = |node: &v1::NodeSummary| node.availability_in_any_release().works();
+    // A node that is not heard may still run.
+    is_relay(node) && (works(node) || !node.heard) && !others.is_empty() && !others.into_iter().any(works)
 }
 
 /// Asks on the terminal whether to evict a running node. Any answer but yes fails.

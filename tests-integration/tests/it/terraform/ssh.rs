@@ -229,6 +229,25 @@ async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_we
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_only_node_gets_a_new_configuration_although_its_client_cannot_move() -> anyhow::Result<()> {
+    Site::run(Duration::from_secs(150), async |site| {
+        let Some(mut fleet) = Fleet::new(site, &["fra-1"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
+        fleet.root.shell("terraform init && terraform apply")?;
+        let (map, trust, key) = (fleet.root.derp_map()?, Trust::system()?, NodePrivate::generate());
+        let entry = &map.regions[&RegionId(901)].nodes[0];
+        let _client = log_in(entry, &trust, &key).await?;
+        let epoch = |fleet: &Fleet| anyhow::Ok(fleet.ask("fra-1", "node ls")?[0]["epoch"].as_u64().context("no epoch")?);
+        let before = epoch(&fleet)?;
+
+        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        fleet.root.apply(&[])?;
+        ensure!(epoch(&fleet)? > before, "the node has not restarted");
+        is_connected(log_in(entry, &trust, &key).await?, &key).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet_and_get_a_policy() -> anyhow::Result<()> {
     Site::run_dual_stack(Duration::from_secs(240), async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
