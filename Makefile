@@ -123,6 +123,11 @@ chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 RO
 	"$$chaos" -bin "$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug)" -out "$(TARGET_DIR)/chaos" \
 		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(KEYS:%=-keys %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(DYNAMIC:%=-dynamic %) $(CASES)
 
+.PHONY: failover
+failover: ## Compares Causeway with derpers under faults, with debug programs and real clients (ARGS="--seeds 1-20", see docs/testing.md; needs root)
+	$(CARGO) $(BINARIES) --example causeway-bench
+	CAUSEWAY_BIN_DIR=$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug) $(TARGET_DIR)/debug/examples/causeway-bench failover $(or $(ARGS),--seeds 1-20)
+
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)
 	@[ -n "$(SEED)" ] || { echo "usage: make model SEED=n" >&2; exit 2; }
@@ -180,7 +185,7 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
-STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) sim cargo-install black-box arm64 windows dist soak
+STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) sim cargo-install black-box failover arm64 windows dist soak
 
 .PHONY: release-check
 release-check: ## Builds the artifacts and runs each; a rerun repeats the stages that failed or whose inputs changed (STAGES="arm64 soak"; needs root)
@@ -227,7 +232,7 @@ fleet-test: ## Runs the long Terraform and package tests, on machines that boot 
 	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
 
 .PHONY: install-test
-install-test: ## Runs the README's commands, the Compose file and two networks with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
+install-test: ## Runs the README's commands and the Compose file with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
 	@$(SCRIPTS)/fixtures headscale tailscaled tailscale >/dev/null
 	$(SCRIPTS)/test 'test(install_test_)' --run-ignored only
 

@@ -1,9 +1,10 @@
-//! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
+//! What `make bench` runs: measures whole processes and prints medians. Only `failover` also judges them.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [failover] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [failover] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N] [--seeds FIRST[-LAST]] [--events LIST] [--jobs N]`;
 //! without names, everything but `scale` and `console`, which need many cores, and `distance`, `failover` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `failover`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, named or listed, `--relay` which ones `distance` or `failover` measures.
+//! `failover` runs `--seeds` or `--events` in place of its cases, on `--jobs` sites at once.
 //! Peer programs, including `tailscaled`, are also taken from the directory `CAUSEWAY_PEER_DIR`.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
@@ -46,6 +47,7 @@ struct Plan {
     case: Option<String>,
     relays: Vec<String>,
     clients: Option<usize>,
+    failover: failover::Options,
 }
 
 const NAMES: [&str; 17] = [
@@ -64,6 +66,7 @@ impl Plan {
             case: None,
             relays: Vec::new(),
             clients: None,
+            failover: failover::Options::default(),
         };
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
@@ -77,10 +80,13 @@ impl Plan {
                     let clients = arguments.next().context("--clients wants a number")?;
                     plan.clients = Some(clients.parse().context("--clients")?);
                 }
+                "--seeds" => plan.failover.set_seeds(&arguments.next().context("--seeds needs a number or a range")?)?,
+                "--events" => plan.failover.add_events(&arguments.next().context("--events needs a list")?)?,
+                "--jobs" => plan.failover.jobs = arguments.next().context("--jobs needs a number")?.parse().context("--jobs")?,
                 name if NAMES.contains(&name) => plan.names.push(name.to_owned()),
                 other => {
                     bail!(
-                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --croc FILE, --rounds N, --case NAME, --relay NAME, --clients N"
+                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --croc FILE, --rounds N, --case NAME, --relay NAME, --clients N, --seeds FIRST[-LAST], --events LIST, --jobs N"
                     )
                 }
             }
@@ -118,9 +124,7 @@ async fn main() -> anyhow::Result<()> {
             "distance" => tokio::task::block_in_place(|| {
                 distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,
-            "failover" => tokio::task::block_in_place(|| {
-                failover::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
-            })?,
+            "failover" => tokio::task::block_in_place(|| failover::run(&plan))?,
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "names" => names::run(plan.clients).await?,

@@ -54,7 +54,7 @@ impl Tailscaled {
             let printed = output_of(&mut self.command(arguments));
             Ok(printed.ok().filter(|printed| printed.contains(expected)))
         });
-        printed.await.with_context(|| fs::read_to_string(self.dir.path().join("log")).unwrap_or_default())
+        printed.await.with_context(|| fs::read_to_string(self.log_file()).unwrap_or_default())
     }
 
     /// Its CLI with these arguments.
@@ -74,6 +74,12 @@ impl Tailscaled {
         let (_, profile) = state.iter().find(|(name, _)| name.starts_with("profile-")).context("no profile")?;
         let profile: serde_json::Value = serde_json::from_slice(&BASE64.decode(profile.as_bytes())?)?;
         Ok(profile["Config"]["PrivateNodeKey"].as_str().context("no node key")?.parse()?)
+    }
+
+    /// Its log, which is deleted on drop.
+    #[must_use]
+    pub fn log_file(&self) -> PathBuf {
+        self.dir.path().join("log")
     }
 
     /// Its process, while it runs.

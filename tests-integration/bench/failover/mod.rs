@@ -1,94 +1,190 @@
-//! Failover: what two `tailscaled` of a stock Headscale experience when a region fails, is blocked, is new or is upgraded.
+//! Failover: plays the same events on a fleet and on derpers, and fails if the fleet's clients end up worse off.
 //!
 //! Every run has a site of its own. Runs mostly wait, so they overlap.
 
 mod cases;
-mod headscale;
-mod machine;
-mod network;
-mod pings;
-mod relays;
-mod site;
+mod report;
 
-use std::path::Path;
-use std::time::Duration;
+use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::fixture;
+use causeway_tests_integration::rig::clients::ALL_PAIRS;
+use causeway_tests_integration::rig::judge::{self, Outcome, Script};
+use causeway_tests_integration::rig::{self, Event, Image, Layout, Relay};
+use parking_lot::Mutex;
+use tempfile::TempDir;
 
-use crate::statistics::median;
-use cases::{CASES, Case, Figure};
-use machine::Image;
-use relays::Relay;
+use crate::Plan;
+use cases::CASES;
 
-/// Between the starts of two runs. A site takes about a tenth of a core, for up to four minutes.
-const START_INTERVAL: Duration = Duration::from_secs(18);
+/// Between the starts of two sites. A site uses most of its CPU time while it starts.
+const START_INTERVAL: Duration = Duration::from_secs(6);
+const JOBS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
 
-struct Run<'a> {
-    case: &'a Case,
-    relay: Relay,
-    figures: Vec<Figure>,
+/// The flags that only this benchmark has.
+#[derive(Debug)]
+pub(crate) struct Options {
+    seeds: Option<RangeInclusive<u64>>,
+    lists: Vec<Vec<Event>>,
+    /// How many sites run at once.
+    pub(crate) jobs: NonZeroUsize,
 }
 
-/// Measures the case called `only`, or all; with the `chosen` relays, or all.
-#[expect(clippy::disallowed_methods, reason = "it paces the starts, outside the runtime")]
-pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
-    let cases: Vec<&Case> = CASES.iter().filter(|case| only.is_none_or(|name| case.is_called(name))).collect();
-    ensure!(!cases.is_empty(), "invalid --case: expected \"upgrade\" or one of {:?}", CASES.map(|case| case.name));
-    let mut relays = vec![Relay::Causeway];
-    if derper.is_some() {
-        relays.push(Relay::Derper);
+impl Default for Options {
+    fn default() -> Self {
+        Self { seeds: None, lists: Vec::new(), jobs: JOBS }
     }
-    let names: Vec<&str> = relays.iter().map(|relay| relay.name()).collect();
-    ensure!(chosen.iter().all(|name| names.contains(&name.as_str())), "invalid --relay: expected one of {names:?}");
-    relays.retain(|relay| chosen.is_empty() || chosen.iter().any(|name| name == relay.name()));
-    let image = &Image::new(derper)?;
+}
 
-    println!("\nfailover: seconds, median of {rounds} and each run");
-    let mut planned = 0;
-    let runs: Vec<Run<'_>> = std::thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for &case in &cases {
-            let mut order = relays.clone();
-            order.retain(|relay| case.applies_to(*relay));
-            planned += order.len() * rounds;
-            for _ in 0..rounds {
-                for &relay in &order {
-                    threads.push(scope.spawn(move || {
-                        measure(image, case, relay).inspect_err(|error| println!("  {}, {}: {error:#}", case.name, relay.name()))
-                    }));
-                    std::thread::sleep(START_INTERVAL);
-                }
-                order.reverse();
-            }
-        }
-        threads.into_iter().filter_map(|thread| thread.join().ok()?.ok()).collect()
-    });
-    for case in &cases {
-        for &relay in &relays {
-            print_rows(&runs.iter().filter(|run| run.case.name == case.name && run.relay == relay).collect::<Vec<_>>());
+impl Options {
+    pub(crate) fn set_seeds(&mut self, text: &str) -> anyhow::Result<()> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let seeds = first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last).filter(|seeds| !seeds.is_empty());
+        self.seeds =
+            Some(seeds.with_context(|| format!("invalid --seeds {text:?}: expected a number, or a range such as 1-20"))?);
+        Ok(())
+    }
+
+    pub(crate) fn add_events(&mut self, text: &str) -> anyhow::Result<()> {
+        self.lists.push(text.split(',').map(Event::named).collect::<Result<_, _>>().context("invalid --events")?);
+        Ok(())
+    }
+}
+
+/// A script, and its runs that have ended.
+struct Trial {
+    name: String,
+    script: Script,
+    rounds: usize,
+    runs: Mutex<Vec<Run>>,
+}
+
+struct Run {
+    relay: Relay,
+    round: usize,
+    outcomes: anyhow::Result<Vec<Outcome>>,
+    logs: TempDir,
+}
+
+#[derive(Default)]
+struct Findings {
+    exceptions: Vec<String>,
+    failures: Vec<String>,
+}
+
+pub(crate) fn run(plan: &Plan) -> anyhow::Result<()> {
+    let trials = trials(plan)?;
+    let mut relays = vec![Relay::Causeway, Relay::Derper];
+    let names: Vec<&str> = relays.iter().map(|relay| relay.name()).collect();
+    ensure!(plan.relays.iter().all(|name| names.contains(&name.as_str())), "invalid --relay: expected one of {names:?}");
+    relays.retain(|relay| plan.relays.is_empty() || plan.relays.iter().any(|name| name == relay.name()));
+    ensure!(rig::is_available(), "failover needs root, Go and /dev/net/tun");
+    let image = Image::new(plan.derper.clone().or_else(|| fixture("derper")).as_deref())?;
+    if trials.iter().any(|trial| trial.script.events.contains(&Event::Upgrade)) {
+        image.build_next_release()?;
+    }
+
+    let mut queue = Vec::new();
+    for trial in &trials {
+        let mut order = relays.clone();
+        for round in 0..trial.rounds {
+            queue.extend(order.iter().map(|relay| (trial, *relay, round)));
+            order.reverse();
         }
     }
-    let failed = planned - runs.len();
-    ensure!(failed == 0, "{failed} runs failed, and are missing from the table");
+    let (sites, began) = (queue.len(), Instant::now());
+    println!("\nfailover: {sites} sites. For each event and pair, the longest pause and the round trip a minute later");
+    let findings = Mutex::new(Findings::default());
+    in_parallel(queue, plan.failover.jobs, |(trial, relay, round)| {
+        let run = trial.run(&image, relay, round)?;
+        let mut runs = trial.runs.lock();
+        runs.push(run);
+        if runs.len() == trial.rounds * relays.len() {
+            trial.conclude(std::mem::take(&mut runs), &relays, &mut findings.lock());
+        }
+        Ok(())
+    })?;
+
+    let Findings { exceptions, failures } = findings.into_inner();
+    println!("\n{sites} sites in {} s", began.elapsed().as_secs());
+    exceptions.iter().chain(&failures).for_each(|finding| println!("  {finding}"));
+    ensure!(exceptions.is_empty() && failures.is_empty(), "exceptions: {}, failed runs: {}", exceptions.len(), failures.len());
+    if relays.len() > 1 {
+        println!("no pair is cut off or on a longer path a minute after an event where the derpers' pair is not");
+    }
     Ok(())
 }
 
-fn measure<'a>(image: &Image, case: &'a Case, relay: Relay) -> anyhow::Result<Run<'a>> {
-    let dir = tempfile::Builder::new().prefix("causeway-failover-").tempdir()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let measured = runtime.block_on(case.measure(image, dir.path(), relay));
-    let figures = measured.with_context(|| format!("failed (the logs are in {})", dir.keep().display()))?;
-    Ok(Run { case, relay, figures })
+/// The seeds and lists of the plan, or else its cases.
+fn trials(plan: &Plan) -> anyhow::Result<Vec<Trial>> {
+    let trial = |name: String, script, rounds| Trial { name, script, rounds, runs: Mutex::default() };
+    let untimed = |name, events| trial(name, Script { layout: Layout::with(ALL_PAIRS), events, is_timed: false }, 1);
+    let Options { seeds, lists, .. } = &plan.failover;
+    let seeds = seeds.clone().into_iter().flatten();
+    let mut trials: Vec<Trial> = seeds.map(|seed| untimed(format!("seed {seed}"), Event::generate(seed))).collect();
+    trials.extend(lists.iter().zip(1..).map(|(events, number)| untimed(format!("list {number}"), events.clone())));
+    if trials.is_empty() || plan.case.is_some() {
+        let chosen = CASES.iter().filter(|case| plan.case.as_deref().is_none_or(|name| name == case.name || name == case.group));
+        let before = trials.len();
+        trials.extend(chosen.map(|case| trial(case.name.to_owned(), case.script(), plan.rounds)));
+        let names: std::collections::BTreeSet<&str> = CASES.iter().flat_map(|case| [case.group, case.name]).collect();
+        ensure!(trials.len() > before, "invalid --case: expected one of {names:?}");
+        ensure!(plan.rounds > 0, "invalid --rounds: expected at least 1");
+    }
+    trials.iter().try_for_each(|trial| trial.script.check().with_context(|| format!("invalid --events, {}", trial.name)))?;
+    Ok(trials)
 }
 
-/// Prints a row for each figure of the runs of one case and relay.
-fn print_rows(runs: &[&Run<'_>]) {
-    let Some(first) = runs.first() else { return };
-    for (index, Figure { name, limit, .. }) in first.figures.iter().enumerate() {
-        let limit = limit.as_secs_f64();
-        let text = |seconds: f64| if seconds < limit { format!("{seconds:.2}") } else { format!("over {limit}") };
-        let mut sample: Vec<f64> = runs.iter().map(|run| run.figures[index].time.as_secs_f64()).collect();
-        let each = sample.iter().copied().map(text).collect::<Vec<_>>().join(", ");
-        println!("  {:20} {:9} {name:22} {:>8}   {each}", first.case.name, first.relay.name(), text(median(&mut sample)));
+/// Does the work on `jobs` threads, with [`START_INTERVAL`] between the starts of two items.
+#[expect(clippy::disallowed_methods, reason = "it paces the starts, outside the runtime")]
+fn in_parallel<T: Send>(items: Vec<T>, jobs: NonZeroUsize, work: impl Fn(T) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+    let threads = jobs.get().min(items.len());
+    let queue = Mutex::new((items.into_iter(), Instant::now()));
+    let next = || {
+        let (items, due) = &mut *queue.lock();
+        let item = items.next()?;
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        *due = Instant::now() + START_INTERVAL;
+        Some(item)
+    };
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(|| std::iter::from_fn(next).try_for_each(&work))).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+impl Trial {
+    fn run(&self, image: &Image, relay: Relay, round: usize) -> anyhow::Result<Run> {
+        let prefix = format!("causeway-failover-{}-{}-", self.name.replace([' ', ','], ""), relay.name());
+        let logs = tempfile::Builder::new().prefix(&prefix).tempdir()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let outcomes = runtime.block_on(self.script.run(image, logs.path(), relay));
+        Ok(Run { relay, round, outcomes, logs })
+    }
+
+    /// Prints the table and the verdict, and keeps the logs unless all is well.
+    fn conclude(&self, runs: Vec<Run>, relays: &[Relay], all: &mut Findings) {
+        let outcomes = |relay: Relay, round: usize| {
+            runs.iter().find(|run| run.relay == relay && run.round == round).and_then(|run| run.outcomes.as_deref().ok())
+        };
+        let column = |relay: &Relay| (*relay, (0..self.rounds).filter_map(|round| outcomes(*relay, round)).collect());
+        let events: Vec<String> = self.script.events.iter().map(Event::to_string).collect();
+        print!("\n{}: {}\n{}", self.name, events.join(","), report::table(&relays.iter().map(column).collect::<Vec<_>>()));
+
+        let compared = (0..self.rounds).filter_map(|round| outcomes(Relay::Causeway, round).zip(outcomes(Relay::Derper, round)));
+        let exceptions = compared.flat_map(|(fleet, derpers)| judge::exceptions(fleet, derpers));
+        let exceptions: Vec<String> = exceptions.map(|text| format!("EXCEPTION in {}, {text}", self.name)).collect();
+        let failure =
+            |run: &Run| Some(format!("FAILED {} on {}: {:#}", self.name, run.relay.name(), run.outcomes.as_ref().err()?));
+        let failures: Vec<String> = runs.iter().filter_map(failure).collect();
+        exceptions.iter().chain(&failures).for_each(|finding| println!("  {finding}"));
+        if !exceptions.is_empty() || !failures.is_empty() {
+            runs.into_iter().for_each(|run| println!("  logs: {}", run.logs.keep().display()));
+        }
+        all.exceptions.extend(exceptions);
+        all.failures.extend(failures);
     }
 }

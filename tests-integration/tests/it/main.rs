@@ -63,6 +63,7 @@ mod silent_regions;
 mod standalone;
 mod startup_errors;
 mod stun;
+mod tailnet;
 mod terminal;
 mod terraform;
 mod three_servers;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use causeway_test_support::fixture;
 use causeway_tests_integration::netns::{self, Host, Network};
 use causeway_tests_integration::programs::{Programs, output_of};
+use causeway_tests_integration::rig::headscale::Config;
 use causeway_tests_integration::tailscaled::Tailscaled;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Child;
@@ -28,18 +29,10 @@ struct Headscale {
 impl Headscale {
     async fn start(program: &Path, cluster: &Cluster, (network, port): (&str, u16)) -> anyhow::Result<Self> {
         let (dir, url) = (cluster.dir().join(network), format!("http://{}:{port}", netns::address(1)));
-        let (config, map) = (dir.join("config.json"), dir.join("derp.yaml"));
-        let settings = json!({
-            "server_url": url, "listen_addr": format!("0.0.0.0:{port}"), "metrics_listen_addr": "",
-            "unix_socket": dir.join("socket"), "disable_check_updates": true,
-            "noise": { "private_key_path": dir.join("noise.key") },
-            "database": { "type": "sqlite", "sqlite": { "path": dir.join("db.sqlite") } },
-            "prefixes": { "v4": "100.64.0.0/10", "v6": "fd7a:115c:a1e0::/48" },
-            "dns": { "magic_dns": false, "override_local_dns": false },
-            "derp": { "urls": [], "paths": [map] },
-        });
+        let (config, map) = (dir.join("config.yaml"), dir.join("derp.yaml"));
+        let settings = Config::example()?.in_dir(&dir).at(&url, &format!("0.0.0.0:{port}"))?.without_metrics()?;
         fs::create_dir(&dir)?;
-        fs::write(&config, settings.to_string())?;
+        fs::write(&config, settings.with_own_map(&map.to_string_lossy())?.text())?;
         let command = |program: &Path, option: &str, file: &Path, arguments: &[&str]| {
             let mut command = Command::new(program);
             command.arg(option).arg(file).args(arguments).current_dir(&dir);
@@ -110,8 +103,7 @@ async fn restart_nodes(cluster: &Cluster, sets: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "builds Headscale: make install-test"]
-fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
+fn two_headscale_servers_share_one_fleet() -> anyhow::Result<()> {
     let [Some(program), Some(_), Some(_)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
     if !netns::is_available() {
         return Ok(());
@@ -151,7 +143,7 @@ fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
         // An expired machine, and its new login.
         let watch = home.join(&cluster, &hosts[4], "watch").await?;
         get("watch").await?;
-        let config = cluster.dir().join("home/config.json");
+        let config = cluster.dir().join("home/config.yaml");
         output_of(Command::new(&program).arg("--config").arg(config).args(["nodes", "expire", "--identifier=3"]))?;
         wait_for_answer(&cluster, "watch", "expired", "expired in Headscale").await?;
         watch.until(&["up", "--force-reauth", "--reset", "--hostname=watch", &home.login[0], &home.login[1]], "").await?;

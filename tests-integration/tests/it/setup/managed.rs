@@ -5,6 +5,7 @@ mod restarts;
 
 use axum::http::StatusCode;
 use causeway_test_support::fixture;
+use causeway_tests_integration::rig::headscale;
 use serde_json::{Value, json};
 
 use super::*;
@@ -43,11 +44,7 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
     Network::new(1)?.hub().run_within(4 * DEADLINE, async move || {
         let shell = Shell::on_loopback()?;
         let dir = shell.dir.path().to_owned();
-        let config = fs::read_to_string(program.with_extension("yaml"))?
-            .replace("/var/lib/headscale", &dir.to_string_lossy())
-            .replace("/var/run/headscale", &dir.to_string_lossy())
-            .replace("disable_check_updates: false", "disable_check_updates: true")
-            .replace("https://controlplane", "http://controlplane");
+        let config = headscale::Config::example()?.in_dir(&dir).text().replace("https://controlplane", "http://controlplane");
         fs::write(dir.join("config.yaml"), config)?;
         std::os::unix::fs::symlink(&program, dir.join("headscale"))?;
         write_program(&dir.join("causeway"), &format!("#!/bin/sh\nHTTP_PROXY=http://{PROXY} exec {causeway:?} \"$@\""))?;

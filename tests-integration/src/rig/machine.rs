@@ -6,13 +6,13 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use causeway_test_support::fixture;
-use causeway_tests_integration::cluster::{DEADLINE, wait_for};
-use causeway_tests_integration::netns::Host;
-use causeway_tests_integration::programs::{Programs, other_build, output_of};
-use causeway_tests_integration::talking::Talking;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use super::network::{CITIES, HEADSCALE};
+use crate::cluster::{DEADLINE, wait_for};
+use crate::netns::Host;
+use crate::programs::{Programs, other_build, output_of};
+use crate::talking::Talking;
 
 /// The system's only root, and a certificate and key from it for every server.
 pub(super) const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -38,26 +38,29 @@ const BOOT: &str = r#"
     read -r never
 "#;
 
-/// What every machine has.
-pub(super) struct Image {
+/// The programs and files of every machine. Sites can share one.
+#[derive(Debug)]
+pub struct Image {
     programs: Vec<PathBuf>,
     files: Vec<(&'static str, String)>,
-    pub(super) headscale_config: String,
     next_release: tempfile::TempDir,
 }
 
 impl Image {
-    pub(super) fn new(derper: Option<&Path>) -> anyhow::Result<Self> {
+    /// With the programs under test, and the derper for sites that need one.
+    ///
+    /// # Errors
+    /// A program is missing.
+    pub fn new(derper: Option<&Path>) -> anyhow::Result<Self> {
         fixture("tailscaled").and(fixture("tailscale")).context("needs Go")?;
         let headscale = fixture("headscale").context("needs Go")?;
-        let headscale_config = fs::read_to_string(headscale.with_extension("yaml"))?;
         let ours = Programs::get()?;
         let mut programs = vec![ours.causeway(), ours.causewayd(), headscale];
         programs.extend(derper.map(Path::to_owned));
 
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        authority.distinguished_name.push(DnType::CommonName, "Benchmark CA");
+        authority.distinguished_name.push(DnType::CommonName, "Test CA");
         let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
         let mut names = vec![HEADSCALE.to_string(), PUBLIC_MAP_HOST.to_owned()];
         names.extend(CITIES.map(|city| city.server().to_string()));
@@ -71,9 +74,15 @@ impl Image {
             ("/etc/group", "root:x:0:\nnogroup:x:65534:\n".to_owned()),
         ];
         let programs = programs.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
-        let image = Self { programs, files, headscale_config, next_release: tempfile::tempdir()? };
-        other_build(&ours.causewayd(), &image.next_release())?;
-        Ok(image)
+        Ok(Self { programs, files, next_release: tempfile::tempdir()? })
+    }
+
+    /// Creates the program that [`Event::Upgrade`](super::Event::Upgrade) installs.
+    ///
+    /// # Errors
+    /// As [`other_build`].
+    pub fn build_next_release(&self) -> anyhow::Result<()> {
+        other_build(&Programs::get()?.causewayd(), &self.next_release())
     }
 
     /// A `causewayd` with another version. The path is the same on every machine.
@@ -83,6 +92,7 @@ impl Image {
 }
 
 /// Dropping it kills its processes, and keeps its files.
+#[derive(Debug)]
 pub(super) struct Machine {
     holder: Talking,
     dir: PathBuf,
@@ -139,6 +149,11 @@ impl Machine {
             Ok(text.contains(expected).then_some(text))
         })
         .await
+    }
+
+    /// How often the log called `name` contains `text`.
+    pub(super) fn times_logged(&self, name: &str, text: &str) -> anyhow::Result<usize> {
+        Ok(fs::read_to_string(self.path(&log(name)))?.matches(text).count())
     }
 }
 
