@@ -37,6 +37,8 @@ impl Tailscaled {
         daemon.args(["--mount", "sh", "-c", CONFINED, "sh"]).arg(program).current_dir(dir.path());
         daemon.args(["--tun", tun, "--socket=socket", "--statedir=.", "--no-logs-no-support"]);
         daemon.env_clear().env("PATH", "/usr/bin:/usr/sbin:/bin:/sbin").env("TS_LOGS_DIR", dir.path());
+        // Otherwise it lists the machine's listening ports every second, which takes most of its CPU time.
+        daemon.env("TS_PORTLIST", "false");
         daemon.envs(ca_file.map(|file| ("SSL_CERT_FILE", file)));
         let daemon = daemon.stderr(fs::File::create(dir.path().join("log"))?).kill_on_drop(true).spawn()?;
         let client = Self { cli, daemon, dir };

@@ -145,7 +145,7 @@ impl Relays {
         self.causeway(FRA, &format!("{rollout} 2>/var/log/rollout.log")).map(drop)
     }
 
-    /// Links the fleet to the Headscale on `control`, and waits until the fleet has its final voters.
+    /// Links the fleet to the Headscale on `control`.
     pub(super) async fn link(&self, control: &Machine, link: Link) -> anyhow::Result<()> {
         let token = self.token("cwl1:").await?;
         let command = match link {
@@ -155,7 +155,14 @@ impl Relays {
             Link::Unmanaged => format!("causeway link {token}"),
         };
         control.start("link", &command)?;
-        control.until_logged("link", "Ctrl-C").await?;
+        control.until_logged("link", "Ctrl-C").await.map(drop)
+    }
+
+    /// Waits until a fleet has its final voters.
+    pub(super) async fn until_formed(&self) -> anyhow::Result<()> {
+        if self.kind == Relay::Derper {
+            return Ok(());
+        }
         let voters = if self.servers.len() < 3 { 1 } else { 3 };
         let has_voters = holds_within(2 * DEADLINE, || {
             let status: Value = serde_json::from_str(&self.causeway(FRA, "-o json cluster status || true")?)?;

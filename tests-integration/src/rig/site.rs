@@ -121,7 +121,11 @@ impl<'a> Site<'a> {
 
     async fn settle(&mut self) -> anyhow::Result<()> {
         // A fleet orders the substitutes once it has measured the distances. Releases up to 0.4.0 never do, and can be judged too.
-        holds_within(DEADLINE, || self.have_map(|servers, expected| servers == expected)).await?;
+        holds_within(DEADLINE.saturating_sub(self.first_login.elapsed()), || {
+            self.have_map(|servers, expected| servers == expected)
+        })
+        .await?;
+        self.relays.until_formed().await?;
         let is_complete =
             |servers: &[City], expected: &[City]| servers.first() == expected.first() && servers.len() == expected.len();
         self.until("every client to have the whole map", |site| site.have_map(is_complete)).await?;
