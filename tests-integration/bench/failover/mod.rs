@@ -5,6 +5,7 @@
 mod cases;
 mod report;
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -130,7 +131,7 @@ fn trials(plan: &Plan) -> anyhow::Result<Vec<Trial>> {
         let chosen = CASES.iter().filter(|case| plan.case.as_deref().is_none_or(|name| name == case.name || name == case.group));
         let before = trials.len();
         trials.extend(chosen.map(|case| trial(case.name.to_owned(), case.script(), plan.rounds)));
-        let names: std::collections::BTreeSet<&str> = CASES.iter().flat_map(|case| [case.group, case.name]).collect();
+        let names: BTreeSet<&str> = CASES.iter().flat_map(|case| [case.group, case.name]).collect();
         ensure!(trials.len() > before, "invalid --case: expected one of {names:?}");
         ensure!(plan.rounds > 0, "invalid --rounds: expected at least 1");
     }

@@ -157,6 +157,14 @@ impl Machine {
     }
 }
 
+/// A shell command that runs `command` again if it fails before the log called `name` contains `expected`. It passes SIGTERM on.
+///
+/// On a busy machine, the first connection of `join` or `link` can time out.
+pub(super) fn retried(command: &str, name: &str, expected: &str) -> String {
+    let has_started = format!("grep -q {expected} {}", log(name));
+    format!("(trap 'kill $!; wait; exit' TERM; until {command} & wait $! || {has_started}; do sleep 2; done)")
+}
+
 fn log(name: &str) -> String {
     format!("/var/log/{name}.log")
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::machine::{CERTIFICATE, KEY, Machine};
+use super::machine::{CERTIFICATE, KEY, Machine, retried};
 use super::network::{City, FRA};
 use super::{headscale, holds_within};
 use crate::cluster::{DEADLINE, wait_for};
@@ -17,6 +17,8 @@ pub(super) const LINK_MAP_FILE: &str = "/var/lib/causeway-link/default.yaml";
 const LOG: &str = "relay";
 /// The last message of `init` and `join` on a machine without systemd has this word.
 const INSTALLED: &str = "foreground";
+/// The same for `link`.
+const LINKED: &str = "Ctrl-C";
 /// A relay may keep its port closed on purpose. What counts is whether clients suffer, so the site goes on after this time.
 const LISTEN_MAX: Duration = Duration::from_secs(30);
 
@@ -96,7 +98,8 @@ impl Relays {
         } else {
             format!("join {}", self.token("cwj1:").await?)
         };
-        machine.start(LOG, &format!("causeway {command} --region {city} & {SUPERVISE}"))?;
+        let command = retried(&format!("causeway {command} --region {city}"), LOG, INSTALLED);
+        machine.start(LOG, &format!("{command} & {SUPERVISE}"))?;
         machine.until_logged(LOG, INSTALLED).await?;
         self.servers.insert(city, machine);
         Ok(())
@@ -154,8 +157,8 @@ impl Relays {
             }
             Link::Unmanaged => format!("causeway link {token}"),
         };
-        control.start("link", &command)?;
-        control.until_logged("link", "Ctrl-C").await.map(drop)
+        control.start("link", &retried(&command, "link", LINKED))?;
+        control.until_logged("link", LINKED).await.map(drop)
     }
 
     /// Waits until a fleet has its final voters.
