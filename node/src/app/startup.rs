@@ -129,6 +129,7 @@ impl Startup<'_> {
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
         let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
         context.handles.register(probes.clone());
+        links.report_facts(Arc::clone(&packets.mesh), &context);
         sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.policy), probes.clone(), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
         let monitor = Monitor::start(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use causeway_proto::derpmap::DerpMap;
-use causeway_rpc::wire::tokens::{self, Delivery};
+use causeway_rpc::wire::tokens::{self, Delivery, MapChange};
 
 use super::headscale::manager_status::{AGE_MAX, ManagerStatus};
 use super::headscale::unmanaged::Unmanaged;
@@ -115,6 +115,16 @@ impl<'a> ControlServer<'a> {
             Self::Managed { status: Some(status), .. } => &status.warnings,
             Self::Unmanaged(headscale) => &headscale.warnings,
         }
+    }
+
+    /// The latest restarts by Headscale's manager.
+    pub(super) fn restarts(&self) -> Vec<MapChange> {
+        let Self::Managed { status: Some(status), .. } = self else { return Vec::new() };
+        status
+            .restarts
+            .iter()
+            .map(|restart| MapChange { at_us: restart.at_us, is_restart: true, text: restart.cause.clone() })
+            .collect()
     }
 
     pub(super) fn problem(&self) -> Option<&str> {

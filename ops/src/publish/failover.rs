@@ -1,20 +1,23 @@
-//! The failover map: each region lists its own nodes first, and then those of the other regions.
+//! The failover map: each region lists its own nodes first, and then those of the other regions. No I/O.
 //!
-//! A client tries a region's entries in order, so it moves on at once if its node refuses it. It keeps a connection to a silent
-//! node for two minutes, unless the region changes.
+//! A client tries a region's entries in order, so it moves on at once if its node refuses it. Any change to a region makes all its
+//! clients reconnect, so each stage keeps what the written map has unless there is a reason to change it.
+
+mod distance;
+pub(super) mod faults;
+pub(super) mod members;
+pub(super) mod stun;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
-use causeway_client::Endpoint;
 use causeway_proto::derpmap::cross_listing::{is_substitute, substitutes};
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 
 use super::source::Fetched;
-use super::suffix::{add_suffix, without_suffixes};
-use super::verify::server;
-
-const SILENT: &str = "silent";
+use super::suffix::{base_name, without_suffixes};
 
 /// The fleet keeps such a region in its map for a while, with the nodes of others.
 pub(super) fn is_retired(region: &Region) -> bool {
@@ -25,22 +28,46 @@ pub(super) fn is_cross_listed(region: &Region) -> bool {
     region.nodes.iter().any(is_substitute) && !is_retired(region)
 }
 
-pub(super) fn add_substitutes(fetched: &Fetched) -> DerpMap {
+/// The name by which the fleet knows the entry's relay: `a` for `a@902~1`.
+pub(super) fn relay_name(entry: &Node) -> &str {
+    base_name(entry).split('@').next().unwrap_or_default()
+}
+
+/// Empty if `map` has no such region.
+pub(super) fn entries_of(map: &DerpMap, id: RegionId) -> &[Node] {
+    map.regions.get(&id).map_or(&[], |region| &region.nodes)
+}
+
+fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
     let mut own: BTreeMap<RegionId, Vec<Node>> = BTreeMap::new();
-    for (id, region) in &fetched.map.regions {
+    for (id, region) in &map.regions {
         for node in region.nodes.iter().filter(|node| !is_substitute(node)) {
             own.entry(*id).or_default().push(node.clone());
         }
     }
+    own
+}
+
+/// A published map with the fleet's entry names, and without STUN copies.
+pub(super) fn in_fleets_terms(published: &DerpMap) -> DerpMap {
+    let mut map = without_suffixes(published);
+    for region in map.regions.values_mut() {
+        region.nodes.retain(|node| !stun::is_copy(node));
+    }
+    map
+}
+
+pub(super) fn add_substitutes(fetched: &Fetched, written: &DerpMap) -> DerpMap {
+    let own = own_entries(&fetched.map);
     // A substitute may be drained, so a region needs two.
     let per_region = if own.len() <= 2 { 2 } else { 1 };
     let mut map = fetched.map.clone();
     for (id, region) in &mut map.regions {
         if !fetched.fixed_regions.contains(id) && !is_cross_listed(region) {
-            let mut missing = substitutes(*id, &own, per_region);
             // A retired region has some already.
-            missing.retain(|node| region.nodes.iter().all(|listed| listed.name != node.name));
-            region.nodes.extend(missing);
+            region.nodes.retain(|node| !is_substitute(node));
+            let rtt_ms = |entry: &Node| distance::rtt_ms(relay_name(entry), *id, &own, &fetched.relays);
+            region.nodes.extend(distance::nearest_first(substitutes(*id, &own, per_region), entries_of(written, *id), rtt_ms));
         }
     }
     map
@@ -56,27 +83,9 @@ pub(super) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
     map
 }
 
-/// This applies to every region, because clients may be connected to a substitute. The entries are also renamed: otherwise a
-/// region in which they are last already would not change, and its clients would not reconnect.
-pub(super) fn move_last(map: &mut DerpMap, silent: &[Endpoint]) {
-    let is_silent = |node: &Node| server(node).is_some_and(|server| silent.contains(&server));
-    for region in map.regions.values_mut() {
-        region.nodes.sort_by_key(is_silent);
-        for node in region.nodes.iter_mut().filter(|node| is_silent(node)) {
-            add_suffix(node, SILENT);
-        }
-    }
-}
-
-/// The nodes that [`move_last`] has moved.
-#[cfg(any(target_os = "linux", test))]
-pub(super) fn silent_in(map: &DerpMap) -> Vec<Endpoint> {
-    super::verify::nodes(map).filter(|node| super::suffix::has_suffix(node, SILENT)).filter_map(server).collect()
-}
-
-/// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the entries of `written`.
+/// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the relays of `written`.
 pub(super) fn recover(written: &DerpMap) -> Fetched {
-    let mut written = without_suffixes(written);
+    let mut written = in_fleets_terms(written);
     let mut fixed_regions = Vec::new();
     for (id, region) in &mut written.regions {
         if !is_cross_listed(region) {
@@ -87,55 +96,4 @@ pub(super) fn recover(written: &DerpMap) -> Fetched {
         region.nodes.extend(others);
     }
     Fetched { map: written, fixed_regions, ..Fetched::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::publish::testing::{entries, map};
-
-    fn fetched(text: &str) -> Fetched {
-        Fetched { map: map(text), ..Fetched::default() }
-    }
-
-    #[test]
-    fn each_region_lists_the_others_after_its_own_nodes() {
-        for (fleet, expected) in [
-            ("a", "a"),
-            ("a | b | c", "a b@901 c@901 | b c@902 a@902 | c a@903 b@903"),
-            ("a | b c d", "a b@901 c@901 | b c d a@902"),
-            ("a | balanced@902", "a balanced@902@901 | balanced@902 a@902"),
-        ] {
-            let failover = add_substitutes(&fetched(fleet));
-            assert_eq!((entries(&failover).as_str(), failover.validate()), (expected, Ok(())));
-            assert_eq!(entries(&remove_substitutes(&recover(&failover))), fleet);
-        }
-    }
-
-    #[test]
-    fn a_retired_region_keeps_two_substitutes() {
-        let failover = add_substitutes(&fetched("a b | a@902"));
-        assert_eq!(entries(&failover), "a b | a@902 b@902");
-        assert_eq!(remove_substitutes(&recover(&failover)), failover);
-    }
-
-    #[test]
-    fn a_region_keeps_the_mode_that_the_operator_has_set() {
-        let fetched = Fetched { fixed_regions: vec![RegionId(901), RegionId(902)], ..fetched("a | b a@902 | c") };
-        assert_eq!(entries(&add_substitutes(&fetched)), "a | b a@902 | c a@903 b@903");
-        assert_eq!(remove_substitutes(&fetched), fetched.map);
-    }
-
-    #[test]
-    fn a_silent_node_moves_last_and_a_restarted_link_can_move_it_back() {
-        let mut failover = add_substitutes(&fetched("a | b | c"));
-        let silent = Vec::from_iter(server(&failover.regions[&RegionId(901)].nodes[0]));
-        move_last(&mut failover, &silent);
-        assert_eq!(entries(&failover), "b@901 c@901 a~silent | b c@902 a@902~silent | c b@903 a@903~silent");
-
-        let mut recovered = add_substitutes(&recover(&failover));
-        assert_eq!(entries(&recovered), "a b@901 c@901 | b c@902 a@902 | c b@903 a@903");
-        move_last(&mut recovered, &silent_in(&failover));
-        assert_eq!(recovered, failover);
-    }
 }

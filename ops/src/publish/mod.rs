@@ -1,5 +1,6 @@
 //! Publishes the DERP map to Headscale and Tailscale.
 
+mod changes;
 mod control_server;
 mod destination;
 mod failover;

@@ -2,15 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use causeway_client::Endpoint;
 use causeway_proto::derpmap::DerpMap;
-use causeway_rpc::wire::tokens::MapReport;
+use causeway_proto::time::unix_us;
+use causeway_rpc::wire::tokens::{MapChange, MapReport};
 
+use super::changes;
 use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
-use super::failover::{add_substitutes, is_cross_listed, is_retired, move_last, remove_substitutes};
+use super::failover::faults::{self, Fault};
+use super::failover::{add_substitutes, in_fleets_terms, is_cross_listed, is_retired, members, remove_substitutes, stun};
 use super::source::Fetched;
-use super::suffix::without_suffixes;
 use super::tailscale::observed::Observed;
 use crate::base::failure::Failure;
 
@@ -24,6 +25,8 @@ pub(super) struct Publisher<'a> {
     server: ControlServer<'a>,
     wants_failover: bool,
     written: Written,
+    /// The latest that this process has published, oldest first.
+    changes: Vec<MapChange>,
 }
 
 pub(super) struct Plan {
@@ -31,6 +34,8 @@ pub(super) struct Plan {
     /// Why entries or regions of the fleet's map are left out.
     pub(super) held_back: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// What it takes into account.
+    faults: Vec<Fault>,
 }
 
 impl Plan {
@@ -41,7 +46,7 @@ impl Plan {
 
 impl<'a> Publisher<'a> {
     pub(super) fn new(destination: Destination<'a>, server: ControlServer<'a>, wants_failover: bool) -> Self {
-        Self { destination, server, wants_failover, written: Written::default() }
+        Self { destination, server, wants_failover, written: Written::default(), changes: Vec::new() }
     }
 
     /// Reads what an earlier process has published.
@@ -56,11 +61,16 @@ impl<'a> Publisher<'a> {
     }
 
     pub(super) fn written(&self) -> DerpMap {
-        without_suffixes(&self.written.map)
+        in_fleets_terms(&self.written.map)
     }
 
-    /// Whether silent nodes should be detected, because a new order can reach clients within seconds.
-    pub(super) const fn reorders(&self) -> bool {
+    /// As [`Self::written`], but exactly as clients get it.
+    pub(super) const fn published(&self) -> &DerpMap {
+        &self.written.map
+    }
+
+    /// Whether faults should be detected, because a new map can reach clients within seconds.
+    pub(super) const fn follows_faults(&self) -> bool {
         match self.server {
             ControlServer::Tailscale => self.wants_failover,
             ControlServer::Managed { .. } => true,
@@ -92,14 +102,16 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    pub(super) fn plan(&self, fetched: &Fetched, silent: &[Endpoint]) -> Plan {
+    pub(super) fn plan(&self, fetched: &Fetched, faults: &[Fault]) -> Plan {
+        let has_failover = self.wants_failover && self.is_order_kept();
+        let with_members = has_failover.then(|| members::keep(fetched, &self.written()));
+        let fetched = with_members.as_ref().unwrap_or(fetched);
         let map = match (self.wants_failover, self.is_order_kept()) {
             (false, _) => fetched.map.clone(),
-            (true, true) => add_substitutes(fetched),
+            (true, true) => add_substitutes(fetched, &self.written.map),
             (true, false) => remove_substitutes(fetched),
         };
-        let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new() };
-        move_last(&mut plan.map, silent);
+        let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new(), faults: faults.to_vec() };
         for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
             let id = other.region.region_id;
             if is_retired(&fetched.map.regions[&id]) {
@@ -114,6 +126,11 @@ impl<'a> Publisher<'a> {
         }
         if let ControlServer::Unmanaged(headscale) = &self.server {
             headscale.name_entries(&mut plan.map, &self.written.map);
+        } else {
+            faults::apply(&mut plan.map, &self.written.map, faults);
+        }
+        if has_failover {
+            stun::add_copies(&mut plan.map);
         }
         plan
     }
@@ -123,6 +140,11 @@ impl<'a> Publisher<'a> {
             return Err(anyhow::anyhow!("nothing was published: {}", plan.held_back.join("; ")).into());
         }
         let (written, published) = self.destination.write(&plan.map, dry_run).await?;
+        if published.changed && !dry_run && written.map.regions != self.written.map.regions {
+            let text = changes::describe(&self.written.map, &written.map, &plan.faults);
+            self.changes.push(MapChange { at_us: unix_us(SystemTime::now()), is_restart: false, text });
+            self.changes.drain(..self.changes.len().saturating_sub(changes::KEPT));
+        }
         self.written = written;
         Ok(published)
     }
@@ -137,6 +159,8 @@ impl<'a> Publisher<'a> {
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));
         let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
+        let mut changes: Vec<MapChange> = self.changes.iter().cloned().chain(self.server.restarts()).collect();
+        changes.sort_by_key(|change| change.at_us);
         let mut report = MapReport {
             server: self.server.kind().into(),
             interval_ms: interval.as_millis().try_into().unwrap_or(u32::MAX),
@@ -144,6 +168,7 @@ impl<'a> Publisher<'a> {
             failover_obstacle: Some(obstacle.unwrap_or_default().to_owned()),
             problems,
             warnings,
+            changes,
             other_region_ids: other_ids.map(|id| id.0).collect(),
             ..MapReport::default()
         };
@@ -152,9 +177,12 @@ impl<'a> Publisher<'a> {
             report.written = self.written().to_json().into();
             report.set_delivery(delivery);
             if let Some(served) = served {
-                report.served = without_suffixes(&served).to_json().into();
+                report.served = in_fleets_terms(&served).to_json().into();
             }
         }
         report
     }
 }
+
+#[cfg(test)]
+mod tests;

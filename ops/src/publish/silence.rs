@@ -1,178 +1,222 @@
-//! Detects the nodes that have gone silent, as after a power cut.
+//! Detects the nodes that do not work for clients, as after a power cut.
 //!
 //! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
 //! is broken, because the link's own path may differ from that of the clients.
 
 mod probe;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use causeway_client::Endpoint;
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::derpmap::cross_listing::is_substitute;
+use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::id::RegionId;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::probe::{HTTPS_TIMEOUT, Reply, Target};
+use super::failover::faults::{Fault, Symptom, clients_of, last_number, used_regions};
+use super::failover::{in_fleets_terms, members};
 use super::source::Fetched;
-use super::verify::nodes;
+use super::verify::{nodes, server};
 use crate::base::output::note;
 use crate::client::token::TokenClient;
 
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// A node is silent after this many probes in a row without a reply.
+/// An outage begins after this many probes in a row that are neither answered nor refused.
 const MISSES_MIN: u32 = 2;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
-/// How long a silent node must answer before it gets its place back.
-const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// What the probes of one node amount to.
-#[derive(Default)]
-struct History {
+/// What the probes of one node amount to. No I/O.
+pub(super) struct History {
     misses: u32,
-    refuses: bool,
-    healthy_since: Option<Instant>,
-    is_silent: bool,
+    last_reply: Reply,
+    /// `None` if it works.
+    symptom: Option<Symptom>,
+    /// Those of the present outage, which lasts until the node answers the link.
+    regions: Option<BTreeSet<RegionId>>,
+    /// The `N` of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
+    number: u32,
+}
+
+/// One round of probes.
+pub(super) struct Round<'a> {
+    pub(super) fetched: &'a Fetched,
+    /// The fleet has answered the latest request.
+    pub(super) is_fresh: bool,
+    pub(super) published: &'a DerpMap,
+    /// If no node answers, the link itself may be offline, and no map would help.
+    pub(super) has_answer: bool,
 }
 
 impl History {
-    fn record(&mut self, reply: Reply, is_heard: bool, others_answer: bool, now: Instant) {
-        self.refuses = reply == Reply::Refused;
-        // If no node answers, the link itself may be offline, and no order would help.
-        self.misses = if reply == Reply::None && others_answer { self.misses.saturating_add(1) } else { 0 };
-        if reply == Reply::Answered || (self.misses >= MISSES_MIN && is_heard) {
-            if now - *self.healthy_since.get_or_insert(now) >= RECOVERY_TIME {
-                self.is_silent = false;
+    /// A node that has not been probed yet keeps its place, like one that refuses.
+    pub(super) const fn new() -> Self {
+        Self { misses: 0, last_reply: Ok(()), symptom: Some(Symptom::Refusing), regions: None, number: 1 }
+    }
+
+    /// Returns the node's fault, if it has one.
+    pub(super) fn record(&mut self, entry: &Node, reply: Reply, round: &Round<'_>) -> Option<Fault> {
+        let (name, server) = (&entry.name, server(entry)?);
+        let is_heard = round.fetched.heard.contains(name);
+        let is_repeated = std::mem::replace(&mut self.last_reply, reply) == reply;
+        let is_miss = matches!(reply, Err(Symptom::Silent | Symptom::Failing)) && round.has_answer;
+        self.misses = if is_miss { self.misses.saturating_add(1) } else { 0 };
+        match reply {
+            Ok(()) => {
+                (self.symptom, self.regions) = (None, None);
+                self.number = last_number(round.published, &server).saturating_add(1);
             }
-        } else {
-            self.healthy_since = None;
-            self.is_silent |= self.misses >= MISSES_MIN;
+            Err(Symptom::Refusing) => self.symptom = Some(Symptom::Refusing),
+            Err(_) if self.misses < MISSES_MIN => {}
+            Err(_) if is_heard && round.is_fresh => self.symptom = None,
+            // A single probe can look as if it was accepted, when the node stops or returns during it.
+            Err(Symptom::Failing) if !is_repeated => {}
+            Err(symptom) => {
+                self.symptom = Some(symptom);
+                self.regions.get_or_insert_with(|| {
+                    let mut clients = clients_of(round.fetched, name);
+                    // The fleet's last answer may be half a minute old, and the node took clients then.
+                    clients.as_first_entry |= is_heard;
+                    used_regions(round.published, &server, &clients)
+                });
+            }
         }
+        Some(Fault {
+            symptom: self.symptom?,
+            is_unlisted: nodes(&round.fetched.map).all(|listed| listed.name != *name),
+            regions: self.regions.clone().unwrap_or_default(),
+            number: self.number,
+            name: name.clone(),
+            server,
+        })
     }
 }
 
-/// Ends the wait of recovering nodes if clients have no other. A second outage of a node that still counts as silent would not
-/// change the map.
-fn restore_if_needed(histories: Vec<&mut History>) {
-    if histories.iter().all(|history| history.is_silent || history.refuses) {
-        for history in histories.into_iter().filter(|history| history.healthy_since.is_some()) {
-            history.is_silent = false;
-        }
-    }
-}
-
-/// Probes the nodes of the latest map, and keeps `silent` current.
+/// Probes the nodes of the latest map, and keeps `faults` current.
 pub(super) async fn keep_probing(
     fetched: &watch::Sender<Option<Fetched>>,
+    published: &watch::Sender<DerpMap>,
     fleet: Option<&TokenClient>,
-    silent: &watch::Sender<Option<Vec<Endpoint>>>,
+    faults: &watch::Sender<Option<Vec<Fault>>>,
 ) -> Infallible {
     drop(fetched.subscribe().wait_for(Option::is_some).await);
-    let mut probed = Vec::new();
-    let mut heard = Vec::new();
+    let mut probed: Vec<(Target, History)> = Vec::new();
+    let mut is_fresh = false;
     let mut asked_at = Instant::now();
     loop {
         let started = Instant::now();
-        let mut broken = Vec::new();
         if let Some(fetched) = &*fetched.borrow() {
-            broken.clone_from(&fetched.broken);
-            follow(&mut probed, &fetched.map);
+            follow(&mut probed, fetched, &in_fleets_terms(&published.borrow()));
         }
         let latest_misses = probed.iter().map(|(_, history)| history.misses).filter(|misses| *misses > 0).min();
         let ask = async {
             if latest_misses.is_some_and(|misses| misses < MISSES_RECENT || asked_at.elapsed() >= ASK_PERIOD) {
-                heard = heard_by(fleet).await.unwrap_or_default();
+                is_fresh = refresh(fetched, fleet).await;
                 asked_at = started;
             }
         };
-        let probe = async |target: &mut Target| match target.probe().await {
-            Reply::Answered if broken.contains(&target.entry.name) => Reply::None,
-            reply => reply,
-        };
-        let (replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| probe(target))), ask);
+        let (mut replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| target.probe())), ask);
 
-        for ((target, history), reply) in probed.iter_mut().zip(&replies) {
-            history.record(*reply, heard.contains(&target.entry.name), replies.contains(&Reply::Answered), Instant::now());
-        }
-        restore_if_needed(probed.iter_mut().map(|(_, history)| history).collect());
-        let is_undecided =
-            silent.borrow().is_none() && probed.iter().any(|(_, history)| (1..MISSES_MIN).contains(&history.misses));
-        let found: Option<Vec<Endpoint>> =
-            Some(probed.iter().filter(|(_, history)| history.is_silent).map(|(target, _)| target.server.clone()).collect());
-        if !is_undecided && *silent.borrow() != found {
-            let names: Vec<&str> = found.iter().flatten().map(|server| server.name.as_str()).collect();
-            if !names.is_empty() {
-                note(&format!("these nodes are silent: {}", names.join(", ")));
-            } else if silent.borrow().is_some() {
-                note("no node is silent any more");
+        let mut found = Vec::new();
+        if let Some(fetched) = &*fetched.borrow() {
+            for ((target, _), reply) in probed.iter().zip(&mut replies) {
+                if fetched.broken.contains(&target.entry.name) && *reply != Err(Symptom::Refusing) {
+                    *reply = Err(Symptom::Failing);
+                }
             }
-            silent.send_replace(found);
+            let round = Round { fetched, is_fresh, published: &published.borrow(), has_answer: replies.contains(&Ok(())) };
+            for ((target, history), reply) in probed.iter_mut().zip(replies) {
+                found.extend(history.record(&target.entry, reply, &round));
+            }
+        }
+        if faults.borrow().as_ref() != Some(&found) {
+            log_changes(faults.borrow().as_deref().unwrap_or_default(), &found);
+            faults.send_replace(Some(found));
         }
         sleep_until(started + PROBE_PERIOD).await;
     }
 }
 
-fn follow(probed: &mut Vec<(Target, History)>, map: &DerpMap) {
-    let mut own: Vec<_> = nodes(map).filter(|node| !is_substitute(node)).collect();
-    // A single entry has no order.
+fn follow(probed: &mut Vec<(Target, History)>, fetched: &Fetched, written: &DerpMap) {
+    let mut own: Vec<_> = nodes(&fetched.map).filter(|node| !is_substitute(node)).collect();
+    own.extend(members::unlisted(fetched, written));
+    // The clients of a single relay have no other.
     if own.len() == 1 {
         own.clear();
     }
     probed.retain(|(target, _)| own.contains(&&target.entry));
     own.retain(|entry| probed.iter().all(|(target, _)| target.entry != **entry));
-    probed.extend(own.into_iter().filter_map(Target::new).map(|target| (target, History::default())));
+    probed.extend(own.into_iter().filter_map(Target::new).map(|target| (target, History::new())));
 }
 
-/// `None` if the fleet has no quorum, or is unreachable.
-async fn heard_by(fleet: Option<&TokenClient>) -> Option<Vec<String>> {
-    Some(timeout(HTTPS_TIMEOUT, fleet?.get_map(None)).await.ok()?.ok()?.heard)
+/// Updates what the fleet knows about its nodes. Returns `false` if it has no quorum, or is unreachable.
+async fn refresh(fetched: &watch::Sender<Option<Fetched>>, fleet: Option<&TokenClient>) -> bool {
+    let Some(fleet) = fleet else { return false };
+    let Ok(Ok(answer)) = timeout(HTTPS_TIMEOUT, fleet.get_map(None)).await else { return false };
+    fetched.send_if_modified(|fetched| {
+        if let Some(fetched) = fetched {
+            (fetched.heard, fetched.broken, fetched.relays) = (answer.heard, answer.broken, answer.relays);
+        }
+        false
+    });
+    true
+}
+
+fn log_changes(before: &[Fault], now: &[Fault]) {
+    for fault in now.iter().filter(|fault| before.iter().all(|old| (&old.name, old.symptom) != (&fault.name, fault.symptom))) {
+        match fault.symptom {
+            Symptom::Refusing => {}
+            Symptom::Silent => note(&format!("node {} does not answer", fault.name)),
+            Symptom::Failing => note(&format!("node {} accepts connections, but fails its clients", fault.name)),
+        }
+    }
+    for old in before.iter().filter(|old| old.symptom != Symptom::Refusing && now.iter().all(|fault| fault.name != old.name)) {
+        note(&format!("the outage of node {} has ended", old.name));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::publish::testing::map;
 
+    /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, or silent at every node (`o`).
     #[test]
-    fn a_recovering_node_returns_at_once_if_no_other_serves() {
-        for (reply, stays_silent) in [(Reply::Answered, true), (Reply::Refused, false), (Reply::None, false)] {
-            let mut recovering = History { is_silent: true, ..History::default() };
-            let mut other = History::default();
-            for _ in 0..MISSES_MIN {
-                recovering.record(Reply::Answered, false, true, Instant::now());
-                other.record(reply, false, true, Instant::now());
-            }
-            restore_if_needed(vec![&mut recovering, &mut other]);
-            assert_eq!((recovering.is_silent, other.is_silent), (stays_silent, reply == Reply::None));
-        }
-    }
-
-    /// Probes are 20 s apart: `a`nswered, `r`efused, `n`o reply, none but `h`eard by the fleet, or none from any node (`o`).
-    #[test]
-    fn a_node_is_silent_after_two_misses_and_until_it_has_been_healthy_for_a_minute() {
+    fn an_outage_begins_after_two_misses_and_ends_with_an_answer() {
+        let map = map("a b");
+        let entry = nodes(&map).next().expect("an entry");
         for (probes, expected) in [
-            ("ananrrrr", "........"),
-            ("nnaaaa", ".SSSS."),
-            ("nnaaanaaaraaaa", ".SSSSSSSSSSSS."),
-            ("hhhhnhhhh", "....SSSS."),
-            ("ooona", "....."),
-            ("nnoooooa", ".SSSSSSS"),
+            ("asasrra", "....RR."),
+            ("assa", "..S."),
+            ("affsra", "..FSR."),
+            ("afssfa", "..SSS."),
+            ("ahhhsh", "....S."),
+            ("ahhff", "....F"),
+            ("aooosa", "......"),
+            ("ssooa", "RSSS."),
         ] {
-            let mut history = History::default();
-            let mut now = Instant::now();
+            let mut history = History::new();
             let mut states = String::new();
             for probe in probes.chars() {
                 let reply = match probe {
-                    'a' => Reply::Answered,
-                    'r' => Reply::Refused,
-                    _ => Reply::None,
+                    'a' => Ok(()),
+                    'r' => Err(Symptom::Refusing),
+                    'f' => Err(Symptom::Failing),
+                    _ => Err(Symptom::Silent),
                 };
-                now += Duration::from_secs(20);
-                history.record(reply, probe == 'h', probe != 'o', now);
-                states.push(if history.is_silent { 'S' } else { '.' });
+                let fetched = Fetched { heard: Vec::from_iter((probe == 'h').then(|| "a".to_owned())), ..Fetched::default() };
+                let round = Round { fetched: &fetched, is_fresh: true, published: &map, has_answer: probe != 'o' };
+                states.push(match history.record(entry, reply, &round).map(|fault| fault.symptom) {
+                    None => '.',
+                    Some(Symptom::Refusing) => 'R',
+                    Some(Symptom::Silent) => 'S',
+                    Some(Symptom::Failing) => 'F',
+                });
             }
             assert_eq!(states, expected, "{probes}");
         }

@@ -3,14 +3,17 @@
 //! A node without a quorum serves the last map that it saw, which may be older than the published one. A node that is not ready
 //! for another reason still counts: Headscale cannot start without a map, and nodes are not ready without Headscale.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use anyhow::{Context, bail, ensure};
 use causeway_client::{Endpoint, MapError, http_get, load_map_json, parse_http_url, probe};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::DerpMap;
+use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::monitor::Health;
-use causeway_rpc::wire::tokens::MapReport;
+use causeway_rpc::wire::tokens::{MapReport, RelayFacts};
 use causeway_rpc::wire::v1;
 
 use super::roots::Roots;
@@ -27,6 +30,10 @@ const MAP_PATH: &str = "/derpmap";
 /// How many failed sources an error lists.
 const FAILURES_SHOWN: usize = 5;
 
+/// How often, and at what interval, a link asks again while the RTTs of a new relay are being measured.
+const RTT_ATTEMPTS: u32 = 5;
+const RTT_PAUSE: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Source {
     /// The node at `--socket` or `--endpoint`.
@@ -42,10 +49,26 @@ pub(super) struct Fetched {
     pub(super) map: DerpMap,
     /// The regions whose entries a failover map leaves as they are.
     pub(super) fixed_regions: Vec<RegionId>,
-    /// The names of the nodes that fail the fleet's probes.
+    /// The names of the nodes that the fleet reaches, and that accept clients.
+    pub(super) heard: Vec<String>,
+    /// The names of the nodes that run, but fail the fleet's probes or cannot admit this network's clients.
     pub(super) broken: Vec<String>,
+    /// Every member by its name, listed or not. Empty without a link token, and if a node before 0.5.0 has answered.
+    pub(super) relays: BTreeMap<String, RelayFacts>,
     pub(super) held_back: Vec<String>,
     pub(super) warnings: Vec<String>,
+}
+
+impl Fetched {
+    /// Whether the order of substitutes depends on an RTT that is still missing, from or to a relay that is not in `known`.
+    pub(super) fn lacks_new_rtt(&self, known: &DerpMap) -> bool {
+        let members = || nodes(&self.map).filter(|node| self.relays.contains_key(&node.name));
+        let is_unmeasured = |from: &Node, to: &Node| {
+            from.region_id != to.region_id && !self.relays[&from.name].rtts_ms.contains_key(&to.region_id.0)
+        };
+        let mut new = members().filter(|node| nodes(known).all(|old| old.name != node.name));
+        self.map.regions.len() > 2 && new.any(|new| members().any(|other| is_unmeasured(new, other) || is_unmeasured(other, new)))
+    }
 }
 
 /// The sources that the operator named, and the nodes of the last map.
@@ -90,11 +113,16 @@ impl<'a> Sources<'a> {
             return Ok(Fetched { map: self.fetch_from_any(published).await?, ..Fetched::default() });
         };
         token.learn(published);
-        let answer = token.get_map(report).await?;
-        let map = parse(&answer.map).context("the fleet")?;
-        token.learn(&map);
-        let fixed_regions = answer.regions_with_mode.into_iter().map(RegionId).collect();
-        Ok(Fetched { map, fixed_regions, broken: answer.broken, ..Fetched::default() })
+        let mut fetched = ask(token, report.clone()).await?;
+        // A later correction of the order would make clients reconnect again.
+        for _ in 0..RTT_ATTEMPTS {
+            if !fetched.lacks_new_rtt(published) {
+                break;
+            }
+            tokio::time::sleep(RTT_PAUSE).await;
+            fetched = ask(token, report.clone()).await?;
+        }
+        Ok(fetched)
     }
 
     /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
@@ -168,6 +196,14 @@ impl<'a> Sources<'a> {
         ensure!(status == 200, "{name}: HTTP status {status}");
         Ok(body)
     }
+}
+
+async fn ask(token: &TokenClient, report: Option<MapReport>) -> Result<Fetched, Failure> {
+    let answer = token.get_map(report).await?;
+    let map = parse(&answer.map).context("the fleet")?;
+    token.learn(&map);
+    let fixed_regions = answer.regions_with_mode.into_iter().map(RegionId).collect();
+    Ok(Fetched { map, fixed_regions, heard: answer.heard, broken: answer.broken, relays: answer.relays, ..Fetched::default() })
 }
 
 fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {

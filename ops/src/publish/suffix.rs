@@ -7,14 +7,17 @@ pub(super) fn add_suffix(entry: &mut Node, suffix: &str) {
     entry.name = format!("{}{SUFFIX_SEPARATOR}{suffix}", entry.name);
 }
 
-#[cfg(any(target_os = "linux", test))]
-pub(super) fn has_suffix(entry: &Node, wanted: &str) -> bool {
-    entry.name.rsplit_once(SUFFIX_SEPARATOR).is_some_and(|(_, suffix)| suffix == wanted)
+/// The `N` of an entry that a fault has renamed to `NAME~N`, and otherwise 0.
+pub(super) fn rename_number(entry: &Node) -> u32 {
+    entry.name.rsplit_once(SUFFIX_SEPARATOR).and_then(|(_, suffix)| suffix.parse().ok()).unwrap_or(0)
+}
+
+pub(super) fn base_name(entry: &Node) -> &str {
+    entry.name.rsplit_once(SUFFIX_SEPARATOR).map_or(&entry.name, |(name, _)| name)
 }
 
 pub(super) fn without_suffix(entry: &Node) -> Node {
-    let name = entry.name.rsplit_once(SUFFIX_SEPARATOR).map_or(entry.name.as_str(), |(name, _)| name);
-    Node { name: name.to_owned(), ..entry.clone() }
+    Node { name: base_name(entry).to_owned(), ..entry.clone() }
 }
 
 pub(super) fn without_suffixes(map: &DerpMap) -> DerpMap {

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use causeway_client::Endpoint;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::tokens::MapReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::failover::faults::{Fault, Symptom};
 use super::feed::Feed;
 use super::job::Job;
 use super::publisher::{Plan, Publisher};
@@ -31,8 +31,10 @@ struct Link {
     interval: Duration,
     /// `None` before the first map.
     fetched: watch::Sender<Option<Fetched>>,
-    /// `None` until every node has been probed. Otherwise a restarted link would move a silent node back to the front.
-    silent: watch::Sender<Option<Vec<Endpoint>>>,
+    /// `None` until every node has been probed. Otherwise a restarted link would move a failing node back to the front.
+    faults: watch::Sender<Option<Vec<Fault>>>,
+    /// Exactly as clients get it.
+    published: watch::Sender<DerpMap>,
     report: watch::Sender<MapReport>,
     fetching: Job,
     /// Fails while an unchanged map cannot be checked or restored.
@@ -71,20 +73,21 @@ pub(super) async fn run(
         failures.tell(retrying(&failure));
         sleep(interval).await;
     }
-    let reorders = publisher.reorders();
+    let follows_faults = publisher.follows_faults();
     let link = Link {
         interval,
         fetched: watch::Sender::new(None),
-        silent: watch::Sender::new(if reorders { None } else { Some(Vec::new()) }),
+        faults: watch::Sender::new(if follows_faults { None } else { Some(Vec::new()) }),
+        published: watch::Sender::new(publisher.published().clone()),
         report: watch::Sender::new(publisher.report(interval, Vec::new(), None)),
         fetching: Job::default(),
         rechecking: Job::default(),
     };
     let written = publisher.written();
     tokio::select! {
-        failure = link.keep_fetching(feed, written, token.is_some(), reorders) => failure,
+        failure = link.keep_fetching(feed, written, token.is_some(), follows_faults) => failure,
         failure = link.keep_publishing(publisher, pushing_names, output) => failure,
-        never = silence::keep_probing(&link.fetched, token, &link.silent), if reorders => match never {},
+        never = silence::keep_probing(&link.fetched, &link.published, token, &link.faults), if follows_faults => match never {},
     }
 }
 
@@ -99,7 +102,7 @@ impl Link {
         });
     }
 
-    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: DerpMap, has_token: bool, reorders: bool) -> Failure {
+    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: DerpMap, has_token: bool, follows_faults: bool) -> Failure {
         let mut reports = self.report.subscribe();
         let mut failures = News::default();
         loop {
@@ -121,7 +124,7 @@ impl Link {
                         _ => self.fetching.failed("the map is not updated", &failure),
                     }
                     self.forget_verdicts();
-                    if is_first && reorders && !known.regions.is_empty() {
+                    if is_first && follows_faults && !known.regions.is_empty() {
                         self.fetched.send_replace(Some(failover::recover(&known)));
                     }
                 }
@@ -135,20 +138,21 @@ impl Link {
 
     async fn keep_publishing(&self, mut publisher: Publisher<'_>, pushing_names: &Job, output: &mut Output<'_>) -> Failure {
         let mut maps = self.fetched.subscribe();
-        let mut silences = self.silent.subscribe();
+        let mut probes = self.faults.subscribe();
         let mut attempt = Attempt::default();
         let mut told = Vec::new();
         loop {
             publisher.observe().await;
             let fetched = maps.borrow_and_update().clone();
-            let silent = silences.borrow_and_update().clone();
+            let faults = probes.borrow_and_update().clone();
             let mut problems = Vec::new();
             let mut remarks = Vec::from_iter(publisher.failover_obstacle().map(|why| format!("the map has no failover: {why}")));
-            if let (Some(fetched), Some(silent)) = (fetched, silent) {
-                let plan = publisher.plan(&fetched, &silent);
+            if let (Some(fetched), Some(faults)) = (fetched, &faults) {
+                let plan = publisher.plan(&fetched, faults);
                 if let Err(failure) = self.publish_if_due(&mut publisher, &plan, &mut attempt, output).await {
                     return failure;
                 }
+                self.published.send_replace(publisher.published().clone());
                 problems = attempt
                     .failure
                     .clone()
@@ -160,6 +164,8 @@ impl Link {
             problems.extend([&self.rechecking, &self.fetching].into_iter().filter_map(Job::problem));
             let mut report = publisher.report(self.interval, problems, attempt.failure.as_deref());
             report.warnings.extend(pushing_names.problem());
+            let silent = faults.into_iter().flatten().filter(|fault| fault.symptom != Symptom::Refusing);
+            report.silent = silent.map(|fault| fault.name).collect();
             remarks.extend(report.problems.iter().chain(&report.warnings).cloned());
             for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
                 note(remark);
@@ -168,7 +174,7 @@ impl Link {
             if *self.report.borrow() != report {
                 self.report.send_replace(report);
             }
-            tokio::select! { () = sleep(OBSERVE_PERIOD) => {}, _ = maps.changed() => {}, _ = silences.changed() => {} }
+            tokio::select! { () = sleep(OBSERVE_PERIOD) => {}, _ = maps.changed() => {}, _ = probes.changed() => {} }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Compares the entries that clients hold with the fleet's.
 
+use std::sync::Arc;
+
 use causeway_control::status::ProbeTarget;
 use causeway_control::{Status, derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
@@ -33,22 +35,33 @@ pub(crate) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
     map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.stun_only)
 }
 
-/// Whether both maps lead to the same relays. A link may repeat and reorder the fleet's entries.
-pub(super) fn have_same_relays(written: &DerpMap, fleet: &DerpMap) -> bool {
-    relays(fleet).all(|current| relays(written).any(|held| leads_to(held, current)))
-        && relays(written).all(|held| relays(fleet).any(|current| leads_to(held, current)))
+/// What a link's map is compared with.
+#[derive(Default)]
+pub(super) struct FleetEntries {
+    pub(super) map: Arc<DerpMap>,
+    /// Also those that `map` does not list.
+    pub(super) members: Vec<Node>,
+}
+
+impl FleetEntries {
+    /// Whether `written` leads to the same relays. A link may repeat and reorder entries, and a failover map keeps unlisted members.
+    pub(super) fn match_map(&self, written: &DerpMap, is_failover_map: bool) -> bool {
+        let allowed = || relays(&self.map).chain(self.members.iter().filter(|_| is_failover_map));
+        relays(&self.map).all(|current| relays(written).any(|held| leads_to(held, current)))
+            && relays(written).all(|held| allowed().any(|current| leads_to(held, current)))
+    }
 }
 
 /// The nodes that accept clients, listed or not.
 pub(super) fn in_service(status: &Status, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Relay> {
-    let (targets, failing) = (status.probe_targets(), status.failing_listeners());
+    let targets = status.probe_targets();
     let relay = |summary: &v1::NodeSummary| {
         let record = summary.node.as_ref()?;
         let id = NodeId(record.node_id);
         let target = targets.iter().find(|target| target.node == id)?;
-        // A node behind a broken mesh link is not heard, but runs.
         let has_broken_link = findings.iter().any(|finding| finding.code == Code::LinkDown && finding.node == Some(id));
-        let is_serving = (summary.heard || has_broken_link) && !summary.unusable && summary.verdict() != v1::Verdict::Maintenance;
+        let availability = summary.availability();
+        let is_serving = availability.works() && availability != v1::Availability::Maintenance;
         is_serving.then(|| Relay {
             name: record.name.clone(),
             entries: derp_map_entry(record)
@@ -57,7 +70,7 @@ pub(super) fn in_service(status: &Status, cluster: &v1::ClusterStatus, findings:
                 .chain(target.previous_entries.clone())
                 .collect(),
             host: status.host_of(id),
-            can_take_over: target.is_open && !has_broken_link && !failing.contains(&id),
+            can_take_over: availability.takes_clients() && target.is_open && !has_broken_link,
         })
     };
     cluster.nodes.iter().filter_map(relay).collect()

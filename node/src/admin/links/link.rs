@@ -7,8 +7,9 @@ use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 use causeway_rpc::wire::monitor::MapLink;
-use causeway_rpc::wire::tokens::{ControlServer, Delivery};
+use causeway_rpc::wire::tokens::{ControlServer, Delivery, MapChange};
 
+use super::entries::FleetEntries;
 use super::failover::{Relay, missing_substitute, names};
 use super::records::Record;
 
@@ -66,7 +67,7 @@ pub(crate) struct Link {
 
 impl Link {
     /// `None` if the token was only tried out.
-    pub(super) fn new(token: String, network: Network, mut record: Record, fleet_map: &DerpMap) -> Option<Self> {
+    pub(super) fn new(token: String, network: Network, mut record: Record, fleet: &FleetEntries) -> Option<Self> {
         let state = state_of(&record)?;
         if state == State::Unknown {
             record.report = Arc::default();
@@ -81,9 +82,14 @@ impl Link {
             has_problems: !record.report.message.problems.is_empty(),
             token,
             state,
-            progress: progress_of(&record, is_alive, fleet_map),
+            progress: progress_of(&record, is_alive, fleet),
             record,
         })
+    }
+
+    /// The latest changes of its map and restarts of its Headscale, oldest first.
+    pub(crate) fn changes(&self) -> &[MapChange] {
+        &self.record.report.message.changes
     }
 
     /// Whether the control server has an earlier map that the link cannot identify.
@@ -299,6 +305,7 @@ impl Link {
             Progress::NotWritten | Progress::NotServed => "behind",
             Progress::Unknown => "unknown",
         };
+        let latest = |is_restart: bool| self.changes().iter().rfind(|change| change.is_restart == is_restart);
         MapLink {
             network: self.network.name.clone(),
             token: self.token.clone(),
@@ -312,7 +319,10 @@ impl Link {
             no_working_entry: self.has_no_working_entry(relays),
             fetched_at_us: self.record.contact.at_us,
             next_step: self.next_step(),
-            ..MapLink::default()
+            silent: if self.state == State::Alive { self.record.report.message.silent.clone() } else { Vec::new() },
+            changed_at_us: latest(false).map_or(0, |change| change.at_us),
+            change: latest(false).map(|change| change.text.clone()).unwrap_or_default(),
+            restarted_at_us: latest(true).map_or(0, |restart| restart.at_us),
         }
     }
 }
@@ -331,8 +341,8 @@ fn state_of(record: &Record) -> Option<State> {
     }
 }
 
-fn progress_of(record: &Record, is_alive: bool, fleet_map: &DerpMap) -> Progress {
-    let is_outdated = record.has_written_other_than(fleet_map);
+fn progress_of(record: &Record, is_alive: bool, fleet: &FleetEntries) -> Progress {
+    let is_outdated = record.has_written_other_than(fleet);
     if !is_alive {
         return if is_outdated { Progress::NotWritten } else { Progress::Unknown };
     }

@@ -2,6 +2,7 @@
 //! of each link token, outside Raft.
 
 mod entries;
+mod facts;
 mod failover;
 mod file;
 mod link;
@@ -36,6 +37,7 @@ use crate::dataplane::networks::Networks;
 use crate::server::admission::Policy;
 use crate::server::certificates::previous::is_pinned;
 use crate::server::protocol::context::NodeContext;
+use entries::FleetEntries;
 pub(crate) use entries::{leads_to, leads_to_node, relays};
 use failover::Relay;
 pub(crate) use link::Link;
@@ -96,7 +98,7 @@ impl Links {
     pub(crate) fn last_reported(data_dir: &Path) -> Vec<Link> {
         let network = link::Network { id: NetworkId::DEFAULT, key: String::new(), name: String::new() };
         let records = file::load(&data_dir.join(file::NAME)).by_token.into_iter();
-        records.filter_map(|(token, record)| Link::new(token, network.clone(), record, &DerpMap::default())).collect()
+        records.filter_map(|(token, record)| Link::new(token, network.clone(), record, &FleetEntries::default())).collect()
     }
 
     /// The service for the mesh port.
@@ -144,14 +146,19 @@ impl Links {
         self.known().into_iter().filter(|link| link.is_alive && !admitting.contains(&link.network.name)).collect()
     }
 
+    /// Whether this node can admit no new client of the network.
+    pub(crate) fn is_closed_to(&self, network: NetworkId) -> bool {
+        self.admission.closed_networks().contains(&network)
+    }
+
     fn known(&self) -> Vec<Link> {
-        let fleet_map = self.fleet_map();
+        let fleet = self.fleet_entries();
         let records = self.records.borrow().by_token.clone();
         let mut links = Vec::new();
         for (token, record) in records {
             let Some(network) = self.admin.token(&token).and_then(|token| self.networks.by_key(&token.network)) else { continue };
             let network = link::Network { id: network.id, key: network.key.clone(), name: network.name() };
-            links.extend(Link::new(token, network, record, &fleet_map));
+            links.extend(Link::new(token, network, record, &fleet));
         }
         links.sort_by(|a, b| a.network.name.cmp(&b.network.name));
         links.iter().filter(|link| !links.iter().any(|other| other.replaces(link))).cloned().collect()
@@ -196,6 +203,13 @@ impl Links {
         self.fleet_map.borrow().clone().unwrap_or_default()
     }
 
+    fn fleet_entries(&self) -> FleetEntries {
+        FleetEntries {
+            map: self.fleet_map(),
+            members: self.status.probe_targets().into_iter().map(|target| target.entry).collect(),
+        }
+    }
+
     /// Ages the records, and drops those of revoked tokens.
     async fn keep_time(self, health: Health) {
         loop {
@@ -216,10 +230,10 @@ impl Links {
             // A node that lags behind the log may not know a token yet.
             let is_current = has_quorum && self.status.not_ready_because().is_empty();
             let revoked: Vec<String> = tokens.into_iter().filter(|id| is_current && self.admin.token(id).is_none()).collect();
-            let fleet_map = self.fleet_map();
+            let fleet = self.fleet_entries();
             self.records.send_modify(|records| {
                 records.by_token.retain(|token, _| !revoked.contains(token));
-                records.advance(before.elapsed().min(STEP_MAX), reception, &fleet_map);
+                records.advance(before.elapsed().min(STEP_MAX), reception, &fleet);
             });
         }
     }

@@ -8,12 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::network::clean_name;
 use causeway_rpc::wire::peer::{LinkContact, LinkRecord, LinkRecords};
 use causeway_rpc::wire::tokens::{Delivery, Host, MapReport};
 
-use super::entries::have_same_relays;
+use super::entries::FleetEntries;
 use super::report::Report;
 
 pub(super) const FORMAT: u32 = 1;
@@ -75,8 +74,9 @@ impl Record {
         self.polls() && self.contact.missed_ms > self.silence_max_ms()
     }
 
-    pub(super) fn has_written_other_than(&self, fleet_map: &DerpMap) -> bool {
-        !fleet_map.regions.is_empty() && self.report.written.as_ref().is_some_and(|written| !have_same_relays(written, fleet_map))
+    pub(super) fn has_written_other_than(&self, fleet: &FleetEntries) -> bool {
+        let Report { written, message, .. } = &*self.report;
+        !fleet.map.regions.is_empty() && written.as_ref().is_some_and(|written| !fleet.match_map(written, message.failover))
     }
 
     fn set_report(&mut self, report: Report) {
@@ -155,7 +155,7 @@ impl Records {
             LinkContact { at_us: now_us, address: address.to_string(), host, silent_ms: 0, missed_ms: 0, ..record.contact };
     }
 
-    pub(super) fn advance(&mut self, step: Duration, reception: Reception, fleet_map: &DerpMap) {
+    pub(super) fn advance(&mut self, step: Duration, reception: Reception, fleet: &FleetEntries) {
         let step_ms = u64::try_from(step.as_millis()).unwrap_or(u64::MAX);
         for record in self.by_token.values_mut() {
             let contact = &mut record.contact;
@@ -165,7 +165,7 @@ impl Records {
                 Reception::Partial => contact.missed_ms = 0,
                 Reception::Down => {}
             }
-            let is_behind = record.report.message.delivery() == Delivery::Behind || record.has_written_other_than(fleet_map);
+            let is_behind = record.report.message.delivery() == Delivery::Behind || record.has_written_other_than(fleet);
             record.behind_for = if is_behind { record.behind_for + step } else { Duration::ZERO };
         }
     }

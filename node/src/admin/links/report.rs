@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use causeway_proto::derpmap::DerpMap;
+use causeway_proto::network::clean_name;
 use causeway_proto::text::one_line;
-use causeway_rpc::wire::tokens::{Delivery, MapReport};
+use causeway_rpc::wire::tokens::{Delivery, MapChange, MapReport};
 
 /// Holds about 4,000 entries.
 pub(super) const MAP_LEN_MAX: usize = 1 << 20;
 pub(super) const PROBLEMS_MAX: usize = 8;
 pub(super) const PROBLEM_LEN_MAX: usize = 1_024;
 const REGION_IDS_MAX: usize = 256;
+pub(super) const SILENT_MAX: usize = 64;
+pub(super) const CHANGES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Report {
@@ -31,6 +34,7 @@ impl Report {
         };
         // A link may know that the control server is behind, but not what it serves.
         let delivery = if served.is_none() && sent.delivery() == Delivery::Current { Delivery::Unknown } else { sent.delivery() };
+        let latest_changes = &sent.changes[sent.changes.len().saturating_sub(CHANGES_MAX)..];
         // The copies release the buffer of the request.
         let message = MapReport {
             server: sent.server().into(),
@@ -43,7 +47,8 @@ impl Report {
             warnings: sent.warnings.iter().take(PROBLEMS_MAX).map(String::as_str).map(bounded).collect(),
             other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
             failover_obstacle: sent.failover_obstacle.as_deref().map(bounded),
-            ..MapReport::default()
+            silent: sent.silent.iter().take(SILENT_MAX).map(|name| clean_name(name)).collect(),
+            changes: latest_changes.iter().map(|change| MapChange { text: bounded(&change.text), ..*change }).collect(),
         };
         Self { message, written, served }
     }

@@ -8,13 +8,14 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer::LinkRecords;
-use causeway_rpc::wire::tokens::{ControlServer, Delivery, Host, MapReport};
+use causeway_rpc::wire::tokens::{ControlServer, Delivery, Host, MapChange, MapReport};
 use proptest::prelude::*;
 
+use super::entries::FleetEntries;
 use super::failover::Relay;
 use super::link::Network;
 use super::records::{Reception, Records};
-use super::report::{MAP_LEN_MAX, PROBLEM_LEN_MAX, PROBLEMS_MAX, Report};
+use super::report::{CHANGES_MAX, MAP_LEN_MAX, PROBLEM_LEN_MAX, PROBLEMS_MAX, Report, SILENT_MAX};
 use super::{Link, leads_to};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -28,6 +29,11 @@ fn entry(host: &str) -> Node {
 fn map(host: &str) -> DerpMap {
     let region = Region { region_id: REGION, region_code: "fra".to_owned(), nodes: vec![entry(host)], ..Region::default() };
     DerpMap { regions: [(REGION, region)].into(), ..DerpMap::default() }
+}
+
+/// `away` is a member that the map does not list.
+fn fleet() -> FleetEntries {
+    FleetEntries { map: map("new").into(), members: vec![entry("new"), entry("away")] }
 }
 
 fn report(written: &str, served: &str) -> MapReport {
@@ -93,12 +99,12 @@ impl Records {
     }
 
     fn wait(&mut self, seconds: u64, reception: Reception) {
-        self.advance(Duration::from_secs(seconds), reception, &map("new"));
+        self.advance(Duration::from_secs(seconds), reception, &fleet());
     }
 
     fn link(&self) -> Option<Link> {
         let network = Network { id: NetworkId::of("lab"), key: "lab".to_owned(), name: "lab".to_owned() };
-        Link::new("t".to_owned(), network, self.by_token["t"].clone(), &map("new"))
+        Link::new("t".to_owned(), network, self.by_token["t"].clone(), &fleet())
     }
 
     #[track_caller]
@@ -213,6 +219,28 @@ fn a_control_server_can_be_behind_with_an_unknown_map() {
     let records = Records::with(&MapReport { served: Vec::new().into(), ..report("new", "old") });
     records.expect("alive", "behind", &[Code::MapBehind]);
     assert!(records.link().unwrap().served.is_none());
+}
+
+#[test]
+fn only_a_failover_map_may_keep_an_unlisted_member() {
+    for (regions, failover, served) in
+        [("new away", true, "current"), ("new gone", true, "updating"), ("new away", false, "updating")]
+    {
+        let report = failover_report(regions);
+        Records::with(&MapReport { written: report.served.clone(), failover, ..report }).expect("alive", served, &[]);
+    }
+}
+
+#[test]
+fn the_summary_has_the_latest_change_and_restart_as_bounded_text() {
+    let change = |at_us| MapChange { at_us, is_restart: at_us % 2 == 0, text: format!("change\x1b[2J {at_us}") };
+    let sent =
+        MapReport { changes: (1..=100).map(change).collect(), silent: vec!["a\n".to_owned(); 100], ..report("new", "new") };
+    let link = Records::with(&sent).link().unwrap();
+    let summary = link.summary(&[]);
+    assert_eq!((link.changes().len(), summary.silent.len()), (CHANGES_MAX, SILENT_MAX));
+    assert_eq!((summary.changed_at_us, summary.restarted_at_us), (99, 100));
+    assert!(summary.change.ends_with(" 99") && !(summary.change + &summary.silent.concat()).contains(char::is_control));
 }
 
 #[test]

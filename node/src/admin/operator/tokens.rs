@@ -2,6 +2,7 @@
 
 mod port;
 mod predecessor;
+mod relays;
 
 use std::sync::Arc;
 

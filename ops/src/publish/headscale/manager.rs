@@ -335,6 +335,7 @@ impl Manager {
         let began = Instant::now();
         self.restart(config).await?;
         note(&format!("restarted Headscale in {:.1} s {reason}", began.elapsed().as_secs_f64()));
+        self.status.record_restart(reason.explain(&self.state.delivered, map));
         self.state.delivered = map.clone();
         self.state.copied = copied;
         self.status.served = None;

@@ -1,14 +1,16 @@
 //! What Headscale's manager, which runs as root, tells the unprivileged link.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use causeway_proto::time::unix_us;
 use serde::{Deserialize, Serialize};
 
 use crate::base::text;
+use crate::publish::changes;
 use crate::publish::other_regions::OtherRegion;
 
 pub(crate) const VERSION: u32 = 1;
@@ -32,9 +34,24 @@ pub(crate) struct ManagerStatus {
     #[serde(default)]
     pub(crate) uncovered: Option<String>,
     pub(crate) other_regions: Vec<OtherRegion>,
+    /// The latest restarts of Headscale, oldest first.
+    #[serde(default)]
+    pub(crate) restarts: Vec<Restart>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Restart {
+    pub(crate) at_us: u64,
+    pub(crate) cause: String,
 }
 
 impl ManagerStatus {
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "the manager runs only on Linux"))]
+    pub(super) fn record_restart(&mut self, cause: String) {
+        self.restarts.push(Restart { at_us: unix_us(SystemTime::now()), cause });
+        self.restarts.drain(..self.restarts.len().saturating_sub(changes::KEPT));
+    }
+
     /// Returns the status and its age.
     pub(crate) fn read(file: &Path) -> anyhow::Result<(Self, Duration)> {
         let status: Self = serde_json::from_str(&text::read_at_most(file, 2 * DERP_MAP_LEN_MAX)?)?;

@@ -4,31 +4,28 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use causeway_client::probe::{self, Status};
-use causeway_client::{Endpoint, MapError};
+use causeway_client::{ClientBuilder, Endpoint, MapError};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::Node;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::observe::doctor;
+use crate::publish::failover::faults::Symptom;
 use crate::publish::verify::server;
 
 const STUN_TIMEOUT: Duration = Duration::from_millis(700);
 pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
+/// If an HTTPS probe takes longer than this, a second connection shows whether the port accepts any.
+const TCP_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 /// Between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
 const HTTPS_PERIOD: Duration = Duration::from_secs(4);
 /// STUN stands in for HTTPS for this long. A firewall may drop only TCP.
 const HTTPS_PERIOD_WITH_STUN: Duration = Duration::from_secs(30);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reply {
-    Answered,
-    /// Clients move on by themselves, or the probe could not be made.
-    Refused,
-    /// This includes a wrong pin, and an error from the node's reverse proxy: a client tries no other entry once a port has accepted it.
-    None,
-}
+/// A probe that cannot be made counts as refused.
+pub(super) type Reply = Result<(), Symptom>;
 
 pub(super) struct Target {
     pub(super) entry: Node,
@@ -59,12 +56,12 @@ impl Target {
             let had_stun = self.has_stun;
             self.has_stun = timeout(STUN_TIMEOUT, self.answers_stun()).await == Ok(true);
             if self.has_stun || (!had_stun && at.elapsed() < HTTPS_PERIOD) {
-                return Reply::Answered;
+                return Ok(());
             }
         }
         self.addresses.clear();
-        let reply = timeout(HTTPS_TIMEOUT, self.probe_https()).await.unwrap_or(Reply::None);
-        self.https_answered_at = (reply == Reply::Answered).then(Instant::now);
+        let reply = self.probe_https().await;
+        self.https_answered_at = reply.is_ok().then(Instant::now);
         reply
     }
 
@@ -78,21 +75,47 @@ impl Target {
     }
 
     async fn probe_https(&self) -> Reply {
-        let Ok(client) = doctor::client(None) else { return Reply::Refused };
+        let Ok(client) = doctor::client(None) else { return Err(Symptom::Refusing) };
         // Clients may trust a CA that this machine does not, but they all reject a wrong pin.
         let (client, server) = if probe::needs_trusted_ca(&self.server) {
             probe::without_verification(&client, &self.server)
         } else {
             (client, self.server.clone())
         };
-        match probe::get(&client, &server, "/derp/probe", &server.name).await {
-            Ok((..500, _)) => Reply::Answered,
-            Err(MapError::Connect { source, .. }) => match probe::classify(&source, &server) {
-                Code::PortRefused | Code::DnsNoAddress | Code::HttpsProxyFailed => Reply::Refused,
-                _ => Reply::None,
-            },
-            _ => Reply::None,
+        let mut is_accepted = false;
+        let request = async {
+            tokio::select! {
+                response = probe::get(&client, &server, "/derp", &server.name) => response,
+                never = async {
+                    sleep(TCP_PROBE_DELAY).await;
+                    is_accepted = self.accepts_tcp(&client).await;
+                    std::future::pending().await
+                } => never,
+            }
+        };
+        let response = timeout(HTTPS_TIMEOUT, request).await;
+        match response {
+            // A relay asks for an upgrade. A reverse proxy without its relay may send an error, a redirect, or an empty page.
+            Ok(Ok((426, _))) => Ok(()),
+            Ok(Err(MapError::Connect { source, .. })) => Err(match probe::classify(&source, &server) {
+                Code::PortRefused | Code::DnsNoAddress | Code::HttpsProxyFailed => Symptom::Refusing,
+                Code::PortUnreachable => Symptom::Silent,
+                _ => Symptom::Failing,
+            }),
+            Err(_) if !is_accepted => Err(Symptom::Silent),
+            _ => Err(Symptom::Failing),
         }
+    }
+
+    /// Through `HTTPS_PROXY` this is unknown. Moving an entry last helps its clients in both cases, so the answer is yes.
+    async fn accepts_tcp(&self, client: &ClientBuilder) -> bool {
+        if probe::proxy_for(client, &self.server).is_some() {
+            return true;
+        }
+        let (_, addresses) = probe::resolve(&self.entry).await;
+        let checks: FuturesUnordered<_> =
+            addresses.chunks(1).map(|address| probe::check_port(address, self.server.port)).collect();
+        checks.any(async |check| check.status == Status::Ok).await
     }
 }
 
@@ -107,7 +130,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wrong_pin_is_no_reply_unlike_an_unknown_ca() -> anyhow::Result<()> {
+    async fn only_the_relays_own_answer_counts() -> anyhow::Result<()> {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()?
@@ -118,18 +141,30 @@ mod tests {
         let entry =
             Node { host_name: "127.0.0.1".to_owned(), derp_port: listener.local_addr()?.port().into(), ..Node::default() };
         let pin = |der: &[u8]| format!("sha256-raw:{:x}", Sha256::digest(der));
-        for (cert_name, expected) in
-            [(pin(own.cert.der()), Reply::Answered), (pin(b"lost"), Reply::None), (String::new(), Reply::Answered)]
-        {
-            let target = Target::new(&Node { cert_name, ..entry.clone() }).expect("a relay");
+        let (right, failing) = (pin(own.cert.der()), Err(Symptom::Failing));
+        for (cert_name, status, expected) in [
+            (right.as_str(), 426, Ok(())),
+            ("", 426, Ok(())),
+            (&pin(b"lost"), 426, failing),
+            (&right, 404, failing),
+            (&right, 502, failing),
+            (&right, 200, failing),
+        ] {
+            let target = Target::new(&Node { cert_name: cert_name.to_owned(), ..entry.clone() }).expect("a relay");
             let serve = async {
                 let mut stream = acceptor.accept(listener.accept().await?.0).await?;
                 stream.read_u8().await?;
-                stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await?;
+                stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await?;
                 stream.shutdown().await.map(|()| stream)
             };
-            assert_eq!(tokio::join!(target.probe_https(), serve).0, expected);
+            assert_eq!(tokio::join!(target.probe_https(), serve).0, expected, "{cert_name} {status}");
         }
+
+        // Only the kernel accepts now, as for a frozen process.
+        let target = Target::new(&entry).expect("a relay");
+        assert_eq!(target.probe_https().await, failing);
+        drop(listener);
+        assert_eq!(target.probe_https().await, Err(Symptom::Refusing));
         Ok(())
     }
 }

@@ -5,12 +5,16 @@ use std::fs;
 use std::net::SocketAddrV4;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
 use axum::http::StatusCode;
 use causeway_proto::derpmap::Region;
 use causeway_proto::derpmap::lint::read_file;
-use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_proto::time::unix_us;
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, channel_to, wait_for};
 use causeway_tests_integration::logs::Expected;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,7 +23,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 use super::{Tailnet, outcome, serve_one};
+use crate::derpmap::wait_shown;
 use crate::prober::{forward_without_packets, restart_with, wait_two_rounds};
+
+const THREE: &str = "a-1 b-1@901 c-1@901 | b-1 a-1@902 c-1@902 | c-1 a-1@903 b-1@903";
 
 struct Site {
     cluster: Cluster,
@@ -76,10 +83,30 @@ impl Site {
         waited.await.context(status().await?.1)
     }
 
+    /// Leaves out STUN copies. Substitutes that follow each other are sorted, because their distances on loopback are noise.
     fn entries(&self) -> String {
         let map = read_file(self.tailnet.lock().policy.as_bytes()).map.unwrap_or_default();
-        let names = |region: &Region| region.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(" ");
+        let names = |region: &Region| {
+            let mut names: Vec<_> = region.nodes.iter().filter(|node| !node.stun_only).map(|node| node.name.as_str()).collect();
+            names.chunk_by_mut(|one, next| one.contains('@') && next.contains('@')).for_each(<[_]>::sort_unstable);
+            names.join(" ")
+        };
         map.regions.values().map(names).collect::<Vec<_>>().join(" | ")
+    }
+
+    fn signal(&self, node: &str, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill_process(Pid::from_raw(self.cluster.node(node).pid.try_into()?).context("a pid")?, signal)?)
+    }
+
+    /// Waits until a node's summary of the link passes `test`.
+    async fn until_link(&self, node: &str, test: impl Fn(&MapLink) -> bool) -> anyhow::Result<()> {
+        let mut monitor = MonitorClient::new(channel_to(self.cluster.node(node).listeners.operator_socket.as_ref()).await?);
+        let mut links = Vec::new();
+        let waited = wait_for("the link's report", 2 * DEADLINE, async || {
+            links = monitor.get_fleet(GetFleetRequest::default()).await?.into_inner().health.unwrap_or_default().map_links;
+            Ok(links.iter().any(&test).then_some(()))
+        });
+        waited.await.with_context(|| format!("{links:?}"))
     }
 
     async fn until(&self, expected: &str) -> anyhow::Result<()> {
@@ -94,7 +121,7 @@ async fn a_link_cross_lists_all_regions_but_those_of_other_maps_and_those_with_a
     let old = r#"{"RegionID": 903, "RegionCode": "old", "Nodes": [{"Name": "old", "RegionID": 903, "HostName": "old.test"}]}"#;
     let site = Site::new(3, &format!(r#"{{"derpMap": {{"Regions": {{"903": {old}}}}}}}"#)).await?;
     let _link = site.link()?;
-    site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | old").await?;
+    site.until("a-1 b-1@901 c-1@901 | b-1 a-1@902 c-1@902 | old").await?;
     ensure!(!site.cluster.causeway_json("a-1", &["derpmap"]).await?.to_string().contains('@'), "/derpmap stays plain");
     let is_reported =
         async || Ok(outcome(&site.cluster.causeway("b-1", &["status"]).await?).1.contains("tailnet policy").then_some(()));
@@ -107,17 +134,17 @@ async fn a_link_cross_lists_all_regions_but_those_of_other_maps_and_those_with_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
+async fn a_frozen_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
     let site = Site::new(3, "{}").await?;
-    let signal = |node: &str, signal| {
-        let pid = Pid::from_raw(site.cluster.node(node).pid.try_into()?).context("a pid")?;
-        anyhow::Ok(kill_process(pid, signal)?)
-    };
+    let signal = |node, signal| site.signal(node, signal);
     let link = site.link()?;
-    site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | c-1 a-1@903 b-1@903").await?;
+    site.until(THREE).await?;
     let faults = async {
         signal("a-1", Signal::STOP)?;
-        site.until("b-1@901 c-1@901 a-1~silent | b-1 c-1@902 a-1@902~silent | c-1 b-1@903 a-1@903~silent").await?;
+        site.until("b-1@901 c-1@901 a-1~1 | b-1 a-1@902 c-1@902 | c-1 a-1@903 b-1@903").await?;
+        let is_reported =
+            |link: &MapLink| link.silent == ["a-1"] && link.change == "a-1 fails its clients: moved it last in region 901";
+        site.until_link("c-1", is_reported).await?;
 
         // The next process never hears from the fleet.
         drop(link);
@@ -127,15 +154,37 @@ async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
         };
         wait_for("the loss of the quorum", 2 * DEADLINE, is_lost).await?;
         let _link = site.link()?;
-        site.until("c-1@901 a-1~silent b-1@901~silent | c-1@902 b-1~silent a-1@902~silent | c-1 b-1@903~silent a-1@903~silent")
-            .await
+        let prefers_the_survivor = async || {
+            let map = read_file(site.tailnet.lock().policy.as_bytes()).map.unwrap_or_default();
+            Ok(map.regions.values().all(|region| region.nodes[0].name.starts_with("c-1")).then_some(()))
+        };
+        wait_for("c-1 to be first everywhere", 2 * DEADLINE, prefers_the_survivor).await?;
+        ensure!(site.entries().ends_with("| c-1 a-1@903 b-1@903"), "{}", site.entries());
+        Ok(())
     };
     let moved = faults.await;
     signal("a-1", Signal::CONT)?;
     signal("b-1", Signal::CONT)?;
-    moved?;
-    ensure!(site.tailnet.lock().writes == 3, "no silent node came first in between");
-    Ok(())
+    moved
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_the_fleet_has_unlisted_stays_until_it_is_evicted() -> anyhow::Result<()> {
+    let site = Site::new(3, "{}").await?;
+    let settings = site.cluster.dir().join("map.toml").display().to_string();
+    fs::write(&settings, "grace_seconds = 1\n")?;
+    site.cluster.causeway_json("a-1", &["derpmap", "apply", &settings]).await?;
+    let _link = site.link()?;
+    site.until(THREE).await?;
+
+    site.cluster.kill("c-1").await?;
+    wait_shown(&site.cluster, &["a-1", "b-1"], "901: a-1 | 902: b-1").await?;
+    let dropped_at_us = unix_us(SystemTime::now());
+    site.until_link("a-1", |link| link.fetched_at_us > dropped_at_us + 3_000_000 && link.served == "current").await?;
+    ensure!(site.entries() == THREE, "{}", site.entries());
+
+    site.cluster.causeway_json("a-1", &["node", "evict", "c-1"]).await?;
+    site.until("a-1 b-1@901 | b-1 a-1@902 | a-1@903 b-1@903").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,9 +198,11 @@ async fn a_node_that_fails_the_fleets_probes_moves_last_although_it_answers_the_
         restart_with(&site.cluster, "c-1", &format!("advertise.derp_port={port}")).await?;
         wait_two_rounds(&site.cluster).await?;
         let _link = site.link()?;
-        site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | c-1 a-1@903 b-1@903").await?;
+        site.until(THREE).await?;
         is_lossy.set(true);
-        site.until("a-1 b-1@901 c-1@901~silent | b-1 a-1@902 c-1@902~silent | a-1@903 b-1@903 c-1~silent").await
+        site.until("a-1 b-1@901 c-1@901 | b-1 a-1@902 c-1@902 | a-1@903 b-1@903 c-1~1").await?;
+        is_lossy.set(false);
+        site.until(&THREE.replace("| c-1", "| c-1~1")).await
     };
     tokio::select! {
         done = scenario => done,

@@ -4,12 +4,13 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use causeway_client::{Endpoint, token};
+use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::time::unix_us;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
 use prost::Message;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Network, Ports, Shell, VERIFIED, netns, spare_port, word};
 
@@ -137,7 +138,11 @@ async fn failover_follows_the_manager_and_the_server_on_which_the_link_runs() ->
     let token = word(&printed, "cwl1:")?;
     fra.until("causeway derpmap -o json", 0, "nyc-1").await?;
     fra.run("echo 'mode = \"cross-listed\"' | causeway derpmap apply -", 0, "").await?;
-    let served: Value = serde_json::from_str(&fra.until("causeway derpmap -o json", 0, "nyc-1@901").await?)?;
+    let mut served = DerpMap::from_json(fra.until("causeway derpmap -o json", 0, "nyc-1@901").await?.as_bytes())?;
+    for region in served.regions.values_mut() {
+        let own = Node { stun_only: true, cert_name: String::new(), can_port80: false, ..region.nodes[0].clone() };
+        region.nodes.splice(1..1, [1, 2].map(|number| Node { name: format!("{}+stun{number}", own.name), ..own.clone() }));
+    }
     let report = |shell: &Shell, problem: Option<&str>| {
         let status = json!({ "version": 1, "served": served, "problem": problem, "other_regions": [] });
         std::fs::write(shell.dir.path().join("status.json"), status.to_string())

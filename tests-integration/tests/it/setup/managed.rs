@@ -143,8 +143,8 @@ fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
         hs.run(DEBUG_PAGE, 0, "public.invalid").await?;
         let (linked, printed) = hs.start(&format!("{link} --manage --public-relays drop"), "Failover is on").await?;
         ensure!(printed.contains("a power cut of this server, which also runs fra-1, nyc-1"), "{printed}");
-        server.serves("901", "fn").await?;
-        server.serves("902", "nf").await?;
+        server.serves("901", "fffn").await?;
+        server.serves("902", "nnnf").await?;
         hs.run("cmp stock config.yaml.before-causeway; stat -c %u:%g:%a config.yaml", 0, "7:8:640").await?;
         hs.run(&server.link(MANAGE)?.replace("--dir .", "--dir other"), 1, "another `causeway link` manages").await?;
         hs.stop(linked).await?;
@@ -196,6 +196,7 @@ fn the_order_is_learned_kept_and_given_up() -> anyhow::Result<()> {
         server.publish(901, "bcdefghija")?;
         server.serves("901", "bcdefghija").await?;
         ensure!(server.starts().await? == 1);
+        hs.run(STATUS, 0, "for a new map (moved b forward in region 901)").await?;
 
         hs.run("echo 'export HEADSCALE_DNS_BASE_DOMAIN=d$$.test' >hook; ./restart", 0, "").await?;
         hs.until(STATUS, 0, "unpredictably").await?;

@@ -11,6 +11,7 @@ use causeway_control::{CLOCK_OFFSET_MAX_US, MeshKeys};
 use causeway_proto::derpmap::is_host_name;
 use causeway_proto::enrolment::TOKEN_PATH;
 use causeway_proto::id::NodeId;
+use causeway_proto::network::NetworkId;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
 use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::wire::networks::NameList;
@@ -27,6 +28,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::predecessor::{Predecessors, inheritance};
+use super::relays;
 use crate::admin::links::Links;
 use crate::admin::monitor::MonitorService;
 use crate::admin::operator::server::{Caller, Role};
@@ -139,7 +141,7 @@ impl TokenPort {
             }
             (Some(Kind::GetMap(get_map)), network) => {
                 let on_same_server = self.parts.handle::<Links>()?.relays_beside(address, &get_map);
-                Ok(Answer { on_same_server, ..self.map_for(network)? })
+                Ok(Answer { on_same_server, ..self.map_for(network).await? })
             }
             (Some(Kind::Names(list)), key) => {
                 let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
@@ -170,25 +172,19 @@ impl TokenPort {
         Ok(address.to_string())
     }
 
-    fn map_for(&self, network: &str) -> Result<Answer, Status> {
+    async fn map_for(&self, network: &str) -> Result<Answer, Status> {
         let map = self.parts.site.derp_map.current().ok().flatten().ok_or_else(|| Status::unavailable("it has no map yet"))?;
         let mut answer = Answer { map: map.body, network: network.to_owned(), ..Answer::default() };
         let settings = self.parts.admin.map_settings();
         answer.regions_with_mode.extend(settings.regions.iter().filter(|region| region.mode.is_some()).map(|region| region.id));
-        let failing = self.parts.status.failing_listeners();
-        let broken = self.parts.status.broken_listeners();
-        for summary in self.parts.status.node_summaries() {
-            let Some(node) = summary.node else { continue };
-            // `plain` is also the mode of settings that name none.
-            if settings.mode() != DerpMapMode::Plain {
-                answer.regions_with_mode.extend(node.region.map(|region| region.id));
-            }
-            if broken.contains(&NodeId(node.node_id)) {
-                answer.broken.push(node.name);
-            } else if summary.heard && !summary.unusable && !failing.contains(&NodeId(node.node_id)) {
-                answer.heard.push(node.name);
-            }
+        let (fleet, findings) = self.parts.status.cluster_with_findings();
+        // `plain` is also the mode of settings that name none.
+        if settings.mode() != DerpMapMode::Plain {
+            answer
+                .regions_with_mode
+                .extend(fleet.nodes.iter().filter_map(|summary| Some(summary.node.as_ref()?.region.as_ref()?.id)));
         }
+        relays::describe(&self.parts, NetworkId::of(network), &fleet.nodes, &findings, &mut answer).await;
         Ok(answer)
     }
 

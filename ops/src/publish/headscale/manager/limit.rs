@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::text::abridged;
 
-use crate::publish::failover::silent_in;
-use crate::publish::suffix::without_suffix;
+use crate::publish::changes;
+use crate::publish::failover::{entries_of, stun};
+use crate::publish::suffix::{base_name, rename_number, without_suffix};
 use crate::publish::verify::nodes;
 
 /// Between ordinary changes.
@@ -29,20 +31,32 @@ pub(super) enum Reason {
 
 impl Reason {
     pub(super) fn of_change(old: &DerpMap, new: &DerpMap) -> Self {
-        let known_silent = silent_in(old);
-        let is_failover = silent_in(new).iter().any(|node| !known_silent.contains(node));
-        let is_fallback = entries(old).into_iter().filter(|node| !is_substitute(node)).eq(entries(new));
-        if is_failover || is_fallback || have_same_entries(old, new) { Self::Urgent } else { Self::Change }
+        let is_renamed = |entry: &Node| {
+            let mut before = entries_of(old, entry.region_id).iter();
+            before.any(|old| base_name(old) == base_name(entry) && rename_number(old) < rename_number(entry))
+        };
+        let own_entries = entries(old).into_iter().filter(|node| !is_substitute(node));
+        let is_fallback = !have_same_entries(old, new) && own_entries.eq(entries(new));
+        if nodes(new).any(is_renamed) || is_fallback { Self::Urgent } else { Self::Change }
+    }
+
+    /// Why Headscale was restarted with `new`.
+    pub(super) fn explain(self, old: &DerpMap, new: &DerpMap) -> String {
+        if self == Self::Correction || old.regions.is_empty() || old == new {
+            self.to_string()
+        } else {
+            abridged(&format!("{self} ({})", changes::describe(old, new, &[])))
+        }
     }
 }
 
-/// Ignores the order, and which entries are silent.
+/// Ignores the order, suffixes and STUN copies.
 pub(super) fn have_same_entries(one: &DerpMap, other: &DerpMap) -> bool {
     entries(one) == entries(other)
 }
 
 fn entries(map: &DerpMap) -> Vec<Node> {
-    let mut entries: Vec<_> = nodes(map).map(without_suffix).collect();
+    let mut entries: Vec<_> = nodes(map).filter(|node| !stun::is_copy(node)).map(without_suffix).collect();
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     entries
 }
@@ -120,6 +134,20 @@ impl Limit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::publish::testing::map;
+
+    #[test]
+    fn only_a_rename_and_the_end_of_failover_are_urgent() {
+        for (old, new, is_urgent) in [
+            ("a b@901 | b a@902", "a~1 b@901 | b a@902", true),
+            ("a~1 b", "b a~2", true),
+            ("a b@901 | b a@902", "a | b", true),
+            ("b a~1", "a~1 b", false),
+            ("a~1", "a~1 b", false),
+        ] {
+            assert_eq!(Reason::of_change(&map(old), &map(new)) == Reason::Urgent, is_urgent, "{old}; {new}");
+        }
+    }
 
     #[test]
     fn a_flapping_fleet_is_bounded_and_does_not_use_up_the_other_budgets() {

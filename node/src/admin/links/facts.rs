@@ -1,0 +1,144 @@
+//! What this node tells links about itself, in its health reports: where its clients come from, and how far the other regions are.
+//!
+//! Every change is sent to all nodes, so the facts are coarse.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
+use causeway_proto::id::RegionId;
+use causeway_proto::network::NetworkId;
+use causeway_rpc::wire::tokens::NetworkClients;
+
+use super::Links;
+use crate::dataplane::mesh::Mesh;
+use crate::server::protocol::context::NodeContext;
+
+/// The period of health reports. A node that shuts down must report the departure of its last client before it exits.
+const TICK: Duration = Duration::from_millis(250);
+const TICKS_PER_SAMPLE: u64 = 4;
+/// For each network. A link's report decides which names count, so it must not be able to inflate the health reports.
+const IDEAL_NODES_MAX: usize = 128;
+const NAME_LEN_MAX: usize = 128;
+/// Reported in place of every RTT, which makes this node the last substitute of each region.
+const BUDGET_SPENT: u32 = u32::MAX;
+
+/// The lowest RTT to each region that this process has seen, in milliseconds.
+#[derive(Default)]
+struct Distances(BTreeMap<u64, u32>);
+
+impl Distances {
+    /// Ignores a measurement that is not lower by more than 2 ms and a twentieth.
+    fn record(&mut self, region: RegionId, rtt: Duration) {
+        let measured = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).min(BUDGET_SPENT - 1);
+        let lowest = self.0.entry(region.0).or_insert(measured);
+        if lowest.saturating_sub(measured) > (*lowest / 20).max(2) {
+            *lowest = measured;
+        }
+    }
+}
+
+impl Links {
+    /// Keeps the facts current until the node shuts down.
+    pub(crate) fn report_facts(&self, mesh: Arc<Mesh>, node: &NodeContext) {
+        let (links, clients, nodes, health) = (self.clone(), Arc::clone(&node.clients), node.nodes.clone(), node.health.clone());
+        let work = async move {
+            let mut distances = Distances::default();
+            for tick in 0_u64.. {
+                let is_due = tick % TICKS_PER_SAMPLE == 0;
+                if is_due || clients.key_count() == 0 {
+                    let connections = clients.real_connections();
+                    let logins = connections.iter().map(|client| (client.network, client.software.ideal_node.as_deref()));
+                    let summary = summarise(logins, || links.entry_names());
+                    links.status.update_relay_facts(|facts| facts.clients = summary);
+                }
+                if is_due {
+                    let nodes = Arc::clone(&nodes.borrow());
+                    for link in mesh.status() {
+                        if let (Some(region), Some(rtt)) = (nodes.region_of(link.node), link.round_trip) {
+                            distances.record(region, rtt);
+                        }
+                    }
+                    let regions: BTreeSet<u64> = nodes.others().map(|other| other.region_id().0).collect();
+                    distances.0.retain(|region, _| regions.contains(region));
+                    let is_spent = health.warning_findings().iter().any(|finding| finding.code == Code::EgressBudgetSpent);
+                    let rtts_ms =
+                        if is_spent { regions.into_iter().map(|id| (id, BUDGET_SPENT)).collect() } else { distances.0.clone() };
+                    links.status.update_relay_facts(|facts| facts.rtts_ms = rtts_ms);
+                }
+                links.status.tick(TICK).await;
+            }
+        };
+        let work = node.tasks.cancel.clone().run_until_cancelled_owned(work);
+        node.tasks.spawn_on(&node.control, async move {
+            work.await;
+        });
+    }
+
+    /// The names of the entries in the maps that links have written, or that their control servers serve.
+    fn entry_names(&self) -> BTreeSet<String> {
+        let records = self.records.borrow();
+        let maps = records.by_token.values().flat_map(|record| [&record.report.written, &record.report.served]).flatten();
+        let entries = maps.flat_map(|map| map.regions.values()).flat_map(|region| &region.nodes);
+        entries.filter(|entry| entry.name.len() <= NAME_LEN_MAX).map(|entry| entry.name.clone()).collect()
+    }
+}
+
+/// Each login has a network and an `Ideal-Node`. Clients choose that freely, so it counts only if it is one of `entry_names`.
+fn summarise<'a>(
+    logins: impl Iterator<Item = (NetworkId, Option<&'a str>)>,
+    entry_names: impl Fn() -> BTreeSet<String>,
+) -> Vec<NetworkClients> {
+    let mut known = None;
+    let mut networks: BTreeMap<u32, (bool, BTreeSet<&str>)> = BTreeMap::new();
+    for (network, ideal_node) in logins {
+        let (as_first_entry, ideal_nodes) = networks.entry(network.0).or_default();
+        let Some(published) = ideal_node else {
+            *as_first_entry = true;
+            continue;
+        };
+        let name = published.rsplit_once(SUFFIX_SEPARATOR).map_or(published, |(name, _)| name);
+        if known.get_or_insert_with(&entry_names).contains(name) {
+            ideal_nodes.insert(name);
+        }
+    }
+    let summary = |(network, (as_first_entry, names)): (u32, (bool, BTreeSet<&str>))| NetworkClients {
+        network,
+        as_first_entry,
+        ideal_nodes: names.into_iter().take(IDEAL_NODES_MAX).map(str::to_owned).collect(),
+    };
+    networks.into_iter().map(summary).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_of_entries_are_reported_and_once() {
+        let lab = NetworkId::of("lab");
+        let logins =
+            [(lab, Some("b-1~3")), (lab, Some("b-1")), (lab, Some("c-1@901~1")), (lab, Some("\x1b[2J")), (lab, Some(""))];
+        let names = || ["a-1", "b-1", "c-1@901"].map(str::to_owned).into();
+        let summary = summarise(logins.into_iter().chain([(NetworkId::DEFAULT, None)]), names);
+        let of = |network: NetworkId| {
+            summary
+                .iter()
+                .find(|clients| clients.network == network.0)
+                .map(|clients| (clients.as_first_entry, clients.ideal_nodes.join(" ")))
+        };
+        assert_eq!(of(lab), Some((false, "b-1 c-1@901".to_owned())));
+        assert_eq!(of(NetworkId::DEFAULT), Some((true, String::new())));
+    }
+
+    #[test]
+    fn jitter_does_not_change_a_distance() {
+        let mut distances = Distances::default();
+        for (measured, reported) in [(400, 400), (92, 92), (90, 92), (250, 92), (88, 92), (60, 60)] {
+            distances.record(RegionId(901), Duration::from_millis(measured));
+            assert_eq!(distances.0[&901], reported);
+        }
+    }
+}
