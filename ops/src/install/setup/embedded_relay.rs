@@ -12,7 +12,6 @@ use futures::future::join_all;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::ServerName;
-use url::Url;
 
 use super::options::{PublicPorts, STUN_PORT};
 use super::proxy::{self, is_proxied};
@@ -20,7 +19,7 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
 use crate::observe::doctor;
-use crate::publish::headscale::local;
+use crate::publish::headscale::{embedded, local};
 
 const ENABLED: &str = "derp.server.enabled";
 const STUN_ADDRESS: &str = "derp.server.stun_listen_addr";
@@ -48,7 +47,7 @@ pub(super) async fn conflict(client: &ClientBuilder, relay: &RelayEndpoint) -> O
         return None;
     }
     let headscale = local::Config::read(None);
-    let file = if headscale.flag(ENABLED) == Some(true) && headscale.text("server_url").is_some_and(|url| is_url_of(url, relay)) {
+    let file = if u16::try_from(relay.derp_port).is_ok_and(|port| embedded::is_at(&headscale, &relay.host_name, port)) {
         headscale.file.display().to_string()
     } else if join_all(proxy::endpoints(relay).iter().map(|at| answers(client, at, &relay.host_name))).await.contains(&true) {
         "Headscale's configuration".to_owned()
@@ -63,14 +62,6 @@ pub(super) async fn conflict(client: &ClientBuilder, relay: &RelayEndpoint) -> O
          proxy, or a port of its own without --proxy",
         relay.host_name, relay.derp_port
     ))
-}
-
-fn is_url_of(url: &str, relay: &RelayEndpoint) -> bool {
-    let bare = |host: &str| host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-    Url::parse(url).is_ok_and(|url| {
-        url.host_str().map(bare) == Some(bare(&relay.host_name))
-            && url.port_or_known_default().map(u32::from) == Some(relay.derp_port)
-    })
 }
 
 /// Whether the site of `host` is a Headscale with its embedded relay.

@@ -9,22 +9,26 @@ use crate::publish::verify::nodes;
 
 const ENABLED: &str = "derp.server.enabled";
 
-/// Clients dial the embedded relay at `server_url`. If a node of `map` has that address, a proxy sends them to that node.
+/// Whether the embedded relay is on, and clients dial it at this address, which is that of `server_url`.
+pub(crate) fn is_at(config: &Config, host: &str, port: u16) -> bool {
+    let bare = |host: &str| host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    let Some(Ok(url)) = config.text("server_url").map(Url::parse) else { return false };
+    config.flag(ENABLED) == Some(true)
+        && url.host_str().map(bare) == Some(bare(host))
+        && url.port_or_known_default() == Some(port)
+}
+
+/// If a node of `map` has the embedded relay's address, a proxy sends that relay's clients to the node.
 pub(crate) fn shared_address(config: &Config, map: &DerpMap) -> Option<String> {
-    if config.flag(ENABLED) != Some(true) {
-        return None;
-    }
-    let url = Url::parse(config.text("server_url")?).ok()?;
-    let (host, port) = (url.host_str()?.trim_matches(['[', ']']), url.port_or_known_default()?);
-    let is_shared =
-        nodes(map).any(|node| !node.stun_only && node.host_name.eq_ignore_ascii_case(host) && node.derp_port() == Some(port));
-    is_shared.then(|| {
-        format!(
-            "Headscale's embedded relay has the same address as a relay of the fleet ({host}:{port}), so its clients cannot fail \
-             over when that relay stops: set `{ENABLED}: false` in {}, and restart Headscale",
-            config.origin(ENABLED)
-        )
-    })
+    let (host, port) = nodes(map)
+        .filter(|node| !node.stun_only)
+        .filter_map(|node| Some((&node.host_name, node.derp_port()?)))
+        .find(|(host, port)| is_at(config, host, *port))?;
+    Some(format!(
+        "Headscale's embedded relay has the same address as a relay of the fleet ({host}:{port}), so its clients cannot fail over \
+         when that relay stops: set `{ENABLED}: false` in {}, and restart Headscale",
+        config.origin(ENABLED)
+    ))
 }
 
 /// Why losing Headscale's server would strand clients, whatever the fleet does.
