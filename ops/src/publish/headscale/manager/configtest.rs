@@ -1,5 +1,6 @@
 //! Asks Headscale's program whether it would start, and which release it is.
 
+use std::ffi::OsString;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub(super) enum Error {
 
 /// Runs `headscale configtest` as the server's user, with its arguments and variables.
 pub(super) async fn run(process: &Process) -> Result<(), Error> {
-    let (status, printed) = run_subcommand(process, "configtest").await?;
+    let (status, printed) = run_subcommand(process, "configtest", process.arguments_for("configtest")).await?;
     verdict("`headscale configtest`", status, &printed).map_err(Error::Failed)
 }
 
@@ -37,10 +38,11 @@ pub(super) async fn run_command(text: &str) -> anyhow::Result<()> {
 
 /// What `headscale version` prints.
 pub(super) async fn version(process: &Process) -> Option<String> {
-    run_subcommand(process, "version").await.ok().map(|(_, printed)| printed)
+    // It rejects the server's --config.
+    run_subcommand(process, "version", vec!["version".into()]).await.ok().map(|(_, printed)| printed)
 }
 
-async fn run_subcommand(process: &Process, subcommand: &'static str) -> Result<(ExitStatus, String), Error> {
+async fn run_subcommand(process: &Process, subcommand: &str, arguments: Vec<OsString>) -> Result<(ExitStatus, String), Error> {
     if !process.is_server() {
         return Err(Error::CannotRun(anyhow!("it was not started with `headscale serve`")));
     }
@@ -51,7 +53,7 @@ async fn run_subcommand(process: &Process, subcommand: &'static str) -> Result<(
         let path = program.path.display();
         // Another release would migrate the database under the running server.
         let mut command = process
-            .command(&program, subcommand)
+            .command(&program, &arguments)
             .with_context(|| format!("its program {path} was replaced after it started: restart it yourself"))?;
         command.env("HEADSCALE_DISABLE_CHECK_UPDATES", "true").env("NO_COLOR", "1");
         spawn(&mut command, &their_output).with_context(|| format!("its user cannot run {path}"))

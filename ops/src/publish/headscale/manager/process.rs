@@ -163,24 +163,23 @@ impl Process {
         Ok(Program { path, inode: inode(&link) })
     }
 
-    /// The command line of the server, with `subcommand` in place of `serve`. Call it within [`Self::enter`].
+    /// The server's arguments, with `subcommand` in place of `serve`.
+    pub(super) fn arguments_for(&self, subcommand: &str) -> Vec<OsString> {
+        self.arguments.iter().skip(1).map(|word| if word == "serve" { subcommand.into() } else { word.clone() }).collect()
+    }
+
+    /// The server's program and variables, with other `arguments`. Call it within [`Self::enter`].
     ///
     /// `None` if the next start would run another program.
-    pub(super) fn command(&self, program: &Program, subcommand: &str) -> Option<Command> {
-        let (name, arguments) = self.arguments.split_first()?;
+    pub(super) fn command(&self, program: &Program, arguments: &[OsString]) -> Option<Command> {
+        let name = self.arguments.first()?;
         // The name can be a symbolic link to one of several versions, or a script that starts the program.
         let named = self.resolve(name).filter(|named| !is_script(named));
         if [Some(&program.path), named.as_ref()].into_iter().flatten().any(|path| inode(path) != program.inode) {
             return None;
         }
         let mut command = Command::new(&program.path);
-        command.arg0(name).env_clear().envs(self.variables.iter().cloned());
-        if subcommand == "version" {
-            // It takes no --config.
-            command.arg(subcommand);
-        } else {
-            command.args(arguments.iter().map(|word| if word == "serve" { subcommand.as_ref() } else { word.as_os_str() }));
-        }
+        command.arg0(name).args(arguments).env_clear().envs(self.variables.iter().cloned());
         Some(command)
     }
 
