@@ -38,7 +38,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && link.units.is_none()) {
         return Err(exec(&mut without_token(token, args, &settings)?));
     }
-    let edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
+    let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
         edit.warn(&settings);
@@ -61,7 +61,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let change = async {
         let mut manager = Manager::open(settings.clone())?;
         let publish = async { link.publish().await.map(|failure| retried = failure) };
-        match &edit {
+        match &mut edit {
             Some(edit) => manager.take_over(edit, &link.files.manager_settings, publish).await?,
             None => publish.await?,
         }
@@ -174,7 +174,7 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     let settings = link.managed.take().ok_or_else(|| Failure::Usage("this link does not manage Headscale".to_owned()))?;
     // Headscale may have been removed.
     let restores_public_relays = args.public_relays != Some(PublicRelays::Drop);
-    let edit = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
+    let mut edit = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
     }
@@ -190,7 +190,7 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     // From here on, a signal must not leave the change half done.
     interrupted()?;
     let change = async {
-        if let Some(edit) = &edit {
+        if let Some(edit) = &mut edit {
             Manager::open(settings.clone())?.release(edit, plain.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;

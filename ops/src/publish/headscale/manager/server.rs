@@ -143,6 +143,10 @@ impl Server {
         }
     }
 
+    pub(super) fn has_inspected(&self, run: Run) -> bool {
+        self.instance.as_ref().is_some_and(|instance| instance.run == run)
+    }
+
     /// The process that was inspected last, or why it is unknown.
     pub(super) fn process(&self) -> Result<&Process, &str> {
         self.instance.as_ref().ok_or("it is not running")?.process.as_ref().map_err(String::as_str)

@@ -26,6 +26,8 @@ pub(crate) struct Edit {
     new_text: String,
     old: Config,
     new: Config,
+    /// Has inspected the process that `old` describes. The manager that makes the edit continues with it.
+    server: Server,
 }
 
 impl Edit {
@@ -48,7 +50,7 @@ impl Edit {
         }
         let (derp, undo) = Derp::managed(&old, settings);
         settings.undo = undo;
-        let edit = Self::new(derp.write(&old.file, &old_text)?, old_text, old)?;
+        let edit = Self::new(derp.write(&old.file, &old_text)?, old_text, old, server)?;
         config_edit::check_effect(&edit.new, settings)?;
         Ok(edit)
     }
@@ -74,11 +76,11 @@ impl Edit {
         let backup = input::read_string(settings.backup()).unwrap_or_default();
         let is_backup_current = Derp::of(&old).write(&old.file, &backup).is_ok_and(|text| text == old_text);
         let new_text = derp.write(&old.file, if is_backup_current { &backup } else { &old_text })?;
-        Self::new(new_text, old_text, old)
+        Self::new(new_text, old_text, old, server)
     }
 
-    fn new(new_text: String, old_text: String, old: Config) -> anyhow::Result<Self> {
-        Ok(Self { new: old.edited(&new_text, &config_edit::KEYS)?, old_text, new_text, old })
+    fn new(new_text: String, old_text: String, old: Config, server: Server) -> anyhow::Result<Self> {
+        Ok(Self { new: old.edited(&new_text, &config_edit::KEYS)?, old_text, new_text, old, server })
     }
 
     fn is_empty(&self) -> bool {
@@ -149,10 +151,11 @@ impl Manager {
     /// Makes the edit, and delivers the map that `publish` writes to the link's file.
     pub(crate) async fn take_over(
         &mut self,
-        edit: &Edit,
+        edit: &mut Edit,
         settings_file: &Path,
         publish: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
+        std::mem::swap(&mut self.server, &mut edit.server);
         let Some(run) = self.server.run(&edit.old).await else {
             return Err(anyhow!(self.server.absence(&edit.old).await).into());
         };
@@ -179,7 +182,7 @@ impl Manager {
 
     /// Fails unless `run` can be restarted with the edit.
     async fn check_edit(&mut self, edit: &Edit, run: Run) -> anyhow::Result<()> {
-        self.server.inspect(edit.old.clone(), run).await;
+        ensure!(self.server.has_inspected(run), "Headscale has restarted meanwhile: try again");
         self.check_edits(&edit.old, run).await?;
         self.check_start(&edit.new, run).await
     }
@@ -207,6 +210,7 @@ impl Manager {
         edit.apply(snapshots)?;
         self.deliver(&edit.new, &wanted, Reason::Change).await?;
         let run = self.server.run(&edit.new).await.context("Headscale exited after its restart")?;
+        // This is the new process, whose variables may differ.
         let config = self.server.inspect(edit.new.as_written(), run).await;
         self.observe(&config, run).await;
         config_edit::check_effect(&config, &self.settings)?;
@@ -216,9 +220,10 @@ impl Manager {
     /// Undoes the edit, after `publish` has written a map without failover entries to the link's file.
     pub(crate) async fn release(
         mut self,
-        edit: &Edit,
+        edit: &mut Edit,
         publish: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
+        std::mem::swap(&mut self.server, &mut edit.server);
         let run = self.server.run(&edit.old).await;
         if let Some(run) = run.filter(|_| !edit.is_empty()) {
             let checked = self.check_edit(edit, run).await;
