@@ -3,13 +3,17 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use causeway_client::Trust;
 use causeway_proto::text::with_causes;
-use reqwest::header::HeaderMap;
+use reqwest::header::{HeaderMap, LOCATION};
 use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
 
 use super::failure::Failure;
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// As in Go.
+const FETCH_REQUESTS_MAX: usize = 10;
 
 /// Parses the URL of an API. Plain HTTP is accepted only on this machine.
 pub(crate) fn secure_url(text: &str) -> Option<Url> {
@@ -64,6 +68,30 @@ pub(crate) async fn send(
         }
     }
     Ok((response.status(), std::mem::take(response.headers_mut()), body))
+}
+
+/// Fetches a document as Headscale would: without credentials, and following redirects.
+pub(crate) async fn fetch(mut url: Url, len_max: usize) -> anyhow::Result<Vec<u8>> {
+    for _ in 0..FETCH_REQUESTS_MAX {
+        let request = client(&url, None, FETCH_TIMEOUT)?.get(url.clone());
+        let (status, headers, body) = match send("", request, len_max).await {
+            Ok(response) => response,
+            // The error would quote the whole URL.
+            Err(Failure::Unreachable(_)) => bail!("it is unreachable"),
+            Err(_) => bail!("its response exceeds {len_max} bytes"),
+        };
+        match headers.get(LOCATION) {
+            Some(location) if status.is_redirection() => url = url.join(location.to_str()?)?,
+            _ if status.is_success() => return Ok(body),
+            _ => bail!("it answers with HTTP status {status}"),
+        }
+    }
+    bail!("it redirects too often")
+}
+
+/// The origin and the path. The other parts may hold a secret.
+pub(crate) fn without_secrets(url: &Url) -> String {
+    format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
 /// Whether the host of a URL, or of a `Host` header, is this machine.

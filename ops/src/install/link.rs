@@ -9,6 +9,8 @@ pub(crate) mod files;
 #[cfg(target_os = "linux")]
 mod managed;
 #[cfg(target_os = "linux")]
+mod public_relays;
+#[cfg(target_os = "linux")]
 mod publisher;
 #[cfg(target_os = "linux")]
 pub(crate) mod repair;
@@ -44,9 +46,12 @@ pub(crate) struct LinkArgs {
     /// Undo --manage; later edits to Headscale's configuration stay.
     #[arg(long, group = "management", conflicts_with_all = ["names", "replace", "restart_command", "check_command", "headscale_config"])]
     pub(crate) unmanage: bool,
-    /// Whether Headscale keeps Tailscale's public relays; failover needs `drop` [default: ask on a terminal, or else keep].
+    /// What happens to Tailscale's public relays; failover needs `fallback` or `drop` [default: ask on a terminal, or else keep].
     #[arg(long, value_name = "CHOICE", requires = "management")]
     pub(crate) public_relays: Option<PublicRelays>,
+    /// Whether Headscale is restarted for a relay that goes silent or fails [default: allow].
+    #[arg(long, value_name = "CHOICE", requires = "manage", conflicts_with = "unmanage")]
+    pub(crate) fault_restarts: Option<FaultRestarts>,
     /// A shell command that restarts Headscale and returns [default, or if empty: systemctl restart headscale].
     #[arg(long, value_name = "CMD", requires = "management")]
     pub(crate) restart_command: Option<String>,
@@ -90,8 +95,20 @@ pub(crate) struct LinkArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PublicRelays {
+    /// Clients use the nearest relay, yours or public.
     Keep,
+    /// Clients use only your relays.
     Drop,
+    /// Clients use your relays, and the public ones if none of yours answers.
+    Fallback,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum FaultRestarts {
+    /// Its clients move within seconds, but a restart can disturb subnet routes.
+    Allow,
+    /// Its idle clients wait up to two minutes.
+    Forbid,
 }
 
 fn parse_http_url(text: &str) -> Result<String, &'static str> {

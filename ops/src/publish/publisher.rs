@@ -11,6 +11,7 @@ use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
 use super::failover::faults::{self, Fault};
 use super::failover::{add_substitutes, in_fleets_terms, is_cross_listed, is_retired, members, remove_substitutes, stun};
+use super::public_regions::{PublicRegions, copy_ids, fleet_part, without_copies};
 use super::source::Fetched;
 use super::tailscale::observed::Observed;
 use crate::base::failure::Failure;
@@ -19,6 +20,9 @@ use crate::base::failure::Failure;
 const POLICY_RECHECK: Duration = Duration::from_secs(30);
 
 const FAILOVER_OFF: &str = "its link publishes no failover map: run `causeway link --failover` on the link's machine";
+const NO_FAULT_RESTARTS: &str = "Headscale may not be restarted for faults, so the idle clients of a silent relay wait up to two \
+    minutes, while those of a killed relay still move to a substitute: to change that, run `causeway link --manage \
+    --fault-restarts allow` on the link's machine";
 
 pub(super) struct Publisher<'a> {
     destination: Destination<'a>,
@@ -27,6 +31,9 @@ pub(super) struct Publisher<'a> {
     written: Written,
     /// The latest that this process has published, oldest first.
     changes: Vec<MapChange>,
+    /// Only for a managed Headscale, as is `forbids_fault_restarts`.
+    pub(super) public_regions: Option<PublicRegions<'a>>,
+    pub(super) forbids_fault_restarts: bool,
 }
 
 pub(super) struct Plan {
@@ -46,7 +53,8 @@ impl Plan {
 
 impl<'a> Publisher<'a> {
     pub(super) fn new(destination: Destination<'a>, server: ControlServer<'a>, wants_failover: bool) -> Self {
-        Self { destination, server, wants_failover, written: Written::default(), changes: Vec::new() }
+        let (written, changes) = (Written::default(), Vec::new());
+        Self { destination, server, wants_failover, written, changes, public_regions: None, forbids_fault_restarts: false }
     }
 
     /// Reads what an earlier process has published.
@@ -61,7 +69,7 @@ impl<'a> Publisher<'a> {
     }
 
     pub(super) fn written(&self) -> DerpMap {
-        in_fleets_terms(&self.written.map)
+        fleet_part(in_fleets_terms(&self.written.map))
     }
 
     /// As [`Self::written`], but exactly as clients get it.
@@ -73,7 +81,7 @@ impl<'a> Publisher<'a> {
     pub(super) const fn follows_faults(&self) -> bool {
         match self.server {
             ControlServer::Tailscale => self.wants_failover,
-            ControlServer::Managed { .. } => true,
+            ControlServer::Managed { .. } => !self.forbids_fault_restarts,
             ControlServer::Unmanaged(_) => false,
         }
     }
@@ -124,6 +132,9 @@ impl<'a> Publisher<'a> {
                 plan.held_back.push(format!("the region {} is held back, because {}", region.region_code, other.conflict()));
             }
         }
+        if let Some(public_regions) = &self.public_regions {
+            public_regions.extend(&mut plan.map, &self.written.map, self.server.other_regions());
+        }
         if let ControlServer::Unmanaged(headscale) = &self.server {
             headscale.name_entries(&mut plan.map, &self.written.map);
         } else {
@@ -145,6 +156,9 @@ impl<'a> Publisher<'a> {
             self.changes.push(MapChange { at_us: unix_us(SystemTime::now()), is_restart: false, text });
             self.changes.drain(..self.changes.len().saturating_sub(changes::KEPT));
         }
+        if let Some(public_regions) = self.public_regions.as_mut().filter(|_| !dry_run) {
+            public_regions.record(&self.written.map, &written.map, self.server.other_regions());
+        }
         self.written = written;
         Ok(published)
     }
@@ -154,8 +168,10 @@ impl<'a> Publisher<'a> {
         let observed = self.destination.observed();
         let off = (!self.wants_failover).then_some(FAILOVER_OFF);
         let obstacle = failure.or(self.server.obstacle()).or(self.failover_obstacle()).or(off).or(self.server.uncovered());
+        let obstacle = obstacle.or(self.forbids_fault_restarts.then_some(NO_FAULT_RESTARTS));
         let mut warnings = self.server.warnings().to_vec();
         warnings.extend(observed.and_then(|observed| observed.warning(SystemTime::now())));
+        warnings.extend(self.public_regions.as_ref().and_then(|regions| regions.warning(&self.written.map)));
         problems.extend(self.written.conflicts.iter().cloned());
         problems.extend(self.server.problem().map(str::to_owned));
         let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
@@ -169,15 +185,15 @@ impl<'a> Publisher<'a> {
             problems,
             warnings,
             changes,
-            other_region_ids: other_ids.map(|id| id.0).collect(),
+            other_region_ids: other_ids.chain(&copy_ids(&self.written.map)).map(|id| id.0).collect(),
             ..MapReport::default()
         };
         if !self.written.map.regions.is_empty() {
             let (delivery, served) = self.server.delivery(&self.written.map, observed.and_then(Observed::regions));
-            report.written = self.written().to_json().into();
+            report.written = without_copies(in_fleets_terms(&self.written.map)).to_json().into();
             report.set_delivery(delivery);
             if let Some(served) = served {
-                report.served = in_fleets_terms(&served).to_json().into();
+                report.served = without_copies(in_fleets_terms(&served)).to_json().into();
             }
         }
         report

@@ -15,6 +15,8 @@ use super::feed::Feed;
 use super::headscale::unmanaged::Unmanaged;
 use super::job::Job;
 use super::names::NamePusher;
+use super::public_regions::PublicRegions;
+use super::public_regions::public_map::PublicMap;
 use super::publisher::Publisher;
 use super::roots::Roots;
 use super::source::Sources;
@@ -33,6 +35,10 @@ pub(crate) const FAILOVER_VARIABLE: &str = "CAUSEWAY_LINK_FAILOVER";
 pub(crate) const CONFIG_VARIABLE: &str = "CAUSEWAY_HEADSCALE_CONFIG";
 pub(crate) const METRICS_VARIABLE: &str = "CAUSEWAY_HEADSCALE_METRICS";
 pub(crate) const MANAGER_VARIABLE: &str = "CAUSEWAY_LINK_MANAGER_STATUS";
+pub(crate) const PUBLIC_MAP_VARIABLE: &str = "CAUSEWAY_LINK_PUBLIC_MAP";
+pub(crate) const NO_FAULT_RESTARTS_VARIABLE: &str = "CAUSEWAY_LINK_NO_FAULT_RESTARTS";
+/// This one is not stored.
+pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS";
 
 /// Publish the fleet's DERP map to Headscale or Tailscale.
 ///
@@ -95,6 +101,15 @@ pub(crate) struct SyncArgs {
     /// The status file of the manager that `link --manage` has installed.
     #[arg(long, value_name = "FILE", env = MANAGER_VARIABLE, hide = true)]
     pub(crate) manager_status: Option<PathBuf>,
+    /// With a manager: copy the public relays of this map, as a fallback.
+    #[arg(long, value_name = "URL", env = PUBLIC_MAP_VARIABLE, hide = true)]
+    pub(crate) public_map: Option<reqwest::Url>,
+    /// With a manager: keep these IDs in the map, because Headscale is about to lose their regions.
+    #[arg(long, value_name = "IDS", env = DROPPED_REGIONS_VARIABLE, value_delimiter = ',', hide = true)]
+    pub(crate) dropped_regions: Vec<u64>,
+    /// With a manager: do not change the map for a relay that is silent or fails.
+    #[arg(long, env = NO_FAULT_RESTARTS_VARIABLE, hide = true)]
+    pub(crate) no_fault_restarts: bool,
 }
 
 fn parse_fleet_name(name: &str) -> Result<String, &'static str> {
@@ -120,7 +135,8 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
         None => Roots::of(settings),
     };
     let link = token.as_ref().filter(|_| args.from.is_empty());
-    let mut publisher = publisher(args, link.is_some(), settings)?;
+    let public_map = args.public_map.clone().filter(|_| args.manager_status.is_some()).map(PublicMap::new);
+    let mut publisher = publisher(args, link.is_some(), public_map.as_ref(), settings)?;
     let sources = Sources::new(&args.from, link, &roots, settings).await?;
     let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots) };
     if args.watch {
@@ -132,7 +148,11 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
             () = stop.cancelled() => Ok(()),
             failure = watch::run(feed, publisher, link, args.interval, &pushing, output) => Err(failure),
             Some(never) = OptionFuture::from(push) => match never {},
+            Some(never) = OptionFuture::from(public_map.as_ref().map(PublicMap::keep_refreshing)) => match never {},
         };
+    }
+    if let Some(public_map) = &public_map {
+        public_map.refresh().await;
     }
     publisher.load().await?;
     let fetched = feed.next(&publisher.written(), None).await?;
@@ -152,7 +172,12 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     if plan.held_back.is_empty() { Ok(()) } else { Err(anyhow::anyhow!(plan.held_back.join("; ")).into()) }
 }
 
-fn publisher<'a>(args: &'a SyncArgs, is_link: bool, settings: &Settings) -> Result<Publisher<'a>, Failure> {
+fn publisher<'a>(
+    args: &'a SyncArgs,
+    is_link: bool,
+    public_map: Option<&'a PublicMap>,
+    settings: &Settings,
+) -> Result<Publisher<'a>, Failure> {
     let Some(file) = &args.headscale else {
         let api = Api::from_environment(settings.timeout)?;
         let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch, observed: Observed::default() };
@@ -171,5 +196,10 @@ fn publisher<'a>(args: &'a SyncArgs, is_link: bool, settings: &Settings) -> Resu
             ControlServer::Unmanaged(Box::new(headscale))
         }
     };
-    Ok(Publisher::new(Destination::Headscale(file), server, args.failover))
+    let mut publisher = Publisher::new(Destination::Headscale(file), server, args.failover);
+    if args.manager_status.is_some() {
+        publisher.public_regions = Some(PublicRegions::open(file, public_map, &args.dropped_regions));
+        publisher.forbids_fault_restarts = args.no_fault_restarts;
+    }
+    Ok(publisher)
 }

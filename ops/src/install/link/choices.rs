@@ -93,8 +93,8 @@ impl Link {
     }
 
     /// Publishes once. Returns a failure that the service will retry, such as an entry that is held back, as `Some`.
-    pub(super) async fn publish(&self) -> Result<Option<Failure>, Failure> {
-        match self.publisher.run_once().await {
+    pub(super) async fn publish(&self, publisher: &Publisher) -> Result<Option<Failure>, Failure> {
+        match publisher.run_once().await {
             Err(failure) if failure.code() == 2 || !(self.is_rerun || self.files.map.exists()) => Err(failure),
             outcome => Ok(outcome.err()),
         }

@@ -5,24 +5,28 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, anyhow};
+use causeway_proto::id::RegionId;
 use tokio_util::sync::CancellationToken;
 
 use super::account::Account;
 use super::choices::Link;
 use super::publisher::{exec, outcome};
-use super::{LinkArgs, PublicRelays, summary, units};
+use super::{FaultRestarts, LinkArgs, PublicRelays, public_relays, summary, units};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
-use crate::base::prompt;
 use crate::base::signals::interrupted;
-use crate::publish::headscale::local::{is_public_map, is_same_file};
-use crate::publish::headscale::manager::Manager;
+use crate::publish::headscale::local::{Config, is_same_file};
 use crate::publish::headscale::manager::settings::{self, Settings};
 use crate::publish::headscale::manager::switch::{Edit, remove_files};
-use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE};
+use crate::publish::headscale::manager::{Manager, link_file};
+use crate::publish::public_regions::fleet_part;
+use crate::publish::sync::{
+    CONFIG_VARIABLE, DROPPED_REGIONS_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE,
+    PUBLIC_MAP_VARIABLE,
+};
 
-const DROP_QUESTION: &str = "Remove Tailscale's public relays from Headscale's map? Clients then use only your relays. \
-    Failover between your regions needs this.";
+const UNMANAGE_PAUSE: &str = "warning: a client whose home region leaves the map has no relayed traffic until it has chosen \
+    another, which takes up to 30 s if it is busy";
 
 pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
     let stop = interrupted()?;
@@ -34,14 +38,25 @@ pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
 
 /// Also handles a rerun without `--manage`, which edits nothing.
 pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut settings = choose_settings(&link, args).await?;
+    let headscale = link.running_headscale().await;
+    let mut settings = choose_settings(&link, args, &headscale)?;
+    let choice = public_relays::choose(&link, args, &headscale).await?;
+    settings.drops_public_relays = choice != PublicRelays::Keep;
     if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && link.units.is_none()) {
-        return Err(exec(&mut without_token(token, args, &settings)?));
+        return Err(exec(&mut without_token(token, args, choice)?));
     }
     let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
-    if let Some(edit) = &edit {
+    let mut dropped = Vec::new();
+    if let Some(edit) = &mut edit {
         edit.show();
         edit.warn(&settings);
+        dropped = edit.dropped_regions(&settings).await;
+        public_relays::store(choice, &settings, &mut link);
+    }
+    match args.fault_restarts {
+        Some(FaultRestarts::Allow) => link.publisher.unset(NO_FAULT_RESTARTS_VARIABLE),
+        Some(FaultRestarts::Forbid) => link.publisher.set(NO_FAULT_RESTARTS_VARIABLE, true),
+        None => {}
     }
     link.publisher.set(CONFIG_VARIABLE, settings.config.display());
     if args.dry_run {
@@ -60,7 +75,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let mut retried = None;
     let change = async {
         let mut manager = Manager::open(settings.clone())?;
-        let publish = async { link.publish().await.map(|failure| retried = failure) };
+        let publish = async { publish(&link, &dropped).await.map(|failure| retried = failure) };
         match &mut edit {
             Some(edit) => manager.take_over(edit, &link.files.manager_settings, publish).await?,
             None => publish.await?,
@@ -95,8 +110,19 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     retried.map_or(Ok(()), Err)
 }
 
-async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failure> {
-    let headscale = link.running_headscale().await;
+/// As [`Link::publish`], with the `dropped` IDs in the map. They cannot be left to a retry, which would come after the restart.
+async fn publish(link: &Link, dropped: &[RegionId]) -> Result<Option<Failure>, Failure> {
+    if dropped.is_empty() {
+        return link.publish(&link.publisher).await;
+    }
+    let mut publisher = link.publisher.clone();
+    publisher.set(DROPPED_REGIONS_VARIABLE, dropped.iter().map(RegionId::to_string).collect::<Vec<_>>().join(","));
+    let Some(failure) = link.publish(&publisher).await? else { return Ok(None) };
+    let is_written = link_file::read(&link.files.map).is_ok_and(|map| dropped.iter().any(|id| map.regions.contains_key(id)));
+    if is_written { Ok(Some(failure)) } else { Err(failure) }
+}
+
+fn choose_settings(link: &Link, args: &LinkArgs, headscale: &Config) -> Result<Settings, Failure> {
     let config = std::path::absolute(&headscale.file).context("--headscale-config")?;
     let mut settings = link.managed.clone().unwrap_or_else(|| Settings {
         version: settings::VERSION,
@@ -127,23 +153,17 @@ async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failu
     if args.dir.is_some() && settings.restart_command.is_none() {
         return Err(Failure::Usage("with --dir, --manage needs --restart-command".to_owned()));
     }
-    let has_public_relays = headscale.list("derp.urls").iter().any(|url| is_public_map(url));
-    if let Some(choice) = args.public_relays {
-        settings.drops_public_relays = choice == PublicRelays::Drop;
-    } else if link.managed.is_none() && has_public_relays && prompt::is_interactive() {
-        settings.drops_public_relays = prompt::confirm(DROP_QUESTION).await?;
-    }
     Ok(settings)
 }
 
 /// This command with the token on standard input. In the foreground it keeps running, and every user can see its arguments.
-fn without_token(token: &str, args: &LinkArgs, settings: &Settings) -> anyhow::Result<Command> {
+fn without_token(token: &str, args: &LinkArgs, choice: PublicRelays) -> anyhow::Result<Command> {
     let (reader, mut writer) = std::io::pipe()?;
     writer.write_all(token.trim().as_bytes())?;
     let mut command = Command::new(std::env::current_exe().context("failed to find this executable")?);
     command.args(std::env::args_os().skip(1).map(|word| if word == token { "-".into() } else { word })).stdin(reader);
-    if args.manage && args.public_relays.is_none() && settings.drops_public_relays {
-        command.arg("--public-relays=drop");
+    if args.manage && args.public_relays.is_none() {
+        command.arg(public_relays::option(choice));
     }
     Ok(command)
 }
@@ -172,17 +192,30 @@ async fn run_in_foreground(link: &Link, manager: Manager, stop: &CancellationTok
 
 pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let settings = link.managed.take().ok_or_else(|| Failure::Usage("this link does not manage Headscale".to_owned()))?;
+    let restores_public_relays = match args.public_relays {
+        None | Some(PublicRelays::Keep) => true,
+        Some(PublicRelays::Drop) => false,
+        Some(PublicRelays::Fallback) => {
+            return Err(Failure::Usage("--public-relays fallback needs --manage: with --unmanage, pass keep or drop".to_owned()));
+        }
+    };
     // Headscale may have been removed.
-    let restores_public_relays = args.public_relays != Some(PublicRelays::Drop);
     let mut edit = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
+        let has_public_ids = link_file::read(&link.files.map).is_ok_and(|map| fleet_part(map.clone()) != map);
+        let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
+        if !edit.lists(&link.files.map) || has_public_ids && !regains_public_map {
+            note(UNMANAGE_PAUSE);
+        }
     }
     if args.dry_run {
         return Ok(());
     }
 
     use_account(&mut link, args).await?;
+    link.publisher.unset(PUBLIC_MAP_VARIABLE);
+    link.publisher.unset(NO_FAULT_RESTARTS_VARIABLE);
     // This one is still managed, or it would take the manager's copy for another map.
     let mut plain = link.publisher.clone();
     plain.set(FAILOVER_VARIABLE, false);

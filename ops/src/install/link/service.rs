@@ -23,7 +23,7 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     }
 
     link.dirs.create(false)?;
-    let retried = link.publish().await?;
+    let retried = link.publish(&link.publisher).await?;
     link.choose_names(args).await?;
     link.publisher.write(&link.files.variables)?;
     if let Some(units) = &link.units {

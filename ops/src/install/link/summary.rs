@@ -6,12 +6,18 @@ use super::choices::Link;
 use crate::base::output::{Output, one_line};
 use crate::observe::health::links::ORDER_UNKNOWN;
 use crate::publish::headscale::local::is_public_map;
+use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager_status::ManagerStatus;
-use crate::publish::sync::FAILOVER_VARIABLE;
+use crate::publish::public_regions::{copy_ids, fleet_part};
+use crate::publish::sync::{FAILOVER_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
     Tailscale does not support custom relays for features across tailnets, such as shared machines.";
 const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
+const RESTART_COST: &str = "A restart can withdraw subnet routes for a moment, and reset connections through redundant subnet \
+    routers. `--fault-restarts forbid` makes restarts rarer.";
+const NO_FAULT_RESTARTS: &str = "It is not restarted for a silent relay, whose idle clients then wait up to two minutes, unless \
+    the fault lasts until the fleet drops that relay. `causeway status` therefore shows `FAILOVER no`.";
 const NO_TLS: &str = "Without an https `server_url`, clients can take 10 s longer to get a new map, also in a failover.";
 const UNMANAGED: &str =
     "Failover between regions needs `causeway link --manage`, which also edits and restarts Headscale for you.";
@@ -27,7 +33,11 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
         lines.push(TAILSCALE.to_owned());
         None
     } else if let Some(status) = manager {
+        let forbids_fault_restarts = link.publisher.get(NO_FAULT_RESTARTS_VARIABLE).is_some();
+        lines.push("Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.".to_owned());
+        lines.push(if forbids_fault_restarts { NO_FAULT_RESTARTS } else { RESTART_COST }.to_owned());
         lines.push(served(status));
+        lines.extend(link.publisher.get(PUBLIC_MAP_VARIABLE).map(|_| fallback(link)));
         if headscale.text("server_url").is_some_and(|url| url.starts_with("http://")) {
             lines.push(NO_TLS.to_owned());
         }
@@ -80,8 +90,15 @@ pub(super) fn keeper(link: &Link, has_failed: bool) -> String {
 }
 
 fn served(status: &ManagerStatus) -> String {
-    let restarts = "Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.";
-    let Some(map) = &status.served else { return format!("{restarts}\nWhich map it serves is unknown.") };
+    let Some(map) = status.served.clone().map(fleet_part) else { return "Which map it serves is unknown.".to_owned() };
     let regions: Vec<_> = map.regions.iter().map(|(id, region)| format!("{id} ({})", region.region_code)).collect();
-    format!("{restarts}\nHeadscale serves these regions of the fleet: {}.", regions.join(", "))
+    format!("Headscale serves these regions of the fleet: {}.", regions.join(", "))
+}
+
+fn fallback(link: &Link) -> String {
+    if link_file::read(&link.files.map).is_ok_and(|map| !copy_ids(&map).is_empty()) {
+        "Clients fall back on Tailscale's public relays if none of yours answers.".to_owned()
+    } else {
+        "Warning: there is no fallback until the link can fetch Tailscale's map; `causeway status` shows why.".to_owned()
+    }
 }

@@ -1,6 +1,7 @@
 //! `link --manage` and the manager, with a real Headscale that starts from its example configuration.
 
 mod effective;
+mod public_relays;
 mod restarts;
 
 use axum::http::StatusCode;

@@ -93,7 +93,7 @@ impl Order {
             let remedy = if config.as_written().flag(AUTO_UPDATE) == Some(false) && config.is_from_file(AUTO_UPDATE) {
                 format!("remove {} from its variables, or restart it after an edit of {file}", variable_name(AUTO_UPDATE))
             } else if config.list("derp.urls").iter().any(|url| is_public_map(url)) {
-                "to give up Tailscale's public relays, run `causeway link --manage --public-relays drop`".to_owned()
+                "run `causeway link --manage --public-relays fallback`, or `drop` to give up Tailscale's public relays".to_owned()
             } else {
                 format!("set `{AUTO_UPDATE}` to false in {}, and restart it", config.origin(AUTO_UPDATE))
             };

@@ -4,14 +4,12 @@
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_secret_file::input;
 use reqwest::Url;
-use reqwest::header::LOCATION;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::CertifiedKey;
 use serde_json::{Map, Value};
@@ -23,9 +21,6 @@ use crate::base::{text, web};
 use crate::publish::headscale::local::{Config, is_public_map, read_map};
 use crate::publish::other_regions::OtherRegion;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// As in Go.
-const REQUESTS_MAX: usize = 10;
 const TLS_FILES: [&str; 2] = ["tls_cert_path", "tls_key_path"];
 const RECORDS_FILE: &str = "dns.extra_records_path";
 const NOISE_KEY_FILE: &str = "noise.private_key_path";
@@ -104,7 +99,7 @@ pub(super) async fn check_issuer(config: &Config, is_tested: bool) -> anyhow::Re
         return Ok(());
     }
     let url = web::below(&issuer.parse().context("`oidc.issuer`")?, [".well-known", "openid-configuration"]);
-    fetch(url).await.map(drop).context("wait for `oidc.issuer`")
+    web::fetch(url, DERP_MAP_LEN_MAX).await.map(drop).context("wait for `oidc.issuer`")
 }
 
 fn check_certificate(chain: &Path, key: &Path) -> anyhow::Result<()> {
@@ -151,9 +146,8 @@ pub(super) async fn remote_regions(config: &Config) -> anyhow::Result<Vec<OtherR
     let mut regions = Vec::new();
     for url in config.list("derp.urls") {
         let url: Url = url.parse().context("`derp.urls`")?;
-        // The fleet sees this, and the other parts may hold a secret.
-        let source = format!("{}{}", url.origin().ascii_serialization(), url.path());
-        let map = fetch(url).await.and_then(|body| Ok(DerpMap::from_json(&body)?));
+        let source = web::without_secrets(&url);
+        let map = web::fetch(url, DERP_MAP_LEN_MAX).await.and_then(|body| Ok(DerpMap::from_json(&body)?));
         let mut map = map.with_context(|| format!("wait for {source}, or remove it from `derp.urls`"))?;
         if is_public_map(&source) {
             // These are never the fleet's own, even if it lists the same servers.
@@ -164,20 +158,6 @@ pub(super) async fn remote_regions(config: &Config) -> anyhow::Result<Vec<OtherR
         regions.extend(OtherRegion::all_of(&source, map));
     }
     Ok(regions)
-}
-
-async fn fetch(mut url: Url) -> anyhow::Result<Vec<u8>> {
-    for _ in 0..REQUESTS_MAX {
-        let request = web::client(&url, None, TIMEOUT)?.get(url.clone());
-        // The error would quote the whole URL.
-        let (status, headers, body) = web::send("", request, DERP_MAP_LEN_MAX).await.map_err(|_| anyhow!("it is unreachable"))?;
-        match headers.get(LOCATION) {
-            Some(location) if status.is_redirection() => url = url.join(location.to_str()?)?,
-            _ if status.is_success() => return Ok(body),
-            _ => bail!("it answers with HTTP status {status}"),
-        }
-    }
-    bail!("it redirects too often")
 }
 
 #[cfg(test)]

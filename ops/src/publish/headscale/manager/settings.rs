@@ -77,6 +77,11 @@ impl Settings {
         self.file_of(config, "policy.path").filter(|_| config.text("policy.mode").is_none_or(|mode| mode == "file"))
     }
 
+    /// The URL of Tailscale's map, if the edit has removed it from `derp.urls`.
+    pub(crate) fn removed_public_map(&self) -> Option<&str> {
+        self.undo.urls.first().map(String::as_str)
+    }
+
     pub(crate) fn backup(&self) -> PathBuf {
         self.config.with_added_extension("before-causeway")
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, anyhow, ensure};
+use causeway_proto::id::RegionId;
 use causeway_secret_file::{atomic_file, input};
 use similar::TextDiff;
 
@@ -17,8 +18,9 @@ use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
 use crate::publish::failover;
-use crate::publish::headscale::local::{CONFIG_DIR, Config};
+use crate::publish::headscale::local::{CONFIG_DIR, Config, is_public_map};
 use crate::publish::headscale::manager_status::ManagerStatus;
+use crate::publish::public_regions::{fleet_part, is_public_id, times_file};
 
 /// A change of Headscale's configuration.
 pub(crate) struct Edit {
@@ -85,6 +87,29 @@ impl Edit {
 
     fn is_empty(&self) -> bool {
         self.old_text == self.new_text
+    }
+
+    /// The IDs that clients may have as their home, and that Headscale loses together with Tailscale's URL.
+    pub(crate) async fn dropped_regions(&mut self, settings: &Settings) -> Vec<RegionId> {
+        let has_public_map = |config: &Config| config.list("derp.urls").iter().any(|url| is_public_map(url));
+        if !has_public_map(&self.old) || has_public_map(&self.new) {
+            return Vec::new();
+        }
+        let mut ids: Vec<RegionId> = match self.server.served(&self.old).await {
+            Ok(served) => served.regions.into_keys().collect(),
+            Err(_) => {
+                let remote = prerequisites::remote_regions(&self.old).await.unwrap_or_default();
+                remote.iter().map(|other| other.region.region_id).collect()
+            }
+        };
+        let (kept, _) = self.new.other_regions(&settings.copy());
+        ids.retain(|id| is_public_id(*id) && kept.iter().all(|other| other.region.region_id != *id));
+        ids
+    }
+
+    /// Whether Headscale reads `file` after the edit.
+    pub(crate) fn lists(&self, file: &Path) -> bool {
+        self.new.reads(file) == Some(true)
     }
 
     /// Prints only the changed lines, because others may hold secrets.
@@ -167,7 +192,8 @@ impl Manager {
         self.status.problem = None;
 
         let Settings { link_file, status_file, state_file, .. } = &self.settings;
-        let files = [settings_file, link_file, status_file, state_file, &self.settings.copy(), &self.settings.backup()];
+        let (copy, backup, times) = (self.settings.copy(), self.settings.backup(), times_file(link_file));
+        let files = [settings_file, link_file, status_file, state_file, &copy, &backup, &times];
         let mut snapshots = files.into_iter().map(Snapshot::take).collect::<anyhow::Result<_>>()?;
         let attempt = async {
             self.write_status()?;
@@ -230,9 +256,8 @@ impl Manager {
             checked.context("nothing was changed (with `--public-relays drop`, Tailscale's URL is not restored)")?;
         }
         let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];
-        if publish.await.is_err() {
-            self.remove_failover_entries()?;
-        }
+        let is_published = publish.await.is_ok();
+        self.reduce_link_file(is_published)?;
         edit.apply(&mut snapshots)?;
         let Some(run) = run.filter(|_| !edit.is_empty()) else {
             note("Headscale was not restarted, because it is stopped or has these settings already");
@@ -245,10 +270,14 @@ impl Manager {
         }
     }
 
-    /// For when the fleet does not answer. Headscale would shuffle these entries to the front.
-    fn remove_failover_entries(&self) -> anyhow::Result<()> {
-        let map = link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
-        write_map(&self.settings.link_file, &failover::remove_substitutes(&failover::recover(&map)))
+    /// Leaves only what an unmanaged Headscale may read. Our copies and aliases would replace the public regions, and it would
+    /// shuffle failover entries to the front. The link has removed those, unless the fleet did not answer.
+    fn reduce_link_file(&self, is_published: bool) -> anyhow::Result<()> {
+        let mut map = fleet_part(link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone()));
+        if !is_published {
+            map = failover::remove_substitutes(&failover::recover(&map));
+        }
+        write_map(&self.settings.link_file, &map)
     }
 
     async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {
@@ -268,5 +297,6 @@ impl Manager {
 /// Removes the manager's files, once Headscale no longer reads the copy.
 pub(crate) fn remove_files(settings: &Settings, settings_file: &Path) -> anyhow::Result<()> {
     let files = [&settings.copy(), &settings.backup(), &settings.status_file, &settings.state_file, settings_file];
-    files.into_iter().try_for_each(remove_file)
+    files.into_iter().try_for_each(remove_file)?;
+    remove_file(&times_file(&settings.link_file))
 }

@@ -1,0 +1,64 @@
+//! `link --manage --public-relays`: asks for the choice, and stores it.
+
+use clap::ValueEnum;
+
+use super::choices::Link;
+use super::{LinkArgs, PublicRelays};
+use crate::base::prompt;
+use crate::publish::headscale::local::{Config, is_public_map};
+use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::sync::PUBLIC_MAP_VARIABLE;
+
+const DEFAULT_PUBLIC_MAP: &str = "https://controlplane.tailscale.com/derpmap/default";
+
+const QUESTION: &str = "\
+Headscale will be restarted now, and whenever the map changes. A restart can withdraw subnet routes for a moment, and reset
+connections through redundant subnet routers.
+
+What should happen to Tailscale's public relays?
+  fallback  Clients use your relays, and the public ones if none of yours answers.
+  drop      Clients use only your relays.
+  keep      Clients use whichever relay is nearest. There is no failover between your regions.
+[fallback/drop/KEEP]";
+
+pub(super) async fn choose(link: &Link, args: &LinkArgs, headscale: &Config) -> anyhow::Result<PublicRelays> {
+    if let Some(choice) = args.public_relays {
+        return Ok(choice);
+    }
+    if let Some(settings) = &link.managed {
+        return Ok(match (settings.drops_public_relays, link.publisher.get(PUBLIC_MAP_VARIABLE)) {
+            (false, _) => PublicRelays::Keep,
+            (true, None) => PublicRelays::Drop,
+            (true, Some(_)) => PublicRelays::Fallback,
+        });
+    }
+    if !prompt::is_interactive() || !headscale.list("derp.urls").iter().any(|url| is_public_map(url)) {
+        return Ok(PublicRelays::Keep);
+    }
+    let mut answer = prompt::ask(QUESTION).await?;
+    while !answer.is_empty() {
+        match PublicRelays::from_str(&answer, true) {
+            Ok(choice) => return Ok(choice),
+            Err(_) => answer = prompt::ask("Type fallback, drop or keep.").await?,
+        }
+    }
+    Ok(PublicRelays::Keep)
+}
+
+/// Call it once `settings` has the URLs that the edit removes.
+pub(super) fn store(choice: PublicRelays, settings: &Settings, link: &mut Link) {
+    if choice == PublicRelays::Fallback {
+        link.publisher.set(PUBLIC_MAP_VARIABLE, settings.removed_public_map().unwrap_or(DEFAULT_PUBLIC_MAP));
+    } else {
+        link.publisher.unset(PUBLIC_MAP_VARIABLE);
+    }
+}
+
+/// The option that repeats the choice.
+pub(super) const fn option(choice: PublicRelays) -> &'static str {
+    match choice {
+        PublicRelays::Keep => "--public-relays=keep",
+        PublicRelays::Drop => "--public-relays=drop",
+        PublicRelays::Fallback => "--public-relays=fallback",
+    }
+}

@@ -1,0 +1,138 @@
+//! Fetches Tailscale's map, which is not trusted.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::ensure;
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use causeway_proto::text::{abridged, one_line};
+use reqwest::Url;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::kinds;
+use crate::base::web;
+
+/// Headscale's default for its own refreshes.
+const REFRESH_PERIOD: Duration = Duration::from_secs(3 * 3600);
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+/// Tailscale has about 30.
+pub(super) const REGIONS_MAX: usize = 64;
+
+pub(crate) struct PublicMap {
+    url: Url,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    latest: Option<Arc<Latest>>,
+    /// Of the latest attempt.
+    failure: Option<String>,
+}
+
+pub(super) struct Latest {
+    /// Its regions are copies.
+    pub(super) map: DerpMap,
+    pub(super) fetched_at: SystemTime,
+}
+
+impl PublicMap {
+    pub(crate) fn new(url: Url) -> Self {
+        Self { url, state: watch::Sender::default() }
+    }
+
+    pub(super) fn latest(&self) -> Option<Arc<Latest>> {
+        self.state.borrow().latest.clone()
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.state.borrow().failure.clone()
+    }
+
+    /// After a failure, the previous map stays.
+    pub(crate) async fn refresh(&self) {
+        let fetched = web::fetch(self.url.clone(), DERP_MAP_LEN_MAX).await.and_then(|json| parse(&json));
+        self.state.send_modify(|state| match fetched {
+            Ok(map) => *state = State { latest: Some(Arc::new(Latest { map, fetched_at: SystemTime::now() })), failure: None },
+            Err(error) => {
+                let why = abridged(&one_line(&format!("{error:#}")));
+                state.failure = Some(format!("the link failed to fetch {} ({why})", web::without_secrets(&self.url)));
+            }
+        });
+    }
+
+    pub(crate) async fn keep_refreshing(&self) -> Infallible {
+        loop {
+            self.refresh().await;
+            sleep(if self.failure().is_some() { RETRY_PERIOD } else { REFRESH_PERIOD }).await;
+        }
+    }
+}
+
+fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+    let public = DerpMap::from_json(json)?;
+    let copies = public.regions.iter().filter_map(|(id, region)| Some((*id, kinds::copy(*id, region)?)));
+    let map = DerpMap { regions: copies.take(REGIONS_MAX).collect(), ..DerpMap::default() };
+    ensure!(!map.regions.is_empty(), "it lists no valid public relay");
+    Ok(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::base::map_file::MapFile;
+    use crate::publish::headscale::for_headscale;
+    use crate::publish::verify::nodes;
+
+    fn parsed(regions: impl IntoIterator<Item = (u64, Value)>) -> anyhow::Result<DerpMap> {
+        let regions: serde_json::Map<_, _> = regions.into_iter().map(|(id, region)| (id.to_string(), region)).collect();
+        parse(json!({ "Regions": regions }).to_string().as_bytes())
+    }
+
+    #[test]
+    fn only_valid_public_relays_are_copied() {
+        let region = |nodes: Value| json!({ "RegionCode": "nyc\u{1b}", "Nodes": nodes });
+        let good = json!({ "Name": "fra-1", "HostName": "a.example", "IPv4": "192.0.2.1", "InsecureForTests": true });
+        let stun = json!({ "Name": "s", "HostName": "s.example", "STUNOnly": true });
+        let map = parsed([
+            (1, region(json!([stun, good]))),
+            (2, region(json!([stun]))),
+            (3, region(json!([{ "Name": "3a", "HostName": "not a name" }]))),
+            (901, region(json!([good]))),
+        ]);
+        let entry = json!({ "Name": "1-1@public", "RegionID": 1, "HostName": "a.example", "IPv4": "192.0.2.1", "STUNPort": -1 });
+        let expected = json!({ "1": { "RegionID": 1, "RegionCode": "nyc", "RegionName": "", "Nodes": [entry] } });
+        assert_eq!(json!(map.expect("a map").regions), expected);
+
+        assert!(parsed([]).is_err() && parse(b"<html>").is_err());
+        assert_eq!(parsed((1..500).map(|id| (id, region(json!([good]))))).expect("a map").regions.len(), REGIONS_MAX);
+    }
+
+    fn region() -> impl Strategy<Value = Value> {
+        let node = (".{0,9}", "[a-z.]{1,9}", "|none|192.0.2.7|.{1,9}", -1..70_000, any::<bool>()).prop_map(
+            |(name, host, ip, port, flag)| json!({ "Name": name, "HostName": host, "IPv4": ip, "DERPPort": port, "InsecureForTests": flag }),
+        );
+        (".{0,99}", prop::collection::vec(node, 0..7))
+            .prop_map(|(text, nodes)| json!({ "RegionCode": text, "RegionName": text, "Nodes": nodes }))
+    }
+
+    proptest! {
+        /// The manager would reject an invalid file, and with it the fleet's own regions.
+        #[test]
+        fn a_copy_is_valid_and_is_read_back_unchanged(regions in prop::collection::vec((0..1000_u64, region()), 1..5)) {
+            let Ok(map) = parsed(regions) else { return Ok(()) };
+            prop_assert_eq!(map.validate(), Ok(()));
+            prop_assert!(nodes(&map).all(|node| node.stun_port == -1 && !node.insecure_for_tests));
+            prop_assert!(map.regions.values().all(|region| kinds::is_copy(region) && region.nodes.len() <= kinds::ENTRIES_MAX));
+            let file = for_headscale(&json!(map));
+            let read = MapFile { source: "map.yaml", bytes: file.as_bytes() }.map().expect("a map");
+            prop_assert_eq!(read.regions, map.regions);
+        }
+    }
+}
