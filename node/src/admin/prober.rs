@@ -4,6 +4,7 @@ mod addresses;
 mod baseline;
 pub(crate) mod config;
 mod metrics;
+mod own_ports;
 mod record;
 mod schedule;
 mod steps;
@@ -24,7 +25,7 @@ use causeway_rpc::wire::monitor;
 use causeway_rpc::wire::peer::FailedCheck;
 use causeway_rpc::wire::v1::{NodeSummary, Proof, Verdict};
 use futures::FutureExt;
-use futures::future::join;
+use futures::future::join3;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -113,7 +114,8 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     let (baseline, changes) = watch::channel(Baseline::load(&file));
     let steps = Steps { client, keys, router: Arc::clone(&node.router) };
     let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest: Mutex::default(), metrics });
-    let run = join(Schedule::new(Arc::clone(&prober), settings.interval).run(), baseline::keep_stored(file, changes));
+    let schedule = Schedule::new(Arc::clone(&prober), settings.interval);
+    let run = join3(schedule.run(), own_ports::keep_dialling(Arc::clone(&prober)), baseline::keep_stored(file, changes));
     node.tasks.spawn_on(&node.control, node.tasks.cancel.clone().run_until_cancelled_owned(run).map(drop));
     Probes(Some(prober))
 }

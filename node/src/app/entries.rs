@@ -4,6 +4,7 @@ mod expiry;
 pub(super) mod file;
 mod kept;
 mod moved;
+mod own_port;
 mod ports;
 mod previous;
 mod served;
@@ -19,6 +20,7 @@ use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::Node;
 use causeway_rpc::wire::v1;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +32,7 @@ use super::{doors, reach};
 use crate::admin::links::Links;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::Health;
+use crate::ingress::derp::probed_ports::ProbedPorts;
 use crate::ingress::stun;
 use crate::server::certificates::selection::Offer;
 use crate::server::certificates::{Fault, ServerCertificate};
@@ -37,6 +40,7 @@ use crate::server::protocol::context::NodeContext;
 use expiry::Demand;
 use file::{Content, File, PREVIOUS_MAX};
 use kept::Kept;
+use own_port::{Observation, OwnPort, Verifier};
 use ports::Ports;
 use previous::Previous;
 use served::{Served, Stage};
@@ -62,6 +66,7 @@ pub(super) struct Entries {
     ports: Ports,
     /// The previous ports that need no link's report.
     confirmed: Kept,
+    verifier: Verifier,
     certificate: Arc<ServerCertificate>,
     findings: watch::Sender<Vec<Finding>>,
 }
@@ -86,7 +91,10 @@ impl Entries {
         let (file, stored) = File::open(&config.node.data_dir);
         let is_pending = is_pending(&current, certificate, &file);
         let confirmed = confirmed_ports(&stored, &current, &file);
-        let mut previous: Vec<Served> = stored.current.into_iter().chain(stored.previous).collect();
+        if let Some(last_run) = &stored.current {
+            current.keep_verification(last_run);
+        }
+        let mut previous: Vec<Served> = stored.current.into_iter().flat_map(Served::split).chain(stored.previous).collect();
         for served in &mut previous {
             served.certificate.preserve();
             current.own_addresses.extend(&served.own_addresses & &current.addresses());
@@ -118,6 +126,7 @@ impl Entries {
             is_provisional: false,
             ports,
             confirmed,
+            verifier: Verifier::default(),
             certificate: Arc::clone(certificate),
             findings: watch::Sender::default(),
         };
@@ -135,11 +144,19 @@ impl Entries {
         health.add_findings(move || findings.borrow().clone());
     }
 
+    /// Must precede the first health report: a link removes the own port of a node that reports none.
+    pub(super) fn announce_own_port(&self, status: &Status) {
+        // Until the proxy has passed, the record has a previous entry.
+        let own = self.current.own_port.as_ref().filter(|_| self.interim.is_none());
+        status.update_relay_facts(|facts| facts.second_entry = own.map(|own| own.as_second_entry(&self.current.entry)));
+    }
+
     /// The DERP listener must be open, and no ACME order placed yet.
     pub(super) fn start(mut self, control: &Handles, links: Links, keys_restored: CancellationToken, node: &NodeContext) {
         self.save();
         self.ports.serve(node);
-        let run = self.run(control.admin.clone(), control.status.clone(), control.nodes.clone(), links, keys_restored);
+        let probed = node.handles.get().unwrap_or_default();
+        let run = self.run(control.admin.clone(), control.status.clone(), control.nodes.clone(), links, keys_restored, probed);
         node.tasks.spawn_on(&node.control, node.tasks.cancel.clone().run_until_cancelled_owned(run).map(drop));
     }
 
@@ -150,6 +167,7 @@ impl Entries {
         mut nodes: watch::Receiver<Arc<NodeSet>>,
         links: Links,
         keys_restored: CancellationToken,
+        probed: ProbedPorts,
     ) {
         let started = Instant::now();
         loop {
@@ -163,6 +181,9 @@ impl Entries {
                 // The pin follows the certificate's file.
                 self.current.entry.cert_name.clone_from(&relay.cert_name);
             }
+            if let (Some(own), Some(pin)) = (&mut self.current.own_port, self.certificate.pin()) {
+                own.pin = pin;
+            }
             self.is_pending = self.is_pending && is_pending(&self.current, &self.certificate, &self.file);
             if started.elapsed() >= NEW_FOR {
                 self.current.stage = Stage::Established;
@@ -175,17 +196,38 @@ impl Entries {
             self.ports.retain(&self.previous.iter().map(|previous| &previous.served).collect::<Vec<_>>(), &self.current);
             self.save();
 
+            self.announce_own_port(&status);
             let has_mesh_address = record.mesh_addr.parse().is_ok_and(|mesh: SocketAddr| is_own_address(mesh.ip()));
             status.set_addresses(&self.working_entries(), has_mesh_address);
             let moved = moved::finding(&self.current).await;
-            self.findings.send_replace(moved.into_iter().chain(self.entry_findings(&links)).collect());
+            let unreached = self.current.own_port.as_ref().and_then(|own| self.verifier.finding(own));
+            self.findings.send_replace(moved.into_iter().chain(unreached).chain(self.entry_findings(&links)).collect());
             let is_idle = self.previous.is_empty() && !self.is_pending;
+            let login = OptionFuture::from(self.current.own_port.as_ref().map(|own| probed.next_login(own.port)));
+            let waiting_since = Instant::now();
+            let mut has_login = false;
             tokio::select! {
+                Some(()) = login => has_login = true,
                 () = status.tick(if is_idle { IDLE_TICK } else { TICK }) => {}
                 Ok(()) = nodes.changed(), if is_idle => {}
                 () = keys_restored.cancelled(), if !self.is_provisional => self.is_provisional = true,
             }
+            // A longer step means that the process was suspended.
+            self.verify_own_port(has_login, waiting_since.elapsed().min(IDLE_TICK), &status);
         }
+    }
+
+    fn verify_own_port(&mut self, has_login: bool, step: Duration, status: &Status) {
+        let Some(own) = &mut self.current.own_port else { return };
+        let observation = if self.interim.is_some() {
+            // The node probes its published entry itself, and that may have the same port.
+            Observation::Untested
+        } else if has_login {
+            Observation::Login
+        } else {
+            Observation::without_login(status)
+        };
+        self.verifier.observe(own, observation, step);
     }
 
     fn expire(&mut self, links: &Links) {
@@ -245,10 +287,11 @@ impl Entries {
         self.file.save(current, previous, self.confirmed.clone());
     }
 
-    /// The previous entries on which the map guard may rely.
+    /// The entries beside the record's on which the map guard may rely.
     fn working_entries(&self) -> Vec<Node> {
         let works = |previous: &&Previous| previous.obstacle.is_none() && !previous.depends_on_forwarding(&self.current);
-        self.previous.iter().filter(works).map(|previous| previous.served.entry.clone()).collect()
+        let previous = self.previous.iter().filter(works).map(|previous| previous.served.entry.clone());
+        previous.chain(self.current.own_port_entry()).collect()
     }
 
     fn entry_findings(&self, links: &Links) -> Vec<Finding> {
@@ -280,8 +323,8 @@ fn confirmed_ports(stored: &Content, current: &Served, file: &File) -> Kept {
     // Release 0.4.0 does not record who changed a port, and clients may depend on those that it already keeps.
     let unrecorded = || Kept::of(&stored.previous, current).difference(&Kept::of(&stored.current, current));
     let earlier = stored.confirmed.clone().unwrap_or_else(unrecorded);
-    let last_run = stored.current.as_ref().or(stored.previous.first());
-    earlier.union(&Kept::of(last_run.filter(|_| file.is_port_change_confirmed()), current))
+    let last_run = stored.current.as_ref().or(stored.previous.first()).filter(|_| file.is_port_change_confirmed());
+    earlier.union(&Kept::of(&last_run.cloned().map(Served::split).unwrap_or_default(), current))
 }
 
 fn is_pending(current: &Served, certificate: &ServerCertificate, file: &File) -> bool {
@@ -300,5 +343,10 @@ fn configured(config: &Config, bound: &Bound, certificate: &ServerCertificate, e
         own_addresses: BTreeSet::new(),
         idle_hours: 0,
         stage: Stage::New,
+        own_port: certificate.pin().filter(|_| config.own_port).map(|pin| OwnPort {
+            port: bound.derp.port(),
+            pin,
+            is_verified: false,
+        }),
     }
 }

@@ -96,6 +96,7 @@ sections! {
     admission: admission::config::AdmissionSection,
     http: http::config::HttpSection,
     proxy_protocol: ingress::derp::balancers::ProxyProtocolSection,
+    own_port: ingress::derp::config::OwnPortSection,
     bootstrap_dns: http::bootstrap_dns::config::BootstrapDnsSection,
     tls: certificates::config::TlsSection,
     stun: ingress::stun::config::StunSection,
@@ -259,6 +260,7 @@ impl Config {
         let mut check = file.check(files);
         let config = file.settings(&mut check);
         check_challenge(&config, &mut check);
+        check_own_port(&config, &mut check);
         check_ports(&config.listeners, &mut check);
         if check.problems.is_empty() { Ok(config) } else { Err(ConfigError::new(path, check.problems)) }
     }
@@ -270,6 +272,25 @@ fn check_challenge(config: &Config, check: &mut Check) {
     if asks_on_port80 && config.derp.plain_http_listen.is_none() {
         check.wrong("tls.acme.challenge", "`http-01` requires derp.plain_http_listen: the ACME server validates on port 80");
     }
+}
+
+/// Clients must reach `derp.listen` directly and with a pin, and the proxy at another port.
+fn check_own_port(config: &Config, check: &mut Check) {
+    if !config.own_port {
+        return;
+    }
+    let Config { advertise, derp, .. } = config;
+    let has_proxy = derp.plain_http_listen.is_some() && advertise.derp_port.is_some();
+    let requirement = if !has_proxy {
+        "a reverse proxy: set derp.plain_http_listen, and the proxy's port in advertise.derp_port"
+    } else if derp.listen.port() == 0 || advertise.derp_port == Some(derp.listen.port()) {
+        "a fixed port in derp.listen, other than the proxy's in advertise.derp_port"
+    } else if !matches!(config.tls, Tls::SelfSigned { .. }) {
+        "tls.self_signed = true, because the DERP map pins that certificate"
+    } else {
+        return;
+    };
+    check.wrong("own_port.enabled", format!("requires {requirement}"));
 }
 
 /// Each listener needs a port of its own.

@@ -225,6 +225,9 @@ impl Startup<'_> {
         let mut record = record::node_record(self.config, bound, &reach, &identity.server_key.public(), pin);
         let entries = Entries::load(self.config, bound, &identity.certificate, &mut record, &self.tasks.cancel);
         let control = self.control_plane(bound, record, &identity).await?;
+        if let Some(entries) = &entries {
+            entries.announce_own_port(&control.status);
+        }
         let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
         packets.dial_derpers(self.config, &identity.server_key, &control, self.tasks);
         let policy = self.policy(&control, &packets.registry);

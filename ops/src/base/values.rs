@@ -141,6 +141,21 @@ where
     }
 }
 
+/// The value of `--own-port`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OwnPort {
+    None,
+    At(u16),
+}
+
+pub(crate) fn parse_own_port(text: &str) -> Result<OwnPort, &'static str> {
+    match text.parse() {
+        Ok(port @ 1..) => Ok(OwnPort::At(port)),
+        _ if text == "none" => Ok(OwnPort::None),
+        _ => Err("expected a port from 1 to 65535, such as 8443, or `none`"),
+    }
+}
+
 pub(crate) fn any_number<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, &'static str> {
     text.parse().map_err(|error: ParseIntError| match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "expected a number with fewer digits",
@@ -208,6 +223,12 @@ mod tests {
         for mistyped in ["", "nodekey:abc", "--consistant", &format!("privkey:{hex}"), &hex[1..], &"x".repeat(256)] {
             assert!(mistyped.parse::<ClientArg>().is_err(), "{mistyped}");
         }
+    }
+
+    #[test]
+    fn an_own_port_is_a_port_or_none() {
+        assert_eq!(["8443", "none"].map(parse_own_port), [Ok(OwnPort::At(8443)), Ok(OwnPort::None)]);
+        assert!(["0", "65536", "", "off"].iter().all(|wrong| parse_own_port(wrong).is_err()));
     }
 
     #[test]

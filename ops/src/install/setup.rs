@@ -10,6 +10,7 @@ pub(crate) mod init;
 pub(crate) mod installation;
 pub(crate) mod join;
 pub(crate) mod options;
+pub(crate) mod own_port;
 mod ports;
 pub(crate) mod proxy;
 mod region_id;

@@ -6,8 +6,8 @@ use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 
 use super::failover::faults::{Fault, Symptom, fault_of};
-use super::failover::{entries_of, relay_name, stun};
-use super::suffix::{base_name, rename_number};
+use super::failover::{entries_of, stun};
+use super::suffix::{base_name, relay_name, rename_number};
 use super::verify::nodes;
 
 /// How many changes, and how many restarts, are reported.

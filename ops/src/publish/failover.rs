@@ -16,8 +16,9 @@ use causeway_proto::derpmap::cross_listing::{is_substitute, substitutes};
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 
+use super::own_port::is_proxy;
 use super::source::Fetched;
-use super::suffix::{base_name, without_suffixes};
+use super::suffix::{relay_name, without_suffixes};
 
 /// The fleet keeps such a region in its map for a while, with the nodes of others.
 pub(super) fn is_retired(region: &Region) -> bool {
@@ -25,12 +26,7 @@ pub(super) fn is_retired(region: &Region) -> bool {
 }
 
 pub(super) fn is_cross_listed(region: &Region) -> bool {
-    region.nodes.iter().any(is_substitute) && !is_retired(region)
-}
-
-/// The name by which the fleet knows the entry's relay: `a` for `a@902~1`.
-pub(super) fn relay_name(entry: &Node) -> &str {
-    base_name(entry).split('@').next().unwrap_or_default()
+    region.nodes.iter().any(|node| is_substitute(node) && !is_proxy(node)) && !is_retired(region)
 }
 
 /// Empty if `map` has no such region.

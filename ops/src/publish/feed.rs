@@ -3,6 +3,7 @@
 use causeway_proto::derpmap::DerpMap;
 use causeway_rpc::wire::tokens::MapReport;
 
+use super::own_port::{add_own_ports, without_own_ports};
 use super::roots::Roots;
 use super::source::{Fetched, Sources};
 use super::verify::{Verified, verify};
@@ -12,17 +13,23 @@ pub(super) struct Feed<'a> {
     pub(super) sources: Sources<'a>,
     /// `None` with `--no-verify`.
     pub(super) roots: Option<&'a Roots>,
+    /// Only a link learns of the relays' own ports.
+    pub(super) is_link: bool,
 }
 
 impl Feed<'_> {
     /// Fetches the map, and verifies the entries that are not in `known`.
     pub(super) async fn next(&mut self, known: &DerpMap, report: Option<MapReport>) -> Result<Fetched, Failure> {
-        let fetched = self.sources.fetch(known, report).await?;
+        let mut fetched = self.sources.fetch(&without_own_ports(known), report).await?;
+        if self.is_link {
+            add_own_ports(&mut fetched, known, self.roots).await;
+        }
         let Some(roots) = self.roots else { return Ok(fetched) };
         let Verified { map, held_back, warnings } = verify(roots, fetched.map, known).await;
         if map.regions.is_empty() {
             return Err(anyhow::anyhow!("nothing was published: {}", held_back.join("; ")).into());
         }
-        Ok(Fetched { map, held_back, warnings, ..fetched })
+        fetched.held_back.extend(held_back);
+        Ok(Fetched { map, warnings, ..fetched })
     }
 }

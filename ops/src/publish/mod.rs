@@ -9,6 +9,7 @@ pub(crate) mod headscale;
 mod job;
 mod names;
 pub(crate) mod other_regions;
+mod own_port;
 pub(crate) mod public_regions;
 mod publisher;
 mod roots;

@@ -11,6 +11,7 @@ use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
 use super::failover::faults::{self, Fault};
 use super::failover::{add_substitutes, in_fleets_terms, is_cross_listed, is_retired, members, remove_substitutes, stun};
+use super::own_port::list_proxies_last;
 use super::public_regions::{PublicRegions, copy_ids, fleet_part, without_copies};
 use super::source::Fetched;
 use super::tailscale::observed::Observed;
@@ -120,6 +121,7 @@ impl<'a> Publisher<'a> {
             (true, false) => remove_substitutes(fetched),
         };
         let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new(), faults: faults.to_vec() };
+        list_proxies_last(&mut plan.map, &fetched.map);
         for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
             let id = other.region.region_id;
             if is_retired(&fetched.map.regions[&id]) {

@@ -60,6 +60,11 @@ pub(super) struct Fetched {
 }
 
 impl Fetched {
+    /// What a member has reported about itself. `None` if the answering node has no report of it, or either is older than 0.5.0.
+    pub(super) fn facts_of(&self, relay: &str) -> Option<&RelayFacts> {
+        self.relays.get(relay).filter(|facts| !facts.clients.is_empty())
+    }
+
     /// Whether the order of substitutes depends on an RTT that is still missing, from or to a relay that is not in `known`.
     pub(super) fn lacks_new_rtt(&self, known: &DerpMap) -> bool {
         let members = || nodes(&self.map).filter(|node| self.relays.contains_key(&node.name));

@@ -16,6 +16,11 @@ pub(super) fn base_name(entry: &Node) -> &str {
     entry.name.rsplit_once(SUFFIX_SEPARATOR).map_or(&entry.name, |(name, _)| name)
 }
 
+/// The name by which the fleet knows the entry's relay: `a` for `a@902~1`.
+pub(super) fn relay_name(entry: &Node) -> &str {
+    base_name(entry).split('@').next().unwrap_or_default()
+}
+
 pub(super) fn without_suffix(entry: &Node) -> Node {
     Node { name: base_name(entry).to_owned(), ..entry.clone() }
 }

@@ -138,7 +138,7 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     let public_map = args.public_map.clone().filter(|_| args.manager_status.is_some()).map(PublicMap::new);
     let mut publisher = publisher(args, link.is_some(), public_map.as_ref(), settings)?;
     let sources = Sources::new(&args.from, link, &roots, settings).await?;
-    let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots) };
+    let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots), is_link: link.is_some() };
     if args.watch {
         // Side by side, so that an outage of Headscale's API does not hold up the map.
         let stop = interrupted()?;

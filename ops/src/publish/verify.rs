@@ -81,6 +81,19 @@ pub(super) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> 
     verified
 }
 
+/// Why a relay's own port should not precede its proxy. Unlike other entries it is held back if it is unreachable, unless the proxy is
+/// too, as behind a NAT without hairpinning.
+pub(super) async fn own_port_obstacle(roots: &Roots, own: &Endpoint, proxy: &Endpoint) -> Option<String> {
+    match examine(roots, own, &[]).await {
+        Outcome::Passed => None,
+        Outcome::Failed(why) => Some(why),
+        Outcome::Unknown(why) => {
+            let at_proxy = probe::check_certificate(&doctor::client(None).ok()?, proxy).await;
+            (!is_unreachable(&at_proxy)).then_some(why)
+        }
+    }
+}
+
 async fn examine(roots: &Roots, endpoint: &Endpoint, published: &[Endpoint]) -> Outcome {
     let mut client = match doctor::client(None) {
         Ok(client) => client,

@@ -10,6 +10,7 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 
 use super::failover::Relay;
+use super::proxies::proxy_of;
 
 /// Whether a client that holds the entry `held` reaches the relay whose entry is now `current`. Names and regions do not matter.
 pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
@@ -22,7 +23,7 @@ pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
         && is_absent_or_right(&held.ipv6(), &current.ipv6())
 }
 
-/// As [`leads_to`], but a previous entry counts too while the node serves it.
+/// As [`leads_to`], but its own port beside a proxy counts too, and so does a previous entry while the node serves it.
 pub(crate) fn leads_to_node(held: &Node, node: &ProbeTarget) -> bool {
     leads_to(held, &node.entry) || node.previous_entries.iter().any(|previous| leads_to(held, previous))
 }
@@ -44,11 +45,13 @@ pub(super) struct FleetEntries {
 }
 
 impl FleetEntries {
-    /// Whether `written` leads to the same relays. A link may repeat and reorder entries, and a failover map keeps unlisted members.
+    /// Whether `written` leads to the same relays. A link may repeat and reorder entries, and add a relay's own port. A failover map
+    /// also keeps unlisted members.
     pub(super) fn match_map(&self, written: &DerpMap, is_failover_map: bool) -> bool {
         let allowed = || relays(&self.map).chain(self.members.iter().filter(|_| is_failover_map));
+        let is_allowed = |held: &Node| allowed().any(|current| leads_to(held, current));
         relays(&self.map).all(|current| relays(written).any(|held| leads_to(held, current)))
-            && relays(written).all(|held| allowed().any(|current| leads_to(held, current)))
+            && relays(written).all(|held| is_allowed(held) || proxy_of(held, written).is_some_and(is_allowed))
     }
 }
 

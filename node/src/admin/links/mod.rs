@@ -6,6 +6,7 @@ mod facts;
 mod failover;
 mod file;
 mod link;
+mod proxies;
 mod records;
 mod report;
 mod sync;

@@ -8,6 +8,7 @@ use causeway_client::probe::is_own_address;
 use causeway_proto::derpmap::{Node, is_cert_name, is_host_name};
 use serde::{Deserialize, Serialize};
 
+use super::own_port::OwnPort;
 use crate::admin::links::leads_to;
 use crate::server::certificates::previous::{Origin, is_pinned};
 
@@ -26,6 +27,9 @@ pub(super) struct Served {
     /// For how long it has been a previous entry that no link reports.
     pub(super) idle_hours: u8,
     pub(super) stage: Stage,
+    /// Only of the current entry. Release 0.4.0 ignores this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) own_port: Option<OwnPort>,
 }
 
 /// How likely it is that an entry has reached clients without a link.
@@ -41,13 +45,37 @@ pub(super) enum Stage {
 
 impl Served {
     pub(super) fn is_valid(&self) -> bool {
-        is_host_name(&self.entry.host_name) && is_cert_name(&self.entry.cert_name) && self.entry.derp_port().is_some()
+        self.entries()
+            .all(|entry| is_host_name(&entry.host_name) && is_cert_name(&entry.cert_name) && entry.derp_port().is_some())
+    }
+
+    pub(super) fn own_port_entry(&self) -> Option<Node> {
+        self.own_port.as_ref().map(|own| own.entry(&self.entry))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Node> {
+        std::iter::once(self.entry.clone()).chain(self.own_port_entry())
+    }
+
+    /// The entries that clients may hold. After a change, the proxy's and the own port's are needed for different times.
+    pub(super) fn split(mut self) -> Vec<Self> {
+        let own = self.own_port.take().filter(|own| own.is_verified);
+        let direct = own.map(|own| Self { entry: own.entry(&self.entry), has_proxy: false, ..self.clone() });
+        std::iter::once(self).chain(direct).collect()
+    }
+
+    /// A restart keeps the own port verified, unless clients now dial something else.
+    pub(super) fn keep_verification(&mut self, last_run: &Self) {
+        let is_same_host = self.entry.host_name == last_run.entry.host_name && self.addresses() == last_run.addresses();
+        if let (Some(own), Some(before)) = (&mut self.own_port, &last_run.own_port) {
+            own.is_verified = before.is_verified && is_same_host && own.port == before.port;
+        }
     }
 
     /// Whether the holders of `held` need nothing else, except for a STUN listener that is off.
     pub(super) fn covers(&self, held: &Node) -> bool {
         let needs_stun = self.stun.is_some() && held.stun_port().is_some();
-        leads_to(held, &self.entry) && (!needs_stun || held.stun_port() == self.entry.stun_port())
+        self.entries().any(|entry| leads_to(held, &entry)) && (!needs_stun || held.stun_port() == self.entry.stun_port())
     }
 
     pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {

@@ -114,7 +114,8 @@ impl Surveyor {
         };
         let networks = self.clients.networks().all().into_iter().map(network).collect();
         let is_failing = fleet.is_own_listener_failing();
-        Facts { is_behind_proxy: self.is_behind_proxy, has_confined_client, is_failing, admits_new, offers, networks }
+        let is_behind_proxy = self.is_behind_proxy && !self.links.all_bypass_proxy_of(&fleet.own.entry.name);
+        Facts { is_behind_proxy, has_confined_client, is_failing, admits_new, offers, networks }
     }
 
     pub(super) async fn decide(&self, intent: Intent) -> Decision {

@@ -46,7 +46,7 @@ impl MapPin {
     /// `None` if the map never pins this node's certificate by itself.
     pub(in crate::app) fn new(config: &Config, bound: &Bound, certificate: &Arc<ServerCertificate>) -> Option<Self> {
         let advertise = &config.advertise;
-        if bound.derp_listener != DerpListener::Node || !advertise.cert_name.is_empty() {
+        if bound.derp_listener != DerpListener::Node || !advertise.cert_name.is_empty() || config.own_port {
             return None;
         }
         let has_other_port = advertise.derp_port.is_some_and(|port| port != bound.derp.port());

@@ -145,6 +145,14 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec![format!("http.debug_key_file={}", at("short.key"))], "http.debug_key_file", "16 printable"),
         (vec!["proxy_protocol.derp=['balancer']".into()], "proxy_protocol.derp", "ADDRESS/BITS"),
         (vec!["proxy_protocol.plain_http=['balancer']".into()], "proxy_protocol.plain_http", "ADDRESS/BITS"),
+        (vec!["own_port.enabled=true".into()], "own_port.enabled", "requires a reverse proxy"),
+        (
+            ["own_port.enabled=true", "derp.plain_http_listen=127.0.0.1:3340", "derp.listen=[::]:443", "advertise.derp_port=443"]
+                .map(Into::into)
+                .to_vec(),
+            "own_port.enabled",
+            "other than the proxy's",
+        ),
         (vec!["bootstrap_dns.names=['a..b']".into()], "bootstrap_dns.names", "DNS name"),
         (vec!["bootstrap_dns.unpublished_names=['a.b/']".into()], "bootstrap_dns.unpublished_names", "DNS name"),
         (vec!["bootstrap_dns.servers=['9.9.9.9']".into()], "bootstrap_dns.servers", "ADDRESS:PORT"),

@@ -185,6 +185,9 @@ impl DerpServer {
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
         if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {
+            if let Some(local) = stream.io.socket().and_then(|socket| socket.local_addr().ok()) {
+                self.probed_ports.record(local.port());
+            }
             return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, Admitted::Prober));
         }
         if login.info.app_name == DOCTOR_APP_NAME && self.parts.registry.doctors().is_admitted(&login.key, now()) {

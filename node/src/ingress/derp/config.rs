@@ -1,4 +1,4 @@
-//! `[derp]`.
+//! `[derp]` and `[own_port]`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -59,5 +59,23 @@ impl Section for DerpSection {
             },
             server_key_file,
         }
+    }
+}
+
+section! {
+    /// For a node behind a reverse proxy that terminates TLS (docs/operations/behind-a-proxy.md).
+    pub struct OwnPortSection {
+        /// Have links list the port of derp.listen before the proxy's, once another node has reached it.
+        /// Clients then fail over at once when this node stops. Requires tls.self_signed.
+        enabled: bool = false;
+    }
+}
+
+impl Section for OwnPortSection {
+    /// Whether it is enabled.
+    type Settings = bool;
+
+    fn settings(&self, _: &mut Check) -> bool {
+        self.enabled
     }
 }

@@ -112,6 +112,7 @@ impl Door for DerpDoor {
         };
         let outside_logins = OutsideLogins::new(node.status.clone(), &node.advertise);
         let server = DerpServer::with(parts, node.handles.get(), Some(outside_logins), is_proxied);
+        node.handles.register(server.probed_ports.clone());
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
         node.health.add(Cause::Full, full(Arc::clone(&gate), node.health.stance()));

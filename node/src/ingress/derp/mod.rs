@@ -12,6 +12,7 @@ pub(crate) mod frontend;
 mod metrics;
 mod outside_logins;
 mod probe_session;
+pub(crate) mod probed_ports;
 pub(crate) mod prober_keys;
 mod replay;
 pub(crate) mod server_key;
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub use door::{DerpDoor, DerpSettings};
 pub use metrics::DerpMetrics;
 use outside_logins::OutsideLogins;
+use probed_ports::ProbedPorts;
 use prober_keys::ProberKeys;
 pub use upgraded::{Opening, UpgradedStream};
 
@@ -79,6 +81,7 @@ pub struct DerpServer {
     parts: DerpParts,
     /// `None`: no login is a prober's.
     probers: Option<ProberKeys>,
+    probed_ports: ProbedPorts,
     outside_logins: Option<OutsideLogins>,
     is_proxied: bool,
     replays: ReplayCache,
@@ -97,6 +100,7 @@ impl DerpServer {
         Arc::new(Self {
             parts,
             probers,
+            probed_ports: ProbedPorts::default(),
             outside_logins,
             is_proxied,
             replays: ReplayCache::default(),

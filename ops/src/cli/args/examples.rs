@@ -29,7 +29,7 @@ causeway init --restore fleet.backup"
 causeway join $TOKEN --region nyc
 
 # With a DNS name, behind a reverse proxy
-causeway join $TOKEN sin.example.com --proxy caddy"
+causeway join $TOKEN sin.example.com --proxy caddy --own-port 8443"
         }
         "link" => "causeway link $TOKEN --manage --public-relays drop",
         "token join" => "causeway token join --uses 1 --ttl 10m",

@@ -8,7 +8,7 @@ use causeway_proto::derpmap::{REGION_ID_MAX, is_host_name};
 use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use crate::base::values::{number, parse_duration, parse_set};
+use crate::base::values::{OwnPort, number, parse_duration, parse_own_port, parse_set};
 use crate::operate::backup::KeyArgs;
 use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 
@@ -112,6 +112,10 @@ pub(crate) struct NodeArgs {
     /// Run behind this reverse proxy, which has the certificate, and print the block for its configuration.
     #[arg(long, value_enum, group = "certificate")]
     pub(crate) proxy: Option<Proxy>,
+    /// Behind a proxy, also serve clients directly on this TCP port, such as 8443, so that they fail over at once when the relay
+    /// stops. `none` removes it.
+    #[arg(long, value_name = "PORT", value_parser = parse_own_port)]
+    pub(crate) own_port: Option<OwnPort>,
     /// Get the certificate from Let's Encrypt, also in place of an installed node's other one.
     #[arg(long, group = "certificate")]
     pub(crate) acme: bool,

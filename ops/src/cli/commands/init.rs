@@ -8,17 +8,18 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::quote;
 use crate::base::signals::interrupted;
+use crate::base::values::OwnPort;
 use crate::cli::args::InitArgs;
 use crate::install::config::{Config, key};
-use crate::install::setup::embedded_relay;
 use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
+use crate::install::setup::{embedded_relay, own_port};
 use crate::operate::tokens::{self, JOIN_USES};
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let admission = admission(args);
-    let request = Request { node: options(args.host(), &args.node), admission, wait: args.node.wait };
+    let mut request = Request { node: options(args.host(), &args.node), admission, wait: args.node.wait };
     let has_admission = args.headscale.is_some() || args.tailscale || args.open;
     // As a dry run, so that this mistake creates no directory.
     if !has_admission && Installation::open(args.node.dir.as_deref(), true).is_ok_and(|found| found.existing.is_none()) {
@@ -27,6 +28,9 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
         ));
     }
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
+    if installation.existing.is_none() && !args.node.dry_run {
+        own_port::offer(&mut request.node).await?;
+    }
     let origin = origin(args);
     let stop = interrupted()?;
     let rerun = Rerun {
@@ -117,6 +121,11 @@ fn origin(args: &InitArgs) -> String {
     if let Some(proxy) = args.node.proxy {
         line += &format!(" --proxy {proxy:?}").to_lowercase();
     }
+    match args.node.own_port {
+        Some(OwnPort::At(port)) => line += &format!(" --own-port {port}"),
+        Some(OwnPort::None) => line += " --own-port none",
+        None => {}
+    }
     if args.node.acme {
         line += " --acme";
     }
@@ -170,5 +179,6 @@ pub(super) fn admission(args: &InitArgs) -> Admission {
 pub(super) fn firewall(config: &Config) -> String {
     let acme = if config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01") { "80/tcp, " } else { "" };
     let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
-    format!("In any firewall, open {acme}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.")
+    let own = own_port::of(config).map(|port| format!("{port}/tcp, ")).unwrap_or_default();
+    format!("In any firewall, open {acme}{own}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.")
 }

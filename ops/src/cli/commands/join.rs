@@ -15,10 +15,10 @@ use crate::client::token::TokenClient;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
 use crate::install::setup::options::PublicPorts;
-use crate::install::setup::{embedded_relay, proxy};
+use crate::install::setup::{embedded_relay, own_port, proxy};
 
 pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let request = Request {
+    let mut request = Request {
         fleet: TokenClient::new(Kind::Join, &args.token)?,
         node: options(args.host.as_deref().unwrap_or_default(), &args.node),
         accepts_loss: args.accept_loss,
@@ -26,6 +26,9 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
         timeout: settings.timeout,
     };
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
+    if installation.existing.is_none() && !args.node.dry_run {
+        own_port::offer(&mut request.node).await?;
+    }
     let stop = interrupted()?;
     let mut next_steps = Vec::new();
     let candidate = stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")??;

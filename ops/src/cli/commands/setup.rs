@@ -6,6 +6,7 @@ use crate::base::quote;
 use crate::cli::args::{NodeArgs, Proxy};
 use crate::install::config::{Config, key};
 use crate::install::setup::options::{Certificate, Options};
+use crate::install::setup::own_port;
 use crate::install::setup::proxy::PATH_PATTERN;
 
 pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
@@ -20,6 +21,7 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
         host: host.to_owned(),
         has_dynamic_dns: args.dynamic_dns,
         port: args.port,
+        own_port: args.own_port,
         region: args.region.clone(),
         region_name: args.region_name.clone(),
         region_id: args.region_id,
@@ -36,8 +38,15 @@ pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(),
     Ok(())
 }
 
-/// Prints what to add to the configuration of `proxy`.
+/// Prints what to add to the configuration of `proxy`, and what an own port needs or would gain.
 pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Config) {
+    match own_port::of(config) {
+        Some(port) => note(&format!(
+            "open {port}/tcp in any firewall. Clients use only the proxy until another node of the fleet has reached that port"
+        )),
+        None if proxy.is_some() => note(&format!("{} To get one, add --own-port 8443.", own_port::REASON)),
+        None => {}
+    }
     let upstream = config.get(key::DERP_PLAIN_HTTP_LISTEN).map(|address| address.to_string()).unwrap_or_default();
     match proxy {
         None => {}

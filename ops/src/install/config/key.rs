@@ -55,6 +55,9 @@ pub(crate) const MESH_LISTEN: Key<SocketAddr> = Key::new("mesh.listen");
 pub(crate) const METRICS_LISTEN: Key<SocketAddr> = Key::new("metrics.listen");
 pub(crate) const OPERATOR_LISTEN: Key<SocketAddr> = Key::new("operator.listen");
 pub(crate) const OPERATOR_SOCKET: Key<PathBuf> = Key::new("operator.socket");
+/// The whole section.
+pub(crate) const OWN_PORT: Key<()> = Key::new("own_port");
+pub(crate) const OWN_PORT_ENABLED: Key<bool> = Key::new("own_port.enabled");
 pub(crate) const PROBER_CHECK_ADDRESSES: Key<bool> = Key::new("prober.check_addresses");
 pub(crate) const RAFT_PROFILE: Key<String> = Key::new("raft.profile");
 pub(crate) const RAFT_VOTER_ELIGIBLE: Key<bool> = Key::new("raft.voter_eligible");

@@ -199,7 +199,7 @@ async fn is_member(request: &Request, installation: &mut Installation, config: &
 }
 
 fn check_options(node: &Options, installation: &Installation, config: &Config) -> Result<(), Failure> {
-    let sets_listener = node.port.is_some() || node.certificate != Certificate::Automatic;
+    let sets_listener = node.port.is_some() || node.own_port.is_some() || node.certificate != Certificate::Automatic;
     let changes_host = !node.host.is_empty() && config.get(key::ADVERTISE_HOST_NAME).as_ref() != Some(&node.host);
     let changes_name = node.name.is_some() && config.get(key::NAME) != node.name;
     if sets_listener || node.has_dynamic_dns || changes_host || changes_name {

@@ -9,19 +9,21 @@ use causeway_secret_file::input;
 use super::check::overridden_keys;
 use super::ports::Ports;
 use super::ports::Transport::{Tcp, Udp};
-use super::regions;
+use super::{own_port, regions};
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::values::OwnPort;
 use crate::install::config::{Config, key};
 
 pub(super) const STUN_PORT: u16 = 3478;
+pub(super) const ALTERNATIVE_DERP_PORT: u16 = 8443;
 const MESH_PORT: u16 = 7443;
 /// For a reverse proxy. Headscale has 8080.
 const PLAIN_PORT: u16 = 3340;
 /// Headscale and Prometheus have the node's default, 9090, and may be installed later.
 const METRICS_PORT: u16 = 19090;
 pub(super) const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+pub(super) const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 #[derive(Clone)]
 pub(crate) struct Options {
@@ -30,6 +32,8 @@ pub(crate) struct Options {
     /// The addresses of `host` change, so they are not published.
     pub(crate) has_dynamic_dns: bool,
     pub(crate) port: Option<u16>,
+    /// `None` leaves it as it is.
+    pub(crate) own_port: Option<OwnPort>,
     pub(crate) region: Option<String>,
     pub(crate) region_name: Option<String>,
     pub(crate) region_id: Option<u64>,
@@ -89,6 +93,7 @@ impl Options {
         } else {
             config.set(key::DERP_LISTEN, (ANY, self.claim_derp_port(&mut ports)?));
         }
+        own_port::edit(&mut config, self.own_port, &mut ports)?;
         for (key, what, address, transport, default) in [
             (key::STUN_LISTEN, "STUN", ANY, Udp, STUN_PORT),
             (key::MESH_LISTEN, "the mesh", ANY, Tcp, MESH_PORT),
@@ -109,12 +114,12 @@ impl Options {
 
     fn claim_derp_port(&self, ports: &mut Ports) -> Result<u16, Failure> {
         if let Some(port) = self.port {
-            return claim_port(ports, port);
+            return claim_port(ports, "--port", port);
         }
         if ports.claim(Tcp, DERP_PORT_DEFAULT) {
             return Ok(DERP_PORT_DEFAULT);
         }
-        let port = ports.claim_from(Tcp, 8443)?;
+        let port = ports.claim_from(Tcp, ALTERNATIVE_DERP_PORT)?;
         note(&format!("port {DERP_PORT_DEFAULT} is not available, so clients dial {port}"));
         Ok(port)
     }
@@ -140,6 +145,7 @@ impl Options {
                 }
                 config.set_certificate(cert_file, key_file);
             }
+            Certificate::Proxy if own_port::of(config).is_some() => {}
             Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
             Certificate::Automatic | Certificate::Acme if is_name && use_acme(config, ports) => {}
             Certificate::Acme if is_name => return Err(no_acme_port()),
@@ -155,13 +161,13 @@ impl Options {
     }
 }
 
-/// Claims the port that the operator has chosen.
-pub(super) fn claim_port(ports: &mut Ports, port: u16) -> Result<u16, Failure> {
+/// Claims the port that the operator has chosen with `flag`.
+pub(super) fn claim_port(ports: &mut Ports, flag: &str, port: u16) -> Result<u16, Failure> {
     if ports.is_reserved(Tcp, port) {
         note(&format!("warning: Headscale is configured to use port {port} too, and only one program can have it"));
     }
     if !ports.insist(Tcp, port) {
-        return Err(Failure::Usage(format!("--port {port} is taken, or needs root")));
+        return Err(Failure::Usage(format!("{flag} {port} is taken, or needs root")));
     }
     Ok(port)
 }

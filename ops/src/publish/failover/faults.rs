@@ -45,7 +45,7 @@ pub(in crate::publish) struct Fault {
 
 /// The network's clients on a relay. One that reports nothing is assumed to have those of its own region.
 pub(in crate::publish) fn clients_of(fetched: &Fetched, relay: &str) -> NetworkClients {
-    let reported = fetched.relays.get(relay).and_then(|facts| facts.clients.first());
+    let reported = fetched.facts_of(relay).and_then(|facts| facts.clients.first());
     reported.cloned().unwrap_or_else(|| NetworkClients { as_first_entry: true, ..NetworkClients::default() })
 }
 

@@ -8,9 +8,10 @@ use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 
 use super::faults::{clients_of, is_used};
-use super::{is_retired, relay_name};
+use super::is_retired;
 use crate::publish::other_regions::is_same_server;
 use crate::publish::source::Fetched;
+use crate::publish::suffix::relay_name;
 use crate::publish::verify::nodes;
 
 /// Regions with lower IDs may be Tailscale's, which the fleet has not retired.

@@ -1,5 +1,7 @@
 //! The blocks that `--proxy` prints, in real proxies, and what `init` and `join` say when a part is missing.
 
+mod own_port;
+
 use std::path::PathBuf;
 
 use causeway_test_support::{document, skip};

@@ -5,10 +5,11 @@ use similar::TextDiff;
 use crate::install::config::Config;
 
 /// The comments that any release has written about one particular value. They go with that value.
-const GENERATED: [&str; 9] = [
+const GENERATED: [&str; 10] = [
     "# Let's Encrypt validates on port 443",
     "# Let's Encrypt validates on port 80",
     "# clients dial this without DNS",
+    "# clients try this before the proxy",
     "# for the proxy",
     "# the DERP map pins it",
     "# the name's AAAA record does not lead here",

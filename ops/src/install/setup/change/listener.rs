@@ -16,6 +16,7 @@ use crate::base::output::note;
 use crate::install::config::{Config, key};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::{ANY, Certificate, Options, PublicPorts, claim_port, no_acme_port, use_acme};
+use crate::install::setup::own_port;
 use crate::install::setup::ports::Ports;
 use crate::install::setup::proxy::is_proxied;
 
@@ -37,6 +38,11 @@ fn has_name(config: &Config) -> bool {
 
 /// `config` has the new host name already. `origin` is the previous command.
 pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &str, mut ports: Ports) -> Result<(), Failure> {
+    edit_entry(config, old, node, origin, &mut ports)?;
+    own_port::edit(config, node.own_port, &mut ports)
+}
+
+fn edit_entry(config: &mut Config, old: &Config, node: &Options, origin: &str, ports: &mut Ports) -> Result<(), Failure> {
     let present = source(old);
     let certificate = match &node.certificate {
         Certificate::Automatic => default_source(config, old, origin),
@@ -53,8 +59,8 @@ pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &s
     let old_port = PublicPorts::of(old).derp;
     let port = node.port.unwrap_or(old_port);
     match (present == Certificate::Proxy, wanted.certificate == Certificate::Proxy) {
-        (false, true) => wanted.listen_behind_proxy(config, &mut ports)?,
-        (true, false) => config.set(key::DERP_LISTEN, (ANY, claim_port(&mut ports, port)?)),
+        (false, true) => wanted.listen_behind_proxy(config, ports)?,
+        (true, false) => config.set(key::DERP_LISTEN, (ANY, claim_port(ports, "--port", port)?)),
         _ if port == old_port => {}
         // A proxy or a port mapping has the public port.
         _ if old.get(key::ADVERTISE_DERP_PORT) == Some(old_port)
@@ -64,15 +70,15 @@ pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &s
         }
         _ => {
             let address = config.get(key::DERP_LISTEN).map_or(ANY, |listen| listen.ip());
-            config.set(key::DERP_LISTEN, (address, claim_port(&mut ports, port)?));
+            config.set(key::DERP_LISTEN, (address, claim_port(ports, "--port", port)?));
             config.remove(key::ADVERTISE_DERP_PORT);
         }
     }
     if wanted.certificate != present {
-        return wanted.choose_certificate(config, &mut ports);
+        return wanted.choose_certificate(config, ports);
     }
     let loses_challenge = present == Certificate::Acme && !uses_port_80(old) && old_port == DERP_PORT_DEFAULT && port != old_port;
-    if loses_challenge && !use_acme(config, &mut ports) {
+    if loses_challenge && !use_acme(config, ports) {
         return Err(no_acme_port());
     }
     // A new name gets a new self-signed certificate, with another pin.
@@ -109,6 +115,7 @@ fn remove_source(config: &mut Config, present: &Certificate) {
         config.remove(key::DERP_PLAIN_HTTP_LISTEN);
         config.remove(key::DERP_PLAIN_HTTP_SERVES_DERP);
         config.remove(key::HTTP_TRUSTED_PROXIES);
+        config.remove(key::OWN_PORT);
     } else if uses_port_80(config) && config.get(key::ADVERTISE_CAN_PORT80) != Some(true) {
         config.remove(key::DERP_PLAIN_HTTP_LISTEN);
     }

@@ -17,6 +17,7 @@ use crate::client::api::Operator;
 use crate::install::config::{Config, key};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
+use crate::install::setup::own_port;
 use crate::operate::invitations::derp_ports;
 use crate::operate::tokens;
 
@@ -63,7 +64,7 @@ impl Change<'_> {
             let has_lost_fleet = is_alone && (is_old_entry_gone || link.no_working_entry) && !has_fetched(link, &status);
             if has_lost_fleet && !is_found_by_name && link.state != "finished" {
                 steps.push(self.reconnect(operator, link).await?);
-            } else if is_new_map || link.no_working_entry {
+            } else if is_new_map || link.no_working_entry || own_port::of(&self.old) != own_port::of(&self.new) {
                 steps.push(one_line(&format!("The clients of network `{}` need the new map: {}.", link.network, link.next_step)));
             }
         }
@@ -163,6 +164,7 @@ fn ports_only_in(config: &Config, other: &Config) -> Option<String> {
 fn ports(config: &Config) -> Vec<String> {
     let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
     let mut ports = vec![format!("{derp}/tcp"), format!("{stun}/udp"), format!("{mesh}/tcp")];
+    ports.extend(own_port::of(config).map(|port| format!("{port}/tcp")));
     if uses_port_80(config) {
         ports.push("80/tcp".to_owned());
     }

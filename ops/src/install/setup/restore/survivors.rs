@@ -18,6 +18,7 @@ use crate::base::quote;
 use crate::client::connection::SERVER_NAME;
 use crate::install::config::{Config, key};
 use crate::install::setup::hairpin::bind_addresses;
+use crate::install::setup::own_port;
 use crate::install::setup::proxy::is_proxied;
 use crate::operate::backup::unsealed::{Server, Unsealed};
 
@@ -85,8 +86,9 @@ pub(super) fn rejoining(name: &str, server: &Server, file: &Path) -> String {
     let words: Vec<String> = words.iter().map(|word| quote::shell(word)).collect();
     let join = format!("    causeway join TOKEN {} --yes", words.join(" "));
     let name = quote::shell(name);
-    if server.config.parse().is_ok_and(|config| is_proxied(&config)) {
-        return format!("{join} --proxy nginx    # or caddy; on the server of {name}");
+    if let Some(config) = server.config.parse().ok().filter(is_proxied) {
+        let own_port = own_port::of(&config).map(|port| format!(" --own-port {port}")).unwrap_or_default();
+        return format!("{join}{own_port} --proxy nginx    # or caddy; on the server of {name}");
     }
     if server.pinned_host.is_none() {
         return format!("{join}    # on the server of {name}");

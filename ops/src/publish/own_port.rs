@@ -1,0 +1,183 @@
+//! Lists a relay that is behind a reverse proxy twice: at its own port as `NAME`, and at the proxy as `NAME@proxy`.
+//!
+//! A proxy accepts connections for a dead relay, and a client tries no other entry once a port has accepted it. The proxy therefore
+//! comes last, for clients that can reach nothing else. The rest of the link sees an ordinary relay at the own port.
+
+use std::collections::BTreeMap;
+
+use causeway_proto::derpmap::{DerpMap, Node, is_cert_name};
+use causeway_rpc::wire::v1::RelayEndpoint;
+use futures::future::join_all;
+
+use super::roots::Roots;
+use super::source::Fetched;
+use super::suffix::{base_name, relay_name};
+use super::verify::{nodes, own_port_obstacle, server};
+
+const SUFFIX: &str = "@proxy";
+
+/// A client waits 1.5 s for each entry that its firewall drops, and gives up after 10 s.
+const ENTRIES_BEFORE_PROXY_MAX: usize = 5;
+
+pub(super) fn is_proxy(entry: &Node) -> bool {
+    base_name(entry).ends_with(SUFFIX)
+}
+
+/// `entry`, but leading to the port of `other`.
+fn with_port_of(entry: &Node, other: &Node) -> Node {
+    Node { derp_port: other.derp_port, cert_name: other.cert_name.clone(), ..entry.clone() }
+}
+
+fn proxy_entry(entry: &Node, proxy: &Node) -> Node {
+    Node { name: format!("{}{SUFFIX}", entry.name), stun_port: -1, ..with_port_of(entry, proxy) }
+}
+
+/// By the name of their relay.
+fn proxies(map: &DerpMap) -> BTreeMap<&str, &Node> {
+    nodes(map).filter(|entry| is_proxy(entry)).map(|entry| (relay_name(entry), entry)).collect()
+}
+
+/// `map` with the entries that the fleet has in its own.
+pub(super) fn without_own_ports(map: &DerpMap) -> DerpMap {
+    let proxies = proxies(map);
+    let mut plain = map.clone();
+    for region in plain.regions.values_mut() {
+        region.nodes.retain(|entry| !is_proxy(entry));
+        for entry in &mut region.nodes {
+            if let Some(proxy) = proxies.get(relay_name(entry)) {
+                *entry = with_port_of(entry, proxy);
+            }
+        }
+    }
+    plain
+}
+
+/// Adds the own ports that the fleet has verified to its map. One that is not in `known` must pass from here too, unless `roots` is
+/// `None`.
+pub(super) async fn add_own_ports(fetched: &mut Fetched, known: &DerpMap, roots: Option<&Roots>) {
+    let mut own_ports = offered(fetched, known);
+    let check = async |(name, (proxy, own)): (&String, &(Node, Node))| {
+        let (proxy, own) = (server(proxy)?, server(own)?);
+        if nodes(known).any(|entry| server(entry).as_ref() == Some(&own)) {
+            return None;
+        }
+        let why = own_port_obstacle(roots?, &own, &proxy).await?;
+        Some((name.clone(), format!("{own}, the own port of {name}, is held back, so clients use only its proxy: {why}")))
+    };
+    for (name, problem) in join_all(own_ports.iter().map(check)).await.into_iter().flatten() {
+        own_ports.remove(&name);
+        fetched.held_back.push(problem);
+    }
+    for region in fetched.map.regions.values_mut() {
+        let mut added = Vec::new();
+        for entry in &mut region.nodes {
+            if let Some((proxy, own)) = own_ports.get(relay_name(entry)) {
+                added.push(proxy_entry(entry, proxy));
+                *entry = with_port_of(entry, own);
+            }
+        }
+        region.nodes.extend(added);
+    }
+}
+
+/// The entries of the proxy and of the own port, for each relay that has both.
+fn offered(fetched: &Fetched, known: &DerpMap) -> BTreeMap<String, (Node, Node)> {
+    let known_proxies = proxies(known);
+    let own_port = |proxy: &Node| match fetched.facts_of(&proxy.name) {
+        Some(facts) => verified(proxy, facts.second_entry.as_ref()?),
+        // The answering node is of an earlier release, or has not heard from this relay since it started.
+        None if known_proxies.get(proxy.name.as_str()).is_some_and(|before| server(before) == server(proxy)) => {
+            nodes(known).find(|entry| entry.name == proxy.name).map(|own| with_port_of(proxy, own))
+        }
+        None => None,
+    };
+    let relays = nodes(&fetched.map).filter(|entry| !entry.stun_only && relay_name(entry) == entry.name);
+    relays.filter_map(|proxy| Some((proxy.name.clone(), (proxy.clone(), own_port(proxy)?)))).collect()
+}
+
+/// A relay marks its own port `stun_only` until another node has reached it. After a change, its report may precede its entry.
+fn verified(proxy: &Node, own: &RelayEndpoint) -> Option<Node> {
+    let port = u16::try_from(own.derp_port).ok()?;
+    let is_same_host = (&own.host_name, &own.ipv4, &own.ipv6) == (&proxy.host_name, &proxy.ipv4, &proxy.ipv6);
+    let is_usable = !own.stun_only && is_same_host && proxy.derp_port() != Some(port) && is_cert_name(&own.cert_name);
+    is_usable.then(|| Node { derp_port: port.into(), cert_name: own.cert_name.clone(), ..proxy.clone() })
+}
+
+/// Ends each region of `map` with the proxies of the relays that it lists. `fleet` has passed [`add_own_ports`].
+pub(super) fn list_proxies_last(map: &mut DerpMap, fleet: &DerpMap) {
+    let proxies = proxies(fleet);
+    for region in map.regions.values_mut() {
+        region.nodes.retain(|entry| !is_proxy(entry));
+        let relays = || region.nodes.iter().enumerate().filter(|(_, entry)| !entry.stun_only);
+        let added: Vec<Node> =
+            relays().filter_map(|(_, entry)| Some(proxy_entry(entry, proxies.get(relay_name(entry))?))).collect();
+        let at = relays().nth(ENTRIES_BEFORE_PROXY_MAX).map_or(region.nodes.len(), |(index, _)| index);
+        region.nodes.splice(at..at, added);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use causeway_rpc::wire::tokens::{NetworkClients, RelayFacts};
+
+    use super::*;
+    use crate::publish::failover::{add_substitutes, remove_substitutes};
+    use crate::publish::testing::{entries, map};
+
+    /// What the relay `a` reports.
+    fn facts(is_verified: bool) -> RelayFacts {
+        let second_entry = RelayEndpoint {
+            host_name: "a.example".to_owned(),
+            derp_port: 8443,
+            cert_name: format!("sha256-raw:{}", "0".repeat(64)),
+            stun_only: !is_verified,
+            ..RelayEndpoint::default()
+        };
+        RelayFacts { second_entry: Some(second_entry), ..RelayFacts::default() }
+    }
+
+    async fn fetch(fleet: DerpMap, facts: Option<RelayFacts>, known: &DerpMap) -> Fetched {
+        let reported = facts.map(|facts| RelayFacts { clients: vec![NetworkClients::default()], ..facts });
+        let relays = [("a".to_owned(), reported.unwrap_or_default())].into();
+        let mut fetched = Fetched { map: fleet, relays, ..Fetched::default() };
+        add_own_ports(&mut fetched, known, None).await;
+        fetched
+    }
+
+    #[tokio::test]
+    async fn the_proxy_follows_the_other_relays_but_stays_within_a_clients_patience() {
+        for (fleet, with_failover, without) in [
+            ("a", "a a@proxy", "a a@proxy"),
+            ("a | b", "a b@901 a@proxy | b a@902 a@902@proxy", "a a@proxy | b"),
+            ("a | a@902", "a a@proxy | a@902 a@902@proxy", "a a@proxy | a@902 a@902@proxy"),
+            ("a b c d e f", "a b c d e a@proxy f", "a b c d e a@proxy f"),
+        ] {
+            let fetched = fetch(map(fleet), Some(facts(true)), &DerpMap::default()).await;
+            assert_eq!(without_own_ports(&fetched.map), map(fleet));
+            for (mut map, expected) in
+                [(add_substitutes(&fetched, &DerpMap::default()), with_failover), (remove_substitutes(&fetched), without)]
+            {
+                list_proxies_last(&mut map, &fetched.map);
+                assert_eq!((entries(&map).as_str(), map.validate()), (expected, Ok(())));
+                for entry in nodes(&map) {
+                    let is_own_port = relay_name(entry) == "a" && !is_proxy(entry);
+                    assert_eq!((entry.derp_port == 8443, entry.cert_name.is_empty()), (is_own_port, !is_own_port), "{entry:?}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_listed_port_stays_until_its_relay_says_otherwise() {
+        let listed = fetch(map("a"), Some(facts(true)), &DerpMap::default()).await.map;
+        assert_eq!(fetch(map("a"), None, &listed).await.map, listed);
+        for facts in [facts(false), RelayFacts::default()] {
+            assert_eq!(fetch(map("a"), Some(facts), &listed).await.map, map("a"));
+        }
+        let mut moved = map("a");
+        moved.regions.values_mut().for_each(|region| region.nodes[0].ipv4 = "192.0.2.1".to_owned());
+        for facts in [None, Some(facts(true))] {
+            assert_eq!(fetch(moved.clone(), facts, &listed).await.map, moved);
+        }
+    }
+}
