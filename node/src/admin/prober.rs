@@ -3,6 +3,7 @@
 mod addresses;
 mod baseline;
 pub(crate) mod config;
+mod isolated;
 mod metrics;
 mod own_ports;
 mod record;
@@ -25,7 +26,7 @@ use causeway_rpc::wire::monitor;
 use causeway_rpc::wire::peer::FailedCheck;
 use causeway_rpc::wire::v1::{NodeSummary, Proof, Verdict};
 use futures::FutureExt;
-use futures::future::join3;
+use futures::future::join4;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -77,14 +78,17 @@ impl Probes {
     /// Whether `node` accepts a login although this node has no connection with it. False if another node might be answering.
     pub(crate) async fn serves_in_isolation(&self, node: NodeId) -> bool {
         let Some(prober) = &self.0 else { return false };
-        let all = prober.status.probe_targets();
-        let Some(target) = all.iter().find(|target| target.node == node && !target.is_connected) else { return false };
-        targets::is_unambiguous(&all, target) && self.dial(&target.entry).await == Some(Dialled::LoggedIn)
+        prober.serves_in_isolation(&prober.status.probe_targets(), node).await
+    }
+
+    /// The nodes whose reports do not arrive, but that have accepted a login within the last few seconds.
+    pub(crate) fn isolated(&self) -> BTreeSet<NodeId> {
+        self.0.as_ref().map(|prober| prober.isolated.lock().clone()).unwrap_or_default()
     }
 
     /// Connects to `entry` and logs in, as a client would. `None` if the prober is off.
     pub(crate) async fn dial(&self, entry: &Node) -> Option<Dialled> {
-        Some(timeout(LOGIN_TIMEOUT, self.0.as_ref()?.steps.dial(entry)).await.unwrap_or(Dialled::Failed))
+        Some(self.0.as_ref()?.dial(entry).await)
     }
 
     /// Gives access to the stored origins of admission URLs. `update` returns whether it has changed them.
@@ -113,9 +117,14 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     let file = data_dir.join(baseline::FILE);
     let (baseline, changes) = watch::channel(Baseline::load(&file));
     let steps = Steps { client, keys, router: Arc::clone(&node.router) };
-    let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest: Mutex::default(), metrics });
-    let schedule = Schedule::new(Arc::clone(&prober), settings.interval);
-    let run = join3(schedule.run(), own_ports::keep_dialling(Arc::clone(&prober)), baseline::keep_stored(file, changes));
+    let (latest, isolated) = (Mutex::default(), Mutex::default());
+    let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest, isolated, metrics });
+    let run = join4(
+        Schedule::new(Arc::clone(&prober), settings.interval).run(),
+        own_ports::keep_dialling(Arc::clone(&prober)),
+        isolated::watch(Arc::clone(&prober)),
+        baseline::keep_stored(file, changes),
+    );
     node.tasks.spawn_on(&node.control, node.tasks.cancel.clone().run_until_cancelled_owned(run).map(drop));
     Probes(Some(prober))
 }
@@ -127,10 +136,20 @@ struct Prober {
     baseline: watch::Sender<Baseline>,
     /// For the console.
     latest: Mutex<Vec<monitor::Probe>>,
+    isolated: Mutex<BTreeSet<NodeId>>,
     metrics: ProbeMetrics,
 }
 
 impl Prober {
+    async fn serves_in_isolation(&self, all: &[ProbeTarget], node: NodeId) -> bool {
+        let Some(target) = all.iter().find(|target| target.node == node && !target.is_connected) else { return false };
+        targets::is_unambiguous(all, target) && self.dial(&target.entry).await == Dialled::LoggedIn
+    }
+
+    async fn dial(&self, entry: &Node) -> Dialled {
+        timeout(LOGIN_TIMEOUT, self.steps.dial(entry)).await.unwrap_or(Dialled::Failed)
+    }
+
     async fn probe(&self, target: &ProbeTarget) -> Outcome {
         let all = self.status.probe_targets();
         let expected = targets::is_unambiguous(&all, target).then_some(target.node);

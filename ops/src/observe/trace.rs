@@ -4,7 +4,7 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::Table;
+use crate::base::output::{Table, one_line};
 use crate::base::values::KeyArg;
 use crate::client::api::Operator;
 use crate::client::names::{Names, key_text, node_id_text};
@@ -31,6 +31,11 @@ impl Trace {
     /// # Errors
     /// See [`Failure`].
     pub(crate) async fn fetch(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
+        Ok(Self::fetch_with_start(operator, src, dst).await?.0)
+    }
+
+    /// Also returns why the path starts where it does, or why there is none. That is empty from a node before 0.5.0.
+    pub(crate) async fn fetch_with_start(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<(Self, String), Failure> {
         let names = Names::fetch(operator).await?;
         let key = |key: KeyArg| bytes::Bytes::copy_from_slice(key.0.as_bytes());
         let response = operator.trace(v1::TraceRequest { src: key(src), dst: key(dst) }).await?.into_inner();
@@ -44,7 +49,7 @@ impl Trace {
             why: hop.why,
             drop_reason: v1::DropReason::told(hop.dropped, &hop.drop_reason),
         };
-        Ok(Self {
+        let trace = Self {
             src: key_text(src.0.as_bytes()),
             dst: key_text(dst.0.as_bytes()),
             delivered: response.delivered,
@@ -54,7 +59,8 @@ impl Trace {
                 node_id: node_id_text(unanswered.node_id),
                 why: unanswered.why,
             }),
-        })
+        };
+        Ok((trace, response.start))
     }
 
     /// `a-1 -> b-2`: the nodes passed.
@@ -64,7 +70,11 @@ impl Trace {
         names.join(" -> ")
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn text(&self, start: &str) -> String {
+        let start = one_line(start);
+        if self.hops.is_empty() && self.unanswered.is_none() {
+            return format!("not delivered: {start}\n");
+        }
         let mut table = Table::new(["NODE", "ROLE", "ACTION", "WHY"]);
         for hop in &self.hops {
             let action = match hop.action.as_str() {
@@ -74,6 +84,8 @@ impl Trace {
             };
             table.row([hop.node.clone(), hop.role.clone(), action, hop.why.clone()]);
         }
+        let start = if start.is_empty() { start } else { format!("start: {start}\n") };
+        let table = if self.hops.is_empty() { start } else { format!("{start}{table}") };
         match &self.unanswered {
             Some(Unanswered { node, why, .. }) => {
                 let path: String = self.hops.iter().map(|hop| format!("{} -> ", hop.node)).collect();

@@ -104,6 +104,7 @@ export interface Client extends Record<"key" | "name" | "user" | "network" | "no
   queued_bytes: number;
   drops_to: Record<string, number>;
   drops_from: Record<string, number>;
+  displacement: { from_node: string; region_id: number } | null;
 }
 
 export interface RefusalPage {
@@ -128,6 +129,7 @@ export interface Relay extends Partial<Record<"HostName" | "CertName" | "IPv4" |
 export interface Trace {
   from: TraceEnd;
   to: TraceEnd;
+  start: string;
   hops: Record<"node_id" | "role" | "action" | "drop_reason" | "why", string>[];
   delivered: boolean;
   unanswered: { node_id: string; why: string } | null;

@@ -1,5 +1,6 @@
 //! What `causeway client get` answers about a client that cannot connect, or is slow.
 
+mod agreement;
 mod paths;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Answers `ListClients`. Rates are measured on demand, so clients cost nothing while no operator looks at them.
 
-use std::cmp::Ordering;
-use std::collections::{HashMap, VecDeque};
+use std::cmp::{Ordering, Reverse};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -91,14 +91,18 @@ impl Search {
         Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
     }
 
-    /// The active connections that match. A whole key takes one lookup.
-    fn find(&self, registry: &Registry) -> Vec<Arc<ClientConnection>> {
+    /// The active connections that match. A whole key takes one lookup, and yields a connection for each region that it has dialled:
+    /// a client that uses its own node as a substitute too has two there.
+    fn find(&self, monitor: &Monitor) -> Vec<Arc<ClientConnection>> {
+        let registry = &monitor.registry;
         if let Some(key) = &self.key {
-            return registry
-                .with_active(key, Arc::clone)
-                .into_iter()
-                .filter(|connection| !connection.facts().is_derper)
-                .collect();
+            let mut connections = registry.connections_of(key);
+            connections.sort_by_key(|connection| (!connection.is_active(), Reverse(connection.connected_us)));
+            let mut regions = HashSet::new();
+            connections.retain(|connection| {
+                !connection.facts().is_derper && regions.insert(monitor.displacement(connection).map(|wanted| wanted.region_id))
+            });
+            return connections;
         }
         let matches = |connection: &ClientConnection| {
             self.text.is_empty() || self.matches(&connection.facts().key, &connection.meter.machine().unwrap_or_default())
@@ -144,17 +148,19 @@ impl Monitor {
         let (search, count) = (Search::new(request), page_end(request)? as usize);
         let (monitor, failed) = (Arc::clone(self), |error: JoinError| Status::internal(error.to_string()));
         let baseline = match search.key {
-            Some(_) => Arc::new(Baseline::of(&search.find(&self.registry))),
+            Some(_) => Arc::new(Baseline::of(&search.find(self))),
             None => spawn_blocking(move || monitor.baselines.get(&monitor.registry)).await.map_err(failed)?,
         };
-        let measurement = match search.key.and_then(|key| self.registry.with_active(&key, Arc::clone)) {
-            Some(connection) if request.measure => measurement::measure(&self.registry, &connection).await,
+        let active = search.key.and_then(|key| self.registry.with_active(&key, Arc::clone));
+        let measurement = match &active {
+            Some(connection) if request.measure => measurement::measure(&self.registry, connection).await,
             _ => None,
         };
         sleep_until((baseline.at + WINDOW_MIN).into()).await;
         let monitor = Arc::clone(self);
         let mut page = spawn_blocking(move || monitor.busiest(&baseline, &search, count)).await.map_err(failed)?;
-        if let Some(client) = page.clients.first_mut() {
+        let measured_us = active.map(|connection| connection.connected_us);
+        if let Some(client) = page.clients.iter_mut().find(|client| Some(client.connected_us) == measured_us) {
             client.measurement = measurement;
         }
         Ok(page)
@@ -186,19 +192,19 @@ impl Monitor {
 
     /// Blocks.
     fn busiest(&self, baseline: &Baseline, search: &Search, count: usize) -> ClientPage {
-        let (registry, seconds) = (&self.registry, baseline.at.elapsed().as_secs_f64());
+        let seconds = baseline.at.elapsed().as_secs_f64();
         let measure = |connection: Arc<ClientConnection>| {
             let (bytes, before) = (bytes_of(&connection), baseline.bytes.get(&connection.id()).copied().unwrap_or_default());
             let rates = [0, 1].map(|direction| (bytes[direction].saturating_sub(before[direction]) as f64 / seconds).ceil());
             Measured { connection, bytes, rates }
         };
-        let mut found: Vec<Measured> = search.find(registry).into_iter().map(measure).collect();
+        let mut found: Vec<Measured> = search.find(self).into_iter().map(measure).collect();
         let total = found.len() as u64;
         if found.len() > count {
             found.select_nth_unstable_by(count, |a, b| busiest_first(a.rank(), b.rank()));
             found.truncate(count);
         }
-        ClientPage { clients: found.iter().map(|client| client.describe(&self.name)).collect(), total, unanswered: Vec::new() }
+        ClientPage { clients: found.iter().map(|client| client.describe(self)).collect(), total, unanswered: Vec::new() }
     }
 }
 
@@ -214,7 +220,7 @@ impl Measured {
         (self.rates.iter().sum(), self.bytes.iter().sum(), self.connection.facts().key.as_bytes())
     }
 
-    fn describe(&self, node: &str) -> Client {
+    fn describe(&self, monitor: &Monitor) -> Client {
         let Self { connection, bytes: [sent_bytes, received_bytes], rates: [sent_rate, received_rate] } = self;
         let (facts, machine, queue) =
             (connection.facts(), connection.meter.machine().unwrap_or_default(), connection.outbox().queue());
@@ -225,7 +231,7 @@ impl Measured {
             name: machine.name.into(),
             user: machine.user.into(),
             network: connection.meter.network.name(),
-            node: node.to_owned(),
+            node: monitor.name.clone(),
             remote: facts.remote.to_string(),
             software: connection.software.app_name.to_string(),
             home: connection.is_preferred(),
@@ -240,7 +246,7 @@ impl Measured {
             drops_to: connection.outbox().drops().by_label(),
             drops_from: connection.traffic().drops.by_label(),
             measurement: None,
-            displacement: None,
+            displacement: monitor.displacement(connection),
         }
     }
 }

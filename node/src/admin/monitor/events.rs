@@ -3,6 +3,8 @@
 //! Every process numbers its own events, and nodes pass on whole suffixes, so the highest number of each origin names all
 //! that a copy holds.
 
+mod guests;
+mod map_changes;
 mod observer;
 mod replication;
 mod store;

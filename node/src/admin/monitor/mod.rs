@@ -2,11 +2,14 @@
 //! (`docs/operations/monitoring.md`).
 
 mod clients;
+mod displaced;
 mod events;
 mod health;
+mod isolation;
 mod measurement;
 mod metrics;
 mod nodes;
+mod origin;
 mod refusals;
 mod service;
 mod traffic;
@@ -14,8 +17,11 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Instant;
 
+use causeway_control::presence::PresenceView;
 use causeway_control::{Handles, Status};
+use causeway_proto::derpmap::DerpMap;
 use futures::future::join3;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::fanout::OtherNodes;
@@ -32,6 +38,7 @@ use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
 pub(crate) use events::EventLog;
 pub(crate) use health::cluster_status;
+pub(crate) use origin::{Origin, Start};
 pub(crate) use service::MonitorService;
 
 /// The monitored parts of this node, and what is recorded about them.
@@ -40,6 +47,8 @@ pub(crate) struct Monitor {
     started: Instant,
     status: Status,
     others: OtherNodes,
+    view: Arc<PresenceView>,
+    derp_map: watch::Receiver<Option<Arc<DerpMap>>>,
     registry: Arc<Registry>,
     admission: Arc<dyn Admission>,
     mesh: Arc<Mesh>,
@@ -78,6 +87,8 @@ impl Monitor {
             started: Instant::now(),
             status: control.status.clone(),
             others: OtherNodes::new(control),
+            view: Arc::clone(&control.view),
+            derp_map: control.derp_map.clone(),
             registry: Arc::clone(&node.clients),
             admission: Arc::clone(&node.admission),
             mesh,
@@ -85,14 +96,14 @@ impl Monitor {
             accounting: Arc::clone(&node.accounting),
             certificate: Arc::clone(&node.certificate),
             listeners,
-            probes,
+            probes: probes.clone(),
             links: links.clone(),
             invitations: node.handles.get(),
             traffic: traffic::History::default(),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),
         });
-        let metrics = metrics::HealthMetrics { status: control.status.clone(), links, invitations: node.handles.get() };
+        let metrics = metrics::HealthMetrics { status: control.status.clone(), probes, links, invitations: node.handles.get() };
         node.exporter.add(|registry| registry.register_collector(Box::new(metrics)));
         node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
         let service = MonitorService::new(monitor, node.tasks.cancel.clone());
@@ -101,12 +112,13 @@ impl Monitor {
     }
 
     async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        let work = join3(
-            self.sample_traffic(),
-            events::observe(&self.status, &self.events),
-            events::replicate(&self.others, &self.events),
-        );
+        let work = join3(self.sample_traffic(), events::observe(&self), events::replicate(&self.others, &self.events));
         tokio::join!(cancel.run_until_cancelled(work), self.events.keep_saved(&cancel));
+    }
+
+    /// Empty until the fleet has one.
+    fn fleet_map(&self) -> Arc<DerpMap> {
+        self.derp_map.borrow().clone().unwrap_or_default()
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::PeerIdentity;
+use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::monitor::event_sync_server::{EventSync, EventSyncServer};
 use causeway_rpc::wire::monitor::monitor_server::{self, MonitorServer};
 use causeway_rpc::wire::monitor::{
@@ -15,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::events::PAGE_LEN_MAX;
 use super::health::Snapshot;
-use super::{EventLog, Monitor};
+use super::{EventLog, Monitor, Start};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -35,6 +36,11 @@ impl MonitorService {
 
     pub(crate) fn events(&self) -> Arc<EventLog> {
         Arc::clone(&self.monitor.events)
+    }
+
+    /// Where a packet from `src` to `dst` enters the fleet.
+    pub(crate) async fn start_of_path(&self, src: NodePublic, dst: NodePublic) -> Result<Start, Status> {
+        self.monitor.start_of_path(src, dst).await
     }
 
     /// The service of the operator API.
@@ -60,9 +66,8 @@ impl MonitorService {
 
 impl monitor_server::Monitor for MonitorService {
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<Health>, Status> {
-        Ok(Response::new(
-            Snapshot::complete(&self.monitor.status, &self.monitor.links, self.monitor.invitations.as_ref()).health(),
-        ))
+        let Monitor { status, probes, links, invitations, .. } = &*self.monitor;
+        Ok(Response::new(Snapshot::complete(status, probes, links, invitations.as_ref()).health()))
     }
 
     async fn get_fleet(&self, request: Request<GetFleetRequest>) -> Result<Response<Fleet>, Status> {

@@ -214,6 +214,28 @@ impl Watcher {
             if let Some(change) = self.change_of(event) {
                 self.send(change).await?;
             }
+            match *event {
+                PresenceEvent::OwnerLost { node } => self.send_shared_claims(node, PresenceChangeKind::Released).await?,
+                PresenceEvent::OwnerBack { node } => self.send_shared_claims(node, PresenceChangeKind::Claimed).await?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports what became of the claims of `node` on keys that another node holds too. The view has no events for those.
+    async fn send_shared_claims(&self, node: NodeId, what: PresenceChangeKind) -> Result<(), Gone> {
+        let view = &self.parts.view;
+        let is_valid = what == PresenceChangeKind::Claimed;
+        let is_concerned = |claim: &Candidate| claim.node == node && claim.validity.is_valid() == is_valid;
+        let keys = self.key.map_or_else(|| view.find_keys(self.space, usize::MAX, is_concerned), |key| vec![key]);
+        for key in keys {
+            let claims = view.claims(&key);
+            let is_shared = claims.iter().any(|claim| claim.node != node && claim.validity.is_valid());
+            if let Some(claim) = claims.iter().find(|claim| is_shared && is_concerned(claim)) {
+                let kind = kind(&key, claim.behind_derper);
+                self.send(v1::PresenceChange { home: claim.home, kind, ..self.about(key, what, claim.rank) }).await?;
+            }
         }
         Ok(())
     }

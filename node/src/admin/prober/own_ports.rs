@@ -10,9 +10,9 @@ use causeway_control::status::ProbeTarget;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::NodeId;
 use futures::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::{LOGIN_TIMEOUT, Prober, targets};
+use super::{Prober, targets};
 
 const TICK: Duration = Duration::from_secs(1);
 const PERIOD_UNVERIFIED: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ pub(super) async fn keep_dialling(prober: Arc<Prober>) {
                 due.push(entry);
             }
         }
-        join_all(due.iter().map(|entry| timeout(LOGIN_TIMEOUT, prober.steps.dial(entry)))).await;
+        join_all(due.iter().map(|entry| prober.dial(entry))).await;
     }
 }
 

@@ -395,6 +395,11 @@ impl Registry {
         self.all(false)
     }
 
+    /// All connections of `key`, active or not.
+    pub(crate) fn connections_of(&self, key: &NodePublic) -> Vec<Arc<ClientConnection>> {
+        self.shard(key).lock().get(key).map(|state| state.connections.iter().cloned().collect()).unwrap_or_default()
+    }
+
     /// The connections of either derpers or clients.
     pub(crate) fn all(&self, derpers: bool) -> Vec<Arc<ClientConnection>> {
         let mut connections = Vec::new();

@@ -63,8 +63,11 @@ fn describe(connection: &monitor::Client) -> String {
         _ => microseconds(connection.rtt_us.into()),
     };
     let mut table = Table::properties();
+    table.property("node", one_line(&connection.node) + if connection.home { " (home)" } else { "" });
+    if let Some(displacement) = &connection.displacement {
+        table.property("substitute for", one_line(&displacement.from_node));
+    }
     table
-        .property("node", one_line(&connection.node) + if connection.home { " (home)" } else { "" })
         .property("address", one_line(&connection.remote))
         .property("software", one_line(&connection.software))
         .property("connected", format!("{} UTC", timestamp(connection.connected_us)))

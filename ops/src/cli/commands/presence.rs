@@ -38,13 +38,15 @@ struct NamedEntry {
 }
 
 impl NamedEntry {
-    fn summary(&self) -> [String; 6] {
+    fn summary(&self) -> [String; 7] {
         let Self { entry: Entry { key, claims, .. }, identity, .. } = self;
         let preferred = claims.iter().find(|claim| claim.preferred);
         let others: Vec<String> = claims.iter().filter(|claim| !claim.preferred).map(|claim| claim.node.clone()).collect();
         let Identity { name, user, network } = identity.clone();
         let preferred = preferred.map(|claim| format!("{} ({})", claim.node, claim.region)).unwrap_or_default();
-        [key.clone(), preferred, others.join(", "), name, user, network]
+        let home = claims.iter().filter(|claim| claim.home && claim.valid).max_by_key(|claim| claim.clock_us);
+        let home = home.map(|claim| claim.node.clone()).unwrap_or_default();
+        [key.clone(), preferred, others.join(", "), name, user, network, home]
     }
 }
 
@@ -207,7 +209,7 @@ async fn list(
     }
     if output.format() != Format::Jsonl {
         output.list(&entries, |entries| {
-            Table::of(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK"], entries, NamedEntry::summary)
+            Table::of(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK", "HOME NODE"], entries, NamedEntry::summary)
         })?;
     }
     if more {

@@ -11,11 +11,12 @@ use crate::client::machines::{self, Identity};
 use crate::client::names::node_id_text;
 use crate::observe::trace::Trace;
 
-/// A [`Trace`] with the names of its ends.
+/// A [`Trace`] with the reason for its start, and the names of its ends.
 #[derive(Serialize)]
 struct NamedTrace {
     #[serde(flatten)]
     trace: Trace,
+    start: String,
     src_machine: Identity,
     dst_machine: Identity,
 }
@@ -28,13 +29,13 @@ pub(crate) async fn trace(src: ClientArg, dst: ClientArg, settings: &Settings, o
         return Err(Failure::Usage("only DERP packets can be traced: expected machine names or node keys".to_owned()));
     }
     let (src, dst) = (src.key, dst.key);
-    let trace = Trace::fetch(operator, src, dst).await?;
+    let (trace, start) = Trace::fetch_with_start(operator, src, dst).await?;
     let keys = [src, dst].map(|key| bytes::Bytes::copy_from_slice(key.0.as_bytes()));
     let identities = machines::identify(operator, keys.to_vec()).await;
     let [src_machine, dst_machine] = keys.map(|key| identities.get(&key).cloned().unwrap_or_default());
     let ends = [("from", &src_machine), ("to", &dst_machine)].into_iter().filter(|(_, end)| !end.name.is_empty());
-    let text = ends.map(|(label, end)| format!("{label} {}\n", end.text())).collect::<String>() + &trace.text();
-    Ok(output.one(&NamedTrace { trace, src_machine, dst_machine }, || text)?)
+    let text = ends.map(|(label, end)| format!("{label} {}\n", end.text())).collect::<String>() + &trace.text(&start);
+    Ok(output.one(&NamedTrace { trace, start, src_machine, dst_machine }, || text)?)
 }
 
 #[derive(Serialize)]

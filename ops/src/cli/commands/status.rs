@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use causeway_proto::checks::Subject;
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
+use causeway_rpc::wire::v1::NodeSummary;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -11,9 +12,10 @@ use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
+use crate::client::names::node_id_text;
 use crate::observe::health::causes::{self, Cause};
-use crate::observe::health::links::{fail_without_relay, failover_notes};
-use crate::observe::health::relays::{Relay, relay};
+use crate::observe::health::links::{fail_without_relay, failover_notes, latest_changes};
+use crate::observe::health::relays::{Relay, displacement_notes, relay};
 use crate::observe::health::{State, Summary};
 
 /// A node needs up to this long for its first checks.
@@ -48,7 +50,11 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     let mut operator = open(settings).await?;
     let mut health = settled_health(&mut operator).await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
-    let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings)).collect();
+    let stats = |summary: &NodeSummary| {
+        let id = node_id_text(summary.node.as_ref()?.node_id);
+        fleet.iter().flatten().find(|node| node.id == id)?.stats.as_ref()
+    };
+    let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings, stats(node))).collect();
     let accepts_clients = relays.iter().any(|relay| relay.accepts_clients);
     if accepts_clients {
         fail_without_relay(&mut health.findings, &health.map_links);
@@ -124,10 +130,8 @@ impl View {
                 (true, false) => "unknown",
                 (false, _) => "no",
             };
-            table.row(
-                [&relay.region, &relay.node, &relay.address, relay.state, &relay.clients.to_string(), accepting]
-                    .map(str::to_owned),
-            );
+            let clients = if relay.is_isolated { "unknown".to_owned() } else { relay.clients.to_string() };
+            table.row([&relay.region, &relay.node, &relay.address, relay.state, &clients, accepting].map(str::to_owned));
         }
         let links = if self.links.is_empty() { String::new() } else { format!("\n{}", self.link_table()) };
         let is_counted_twice = self.relays.iter().map(|relay| relay.clients).sum::<u64>() > self.machines;
@@ -138,7 +142,8 @@ impl View {
             machines => format!("\n{machines} machines are connected.{remark}\n"),
         };
         let findings: String = self.findings.iter().map(Cause::text).collect();
-        format!("{}\n\n{table}{machines}{links}{findings}{}", self.headline(), failover_notes(&self.links))
+        let notes = displacement_notes(&self.relays) + &failover_notes(&self.links);
+        format!("{}\n\n{table}{machines}{links}{}{findings}{notes}", self.headline(), latest_changes(&self.links))
     }
 
     fn link_table(&self) -> Table {

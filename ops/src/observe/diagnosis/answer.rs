@@ -15,6 +15,7 @@ pub(super) enum Cause {
     Disconnected,
     NeverSeen,
     ExpiryUnknown,
+    Displaced,
     Silent,
     Budget,
     Limit,

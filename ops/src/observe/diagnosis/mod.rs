@@ -2,6 +2,7 @@
 
 mod answer;
 mod connecting;
+mod displacement;
 mod speed;
 
 use std::time::Duration;
@@ -72,6 +73,7 @@ impl Diagnosis {
         let mut answers = evidence.obstacles();
         if !matches!(history.login, Login::ExpiredIn(_)) {
             answers.extend(speed::causes(&connections));
+            answers.extend(connections.iter().filter_map(displacement::answer));
         }
         if answers.is_empty() {
             answers.push(speed::no_cause(&connections));

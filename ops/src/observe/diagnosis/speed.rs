@@ -226,7 +226,8 @@ impl Path<'_> {
             (Some(pings), None) if !has_full_line && !self.is_limited() => pings.fastest_us,
             (_, None) => return None,
         };
-        if rtt_us < FAR_US {
+        // The distance to a substitute says nothing about the region that the client has chosen.
+        if rtt_us < FAR_US || self.client.displacement.is_some() {
             return None;
         }
         let may_be_queue = tcp.map_or_else(|| self.is_busy(), |tcp| rtt_us.saturating_sub(tcp.lowest_rtt_us) >= QUEUE_US);

@@ -3,7 +3,7 @@
 use causeway_proto::checks::{Code, Severity};
 use causeway_rpc::wire::monitor::{Finding, MapLink};
 
-use crate::base::output::one_line;
+use crate::base::output::{one_line, timestamp};
 
 /// What a link with failover assumes about hosted Tailscale.
 pub(crate) const ORDER_UNKNOWN: &str = "Failover assumes that Tailscale serves each region's nodes in the policy's order, which has \
@@ -30,9 +30,33 @@ pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink])
     }
 }
 
-/// Explains the column `FAILOVER`, one paragraph for each remark.
+/// When each link last changed the map and restarted Headscale, one line each.
+pub(crate) fn latest_changes(links: &[MapLink]) -> String {
+    let mut lines = Vec::new();
+    for link in links {
+        let network = format!("network `{}`", link.network);
+        if link.changed_at_us != 0 {
+            lines.push(format!("{network}: last map change at {} UTC: {}", timestamp(link.changed_at_us), link.change));
+        }
+        if link.restarted_at_us != 0 {
+            lines.push(format!("{network}: last restart of Headscale at {} UTC", timestamp(link.restarted_at_us)));
+        }
+    }
+    let lines: String = lines.iter().map(|line| one_line(line) + "\n").collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
+}
+
+/// Names the silent relays and explains the column `FAILOVER`, one paragraph for each remark.
 pub(crate) fn failover_notes(links: &[MapLink]) -> String {
     let mut notes = Vec::new();
+    for link in links.iter().filter(|link| link.state == "alive" && !link.silent.is_empty()) {
+        notes.push(format!(
+            "network `{}`: its link on {} gets no answer from `{}`. If a silent relay is running, check the network between the two",
+            link.network,
+            link.address,
+            link.silent.join("`, `")
+        ));
+    }
     for link in links.iter().filter(|link| !link.no_failover_because.is_empty() && !link.no_working_entry) {
         notes.push(format!("network `{}`: failover is not assured, because {}", link.network, link.no_failover_because));
     }

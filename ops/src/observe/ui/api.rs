@@ -202,7 +202,7 @@ struct TraceQuery {
 async fn trace(State(api): State<Arc<Api>>, Query(query): Query<TraceQuery>) -> Response {
     let call = async {
         let ((src, from), (dst, to)) = tokio::try_join!(find_end(&api.client, &query.from), find_end(&api.client, &query.to))?;
-        let v1::TraceResponse { hops, delivered, unanswered, .. } = api.client.trace(src, dst).await?;
+        let v1::TraceResponse { hops, delivered, unanswered, start } = api.client.trace(src, dst).await?;
         let hops = hops.into_iter().map(|hop| {
             json!({
                 "node_id": NodeId(hop.node_id).to_string(),
@@ -213,9 +213,14 @@ async fn trace(State(api): State<Arc<Api>>, Query(query): Query<TraceQuery>) -> 
             })
         });
         let unanswered = unanswered.map(|node| json!({ "node_id": NodeId(node.node_id).to_string(), "why": node.why }));
-        encode(
-            &json!({ "from": from, "to": to, "hops": Value::from_iter(hops), "delivered": delivered, "unanswered": unanswered }),
-        )
+        encode(&json!({
+            "from": from,
+            "to": to,
+            "start": start,
+            "hops": Value::from_iter(hops),
+            "delivered": delivered,
+            "unanswered": unanswered,
+        }))
     };
     respond(api.trace.get(query.clone(), call).await)
 }

@@ -86,8 +86,8 @@ function ClientTable({ clients }) {
 }
 
 /** @param {Client} client */
-export function connectionKey({ key, node }) {
-  return `${key} ${node}`;
+export function connectionKey({ key, node, displacement }) {
+  return `${key} ${node} ${displacement?.region_id}`;
 }
 
 /** @param {{ user: string, network: string }} client */

@@ -56,7 +56,7 @@ function Route({ fleet, from, to }) {
 }
 
 /** @param {{ fleet: Fleet, trace: Trace }} props */
-function Hops({ fleet, trace: { from, to, hops, delivered, unanswered } }) {
+function Hops({ fleet, trace: { from, to, start, hops, delivered, unanswered } }) {
   const nodeOf = (/** @type {string | undefined} */ id) => fleet.nodes.find((node) => node.id === id);
   const title = (/** @type {string} */ id) => html`<${NodeLink} name=${nodeOf(id)?.name ?? id} />`;
   const end = (/** @type {TraceEnd} */ { key, connection }) => ({
@@ -68,7 +68,7 @@ function Hops({ fleet, trace: { from, to, hops, delivered, unanswered } }) {
   const accessRtt = (/** @type {TraceEnd} */ { connection }, /** @type {string | undefined} */ id) =>
     connection?.node === nodeOf(id)?.name ? connection?.rtt_us : 0;
   return html`<ol class="hops">
-    <${Hop} ...${end(from)} />
+    <${Hop} ...${end(from)}>${start && html`<p>${capitalise(start)}</p>`}<//>
     ${hops.map(({ node_id, role, action, drop_reason, why }, index) => {
       const link = nodeOf(hops[index - 1]?.node_id)?.stats?.links.find((link) => link.node_id === node_id);
       return html`<${Hop} icon="server" title=${title(node_id)} detail="${regionName(nodeOf(node_id)?.region ?? null)} · ${role}"

@@ -7,7 +7,7 @@ use causeway_client::{Endpoint, token};
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::time::unix_us;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
-use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapReport, Request, Use, request};
+use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapChange, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
 use prost::Message;
 use serde_json::json;
@@ -119,6 +119,47 @@ async fn a_lone_node_that_has_moved_reports_its_dead_link_until_that_is_replaced
     let status = fra.until("causeway status", 0, "Clients can connect").await?;
     ensure!(!status.contains("causeway-link@"), "{status}");
     fra.stop(node).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn map_changes_and_restarts_of_headscale_are_shown_and_recorded_once() -> anyhow::Result<()> {
+    const EVENTS: &str = "causeway events | grep -o 'network `default`: .*' | tr '\\n' '|'";
+    let (fra_ports, nyc_ports) = (Ports::spare()?, Ports::spare()?);
+    let (fra, nyc) = (Shell::on_loopback()?, Shell::on_loopback()?);
+    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", fra_ports.options()), "foreground").await?;
+    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, nyc_ports.options());
+    let (second, _) = nyc.start(&join, VERIFIED).await?;
+    let link = word(&printed, "cwl1:")?;
+    let change = |is_restart, text: &str| MapChange { at_us: unix_us(SystemTime::now()), is_restart, text: text.to_owned() };
+    let mut report = current_report(&link, fra_ports.derp, 30_000).await?;
+    report.silent = vec!["nyc-1".to_owned()];
+    report.changes = vec![change(false, "renamed nyc-1\x1b[2J"), change(true, "nyc-1 is silent")];
+    for port in [fra_ports.derp, nyc_ports.derp] {
+        get_map(&link, port, Some(&report)).await?;
+    }
+    for shell in [&fra, &nyc] {
+        let status = shell.until("causeway status", 0, "gets no answer from `nyc-1`").await?;
+        ensure!(status.contains("UTC: renamed nyc-1") && status.contains("last restart of Headscale at 20"), "{status}");
+        let events = shell.until(EVENTS, 0, "Headscale was restarted: nyc-1 is silent").await?;
+        ensure!(events.contains("the DERP map was changed: renamed nyc-1") && !(events + &status).contains('\x1b'));
+    }
+
+    // One node loses its log, and the link goes on repeating its changes.
+    fra.stop(first).await?;
+    nyc.stop(second).await?;
+    nyc.run("rm node/data/events", 0, "").await?;
+    let (second, _) = nyc.start(NODE, "serving").await?;
+    nyc.until(EVENTS, 0, "Headscale was restarted").await?;
+    let (first, _) = fra.start(NODE, "serving").await?;
+    report.changes.push(change(false, "added sin-1"));
+    get_map(&link, fra_ports.derp, Some(&report)).await?;
+    nyc.until("causeway events | grep -c 'node `fra-1` started'", 0, "2").await?;
+    for shell in [&fra, &nyc] {
+        let events = shell.until(EVENTS, 0, "added sin-1").await?;
+        ensure!(events.matches("network `default`").count() == 3, "{events}");
+    }
+    nyc.stop(second).await?;
+    fra.stop(first).await
 }
 
 /// The manager is played by its status file.

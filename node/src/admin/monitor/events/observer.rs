@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::monitor::Event;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
+use super::guests::Guests;
+use super::map_changes::MapChanges;
 use super::{EventLog, info, shortened};
+use crate::admin::monitor::Monitor;
 use crate::admin::monitor::health::Snapshot;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,20 +32,27 @@ const SAME_OCCURRENCE_US: u64 = 60_000_000;
 /// The event that describes the present state of each subject. Absent: the empty state.
 type Facts = BTreeMap<String, Event>;
 
-pub(in crate::admin::monitor) async fn observe(status: &Status, log: &EventLog) {
+pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
+    let (status, log) = (&monitor.status, &*monitor.events);
     while status.fleet_id().is_empty() {
         status.tick(LOOK_INTERVAL).await;
     }
     sleep(WARM_UP).await;
     let mut observer = Observer::resuming(log);
+    let mut map_changes = MapChanges::default();
+    let mut guests = Guests::default();
     loop {
-        let snapshot = Snapshot::take(status);
+        let snapshot = Snapshot::take(status, &monitor.probes);
         let ahead = snapshot.nodes().filter(|(record, summary)| summary.heard && NodeId(record.node_id) < snapshot.own);
         let turn = u32::try_from(ahead.take(TURNS_MAX).count()).unwrap_or_default();
         // A node that has discarded its log for a recovery knows no members for a moment.
         if !snapshot.cluster.fleet_id.is_empty() {
             observer.look(facts(&snapshot), SETTLE_TIME + TURN * turn, Instant::now());
         }
+        for link in monitor.links.all() {
+            map_changes.look(log, link.network.id, &link.network.name, link.changes(), Instant::now());
+        }
+        guests.look(log, monitor.displaced_clients(), Instant::now());
         status.tick(LOOK_INTERVAL).await;
     }
 }

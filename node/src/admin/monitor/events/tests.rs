@@ -3,9 +3,13 @@
 
 use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
+use causeway_proto::network::NetworkId;
+use causeway_rpc::wire::tokens::MapChange;
 use proptest::prelude::*;
 use tokio_util::sync::CancellationToken;
 
+use super::guests::Guests;
+use super::map_changes::MapChanges;
 use super::observer::{Observer, raised};
 use super::*;
 
@@ -130,6 +134,54 @@ fn a_change_is_recorded_once_by_whichever_node_is_left() {
     let mut restarted = Observer::resuming(&first);
     restarted.look(Default::default(), Duration::ZERO, start);
     assert_eq!(kinds(&first), ["raised", "cleared"]);
+}
+
+fn report(recorder: &mut MapChanges, log: &EventLog, at_us: u64, is_restart: bool, now: Instant) {
+    recorder.look(log, NetworkId::DEFAULT, "default", &[MapChange { at_us, is_restart, text: "why".to_owned() }], now);
+}
+
+#[test]
+fn a_map_change_that_both_sides_of_a_partition_record_is_one_event() {
+    let (logs, now) = (["a", "b"].map(log), Instant::now());
+    for log in [&logs[0], &logs[1], &logs[0]] {
+        for is_restart in [false, true] {
+            report(&mut MapChanges::default(), log, 7, is_restart, now);
+        }
+    }
+    copy(&logs[0], &logs[1]);
+    copy(&logs[1], &logs[0]);
+    assert_eq!(kinds(&logs[0]), ["map_change", "headscale_restart"]);
+    assert_eq!(all(&logs[0]), all(&logs[1]));
+}
+
+#[test]
+fn a_link_cannot_flood_the_log_or_write_into_the_future() {
+    let (log, start, mut recorder) = (log("a"), Instant::now(), MapChanges::default());
+    (1..1_000).for_each(|at_us| report(&mut recorder, &log, at_us, false, start));
+    assert_eq!(kinds(&log).len(), 120);
+    report(&mut recorder, &log, u64::MAX, true, start + Duration::from_secs(3600));
+    assert!(all(&log).last().is_some_and(|last| last.kind == "headscale_restart" && last.at_us <= wall_clock_us()));
+}
+
+#[test]
+fn a_map_change_that_the_log_has_forgotten_is_not_recorded_again() {
+    let log = log("a");
+    log.merge((1..5_000).map(|sequence| Event { origin: "b".to_owned(), sequence, ..info("action", String::new()) }).collect());
+    let changes = log.events.subscribe();
+    report(&mut MapChanges::default(), &log, 7, false, Instant::now());
+    assert!(!changes.has_changed().unwrap());
+}
+
+#[test]
+fn displaced_clients_are_recorded_if_they_stay_and_at_a_bounded_rate() {
+    let (log, start, mut guests) = (log("a"), Instant::now(), Guests::default());
+    let mut look = |seconds: std::ops::Range<u64>, count: fn(u64) -> u64| {
+        seconds.for_each(|second| guests.look(&log, count(second), start + Duration::from_secs(second)));
+        all(&log).into_iter().skip(1).map(|event| event.code).collect::<Vec<_>>()
+    };
+    assert_eq!(look(0..100, |second| u64::from(second % 10 < 4)), [""; 0]);
+    assert_eq!(look(100..700, |second| u64::from(second % 20 < 10)), ["began", "ended"]);
+    assert_eq!(look(700..800, |_| 2), ["began", "ended", "began"]);
 }
 
 #[test]

@@ -1,0 +1,51 @@
+//! Records when this node starts and stops being a substitute.
+
+use std::time::Duration;
+
+use causeway_rpc::wire::monitor::Event;
+use tokio::time::Instant;
+
+use super::{EventLog, info};
+
+/// Clients that return sooner are not recorded.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// Between two recorded starts, so that a client that comes and goes does not fill the log.
+const START_INTERVAL: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct Guests {
+    /// What the last event says.
+    has_any: bool,
+    /// Since when that has been wrong.
+    differs_since: Option<Instant>,
+    started_at: Option<Instant>,
+}
+
+impl Guests {
+    /// Takes the present number of displaced clients.
+    pub(super) fn look(&mut self, log: &EventLog, count: u64, now: Instant) {
+        let has_any = count > 0;
+        if has_any == self.has_any {
+            self.differs_since = None;
+            return;
+        }
+        let is_settled = now >= *self.differs_since.get_or_insert(now) + SETTLE_TIME;
+        let is_too_soon = has_any && self.started_at.is_some_and(|at| now < at + START_INTERVAL);
+        if !is_settled || is_too_soon {
+            return;
+        }
+        self.has_any = has_any;
+        self.differs_since = None;
+        if has_any {
+            self.started_at = Some(now);
+        }
+        let node = &log.node_name;
+        let message = match count {
+            0 => format!("no client uses node `{node}` as a substitute any more"),
+            1 => format!("1 client uses node `{node}` as a substitute"),
+            _ => format!("{count} clients use node `{node}` as a substitute"),
+        };
+        let code = if has_any { "began" } else { "ended" };
+        log.record(Event { node: node.clone(), code: code.to_owned(), ..info("displacement", message) });
+    }
+}
