@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_client::{Trust, load_map};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
@@ -16,8 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Dials the fleet's only region as a client that cannot reach `a-1`, and so arrives at `a-2`.
 async fn guest(cluster: &Cluster, key: NodePrivate) -> anyhow::Result<TestClient> {
-    let trust = Trust::ca_file(&cluster.ready().ca_file)?;
-    let mut map: DerpMap = load_map(&cluster.ready().derpmap_url, Some(&trust)).await?;
+    let mut map: DerpMap = serde_json::from_value(cluster.causeway_json("a-2", &["derpmap"]).await?)?;
     let (id, region) = map.regions.iter_mut().next().context("no region")?;
     region.nodes[0].stun_only = true;
     let id = *id;
@@ -46,6 +44,9 @@ async fn a_client_that_missed_a_working_node_is_returned_and_stays_if_it_comes_b
     let mut firewalled = guest(&cluster, first.private()).await?;
     returned(&mut guest(&cluster, NodePrivate::generate()).await?).await?;
     stays(&mut firewalled).await?;
+    let answer = cluster.causeway("a-1", &["client", "get", &first.private().public().to_text()]).await?;
+    let answer = String::from_utf8(answer.stdout)?;
+    ensure!(answer.contains("COMEBACK"), "{answer}");
     resident.ping().await?;
     cluster.finish(&["a-1", "a-2"], &Expected::default()).await
 }
