@@ -42,11 +42,11 @@ async fn a_client_that_missed_a_working_node_is_returned_and_stays_if_it_comes_b
     returned(&mut first).await?;
 
     let mut firewalled = guest(&cluster, first.private()).await?;
-    returned(&mut guest(&cluster, NodePrivate::generate()).await?).await?;
     stays(&mut firewalled).await?;
-    let answer = cluster.causeway("a-1", &["client", "get", &first.private().public().to_text()]).await?;
+    let answer = cluster.causeway("a-1", &["client", "get", &first.key().to_text()]).await?;
     let answer = String::from_utf8(answer.stdout)?;
-    ensure!(answer.contains("COMEBACK"), "{answer}");
+    ensure!(answer.contains("so it probably cannot reach a-1"), "{answer}");
+    returned(&mut guest(&cluster, NodePrivate::generate()).await?).await?;
     resident.ping().await?;
     cluster.finish(&["a-1", "a-2"], &Expected::default()).await
 }

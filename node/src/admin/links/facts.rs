@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::id::RegionId;
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::tokens::NetworkClients;
@@ -95,11 +94,10 @@ fn summarise<'a>(
     let mut networks: BTreeMap<u32, (bool, BTreeSet<&str>)> = BTreeMap::new();
     for (network, ideal_node) in logins {
         let (as_first_entry, ideal_nodes) = networks.entry(network.0).or_default();
-        let Some(published) = ideal_node else {
+        let Some(name) = ideal_node else {
             *as_first_entry = true;
             continue;
         };
-        let name = published.rsplit_once(SUFFIX_SEPARATOR).map_or(published, |(name, _)| name);
         if known.get_or_insert_with(&entry_names).contains(name) {
             ideal_nodes.insert(name);
         }
@@ -119,8 +117,7 @@ mod tests {
     #[test]
     fn only_the_names_of_entries_are_reported_and_once() {
         let lab = NetworkId::of("lab");
-        let logins =
-            [(lab, Some("b-1~3")), (lab, Some("b-1")), (lab, Some("c-1@901~1")), (lab, Some("\x1b[2J")), (lab, Some(""))];
+        let logins = [(lab, Some("b-1")), (lab, Some("b-1")), (lab, Some("c-1@901")), (lab, Some("\x1b[2J")), (lab, Some(""))];
         let names = || ["a-1", "b-1", "c-1@901"].map(str::to_owned).into();
         let summary = summarise(logins.into_iter().chain([(NetworkId::DEFAULT, None)]), names);
         let of = |network: NetworkId| {

@@ -1,7 +1,6 @@
 //! Which clients use this node as a substitute.
 
 use causeway_control::NodeEntry;
-use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::monitor::Displacement;
 
@@ -41,12 +40,11 @@ impl Monitor {
     }
 }
 
-/// `ideal` is `NAME` or `NAME@REGION`, with an optional `~SUFFIX`. The region is 0 if it is unknown.
+/// `ideal` is `NAME` or `NAME@REGION`. The region is 0 if it is unknown.
 fn parse(ideal: &str, region_of: impl Fn(&str) -> Option<RegionId>) -> Displacement {
-    let entry = ideal.split_once(SUFFIX_SEPARATOR).map_or(ideal, |(entry, _)| entry);
-    let (name, region) = match entry.split_once('@') {
+    let (name, region) = match ideal.split_once('@') {
         Some((name, region)) => (name, region.parse().ok().map(RegionId)),
-        None => (entry, region_of(entry)),
+        None => (ideal, region_of(ideal)),
     };
     Displacement { from_node: name.to_owned(), region_id: region.map_or(0, |region| region.0), ..Displacement::default() }
 }
@@ -59,8 +57,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_published_name_yields_its_node_and_region(name in "[a-z0-9.-]{1,20}", id in 1..1000_u64, suffix in "(~.{0,8})?") {
-            for (ideal, region_id) in [(format!("{name}{suffix}"), 1000), (format!("{name}@{id}{suffix}"), id)] {
+        fn a_published_name_yields_its_node_and_region(name in "[a-z0-9.-]{1,20}", id in 1..1000_u64) {
+            for (ideal, region_id) in [(name.clone(), 1000), (format!("{name}@{id}"), id)] {
                 let parsed = parse(&ideal, |_| Some(RegionId(1000)));
                 prop_assert_eq!((&parsed.from_node, parsed.region_id), (&name, region_id));
             }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::network::NetworkId;
 use futures::future::join_all;
@@ -103,8 +102,7 @@ impl Returns {
 }
 
 fn guest_of(connection: &ClientConnection) -> Option<Guest> {
-    // A link appends a suffix to make clients reconnect.
-    let ideal_node = connection.software.ideal_node.as_deref()?.split(SUFFIX_SEPARATOR).next()?.into();
+    let ideal_node = connection.software.ideal_node.clone()?;
     Some(Guest { key: connection.facts().key, address: connection.facts().remote.ip(), ideal_node })
 }
 

@@ -60,7 +60,7 @@ impl ClientFacts {
 pub(crate) struct Software {
     pub(crate) app_name: Box<str>,
     pub(crate) protocol_version: i64,
-    /// The entry of the DERP map that it would rather use.
+    /// The entry of the DERP map that it would rather use: `NAME` or `NAME@REGION`, without a link's suffix.
     pub(crate) ideal_node: Option<Box<str>>,
 }
 

@@ -12,6 +12,7 @@ use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
 use causeway_proto::derp::info::{ServerInfo, to_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
+use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::network::NetworkId;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -209,7 +210,7 @@ impl DerpServer {
             socket: stream.io.socket().and_then(round_trips::cookie_of),
             round_trip: stream.io.socket().map(distance::tune).unwrap_or_default(),
         };
-        let ideal_node = stream.ideal_node.take_if(|name| name.len() <= IDEAL_NODE_LEN_MAX).map(String::into_boxed_str);
+        let ideal_node = stream.ideal_node.take_if(|name| name.len() <= IDEAL_NODE_LEN_MAX).as_deref().map(without_suffix);
         let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version, ideal_node };
         // Registered before the answer, so that whoever has the answer can be reached.
         let registration =
@@ -320,4 +321,9 @@ impl MeshTries {
         }
         tries.entry(source).or_insert_with(|| TokenBucket::new(MESH_TRIES, now)).take(1, now)
     }
+}
+
+/// A link appends a suffix to an entry's name to make clients reconnect.
+fn without_suffix(published: &str) -> Box<str> {
+    published.split_once(SUFFIX_SEPARATOR).map_or(published, |(name, _)| name).into()
 }
