@@ -134,6 +134,12 @@ impl Relays {
         self.servers[&city].run(&format!("causeway {arguments}"))
     }
 
+    /// Drains a node of a fleet. On a busy machine, a probe of the other nodes can time out, so a refusal is retried once.
+    pub(super) fn drain(&self, city: City) -> anyhow::Result<()> {
+        let drain = || self.causeway(city, "node drain . --wait 1m");
+        drain().or_else(|_| drain()).map(drop)
+    }
+
     /// Rolls out `program`, with an installation that takes four seconds. The machines' files are in `dir`.
     pub(super) async fn upgrade(&self, program: &Path, dir: &Path) -> anyhow::Result<()> {
         if self.kind == Relay::Derper {

@@ -181,7 +181,7 @@ impl<'a> Site<'a> {
     async fn perform(&mut self, event: Event) -> anyhow::Result<()> {
         let is_fleet = self.relays.kind == Relay::Causeway;
         match event {
-            Event::Drain(city) if is_fleet => drop(self.relays.causeway(city, "node drain . --wait 1m")?),
+            Event::Drain(city) if is_fleet => self.relays.drain(city)?,
             Event::Undrain(city) if is_fleet => drop(self.relays.causeway(city, "node undrain .")?),
             Event::Kill(city) | Event::Drain(city) => self.relays.kill(city),
             Event::Start(city) | Event::Undrain(city) => self.relays.start(city, self.boot(city)?).await?,
