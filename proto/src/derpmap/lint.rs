@@ -395,7 +395,10 @@ fn check_endpoints(map: &DerpMap, findings: &mut Findings) {
             let path = format!("Regions[{key}].Nodes[{index}]");
             let Some((other_region, other)) = seen.insert(endpoint(node), (*key, path.clone())) else { continue };
             if other_region == *key {
-                findings.warning(path, format!("is the same server as {other}"), "list each server once in a region");
+                // A STUN-only copy gives the server another of a client's three STUN requests.
+                if !node.stun_only {
+                    findings.warning(path, format!("is the same server as {other}"), "list each server once in a region");
+                }
             } else {
                 let problem = format!(
                     "is the same server as {other}, and both answer STUN: the two regions have the same latency, so \

@@ -232,6 +232,10 @@ fn a_map_that_stands_in_for_other_regions_and_local_tests_are_clean() {
     let mut map = clean();
     let stand_in = json!({"Name": "901a@900", "RegionID": 900, "HostName": "901a.relay.example", "IPv4": "192.0.2.1", "DERPPort": 901, "STUNPort": -1});
     map["Regions"]["900"]["Nodes"].as_array_mut().unwrap().push(stand_in);
+    let mut copy = map["Regions"]["900"]["Nodes"][0].clone();
+    copy["Name"] = json!("900a+stun1");
+    copy["STUNOnly"] = json!(true);
+    map["Regions"]["900"]["Nodes"].as_array_mut().unwrap().insert(1, copy);
     map["Regions"]["901"]["Nodes"][0]["IPv4"] = json!("127.0.0.1");
     map["Regions"]["901"]["Nodes"][0]["InsecureForTests"] = json!(true);
     let findings = lint_value(&map);
