@@ -114,7 +114,7 @@ async fn a_rerun_adds_and_removes_the_port_and_both_paths_relay() -> anyhow::Res
     fra.run(&format!("{init} --own-port 443 --yes"), 2, "is the proxy's port").await?;
     fleet.nyc.run(&format!("causeway join {} --own-port 8443 --dir node --yes", fleet.join_token), 2, "add --proxy").await?;
 
-    fra.run(&format!("{init} --own-port 8443 --yes"), 0, "In any firewall, open 8443/tcp.").await?;
+    let _added = fra.start(&format!("{init} --own-port 8443 --yes"), "In any firewall, open 8443/tcp.").await?;
     let listed = fleet.await_map(BOTH).await?;
     fleet.relay_between(&listed[0], &listed[1])?;
     fleet.outside.run(&format!("{} doctor map.yaml", fleet.causeway), 0, "fra-1@proxy").await?;
@@ -126,7 +126,7 @@ async fn a_rerun_adds_and_removes_the_port_and_both_paths_relay() -> anyhow::Res
     fra.until("echo | causeway derpmap apply -", 0, "").await?;
 
     // Clients keep their map until the control server has read the new one.
-    fra.run(&format!("{init} --own-port none --yes"), 0, "no longer needs 8443/tcp").await?;
+    let _removed = fra.start(&format!("{init} --own-port none --yes"), "no longer needs 8443/tcp").await?;
     fleet.await_map(PROXY_ONLY).await?;
     fleet.relay_between(&listed[0], &listed[1])?;
     fra.run("rm node/data/entries.json", 0, "").await?;
