@@ -13,7 +13,7 @@ use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
 use super::snapshot::Snapshot;
 use super::verify::{Relay, Run, await_fleet, verify};
-use super::{addresses, advice, hairpin, region_id, regions};
+use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
 use crate::base::web;
 use crate::client::api::Operator;
@@ -56,7 +56,7 @@ impl Request {
         self.admission.policy()?;
         let Options { host, set, .. } = &self.node;
         let code = self.node.region_code().unwrap_or_else(|| "home".to_owned());
-        let mut config = self.node.new_config()?;
+        let mut config = own_port::new_config(&self.node)?;
         config.set(key::NAME, self.node.first_name(&code));
         config.explain(key::STANDALONE, true, "forms the fleet; others can join it");
         config.set_region(&regions::region(region_id::choose(self.node.region_id)?, &code));

@@ -17,7 +17,7 @@ use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
 use super::snapshot::Snapshot;
 use super::verify::{self, Relay, Run, await_fleet};
-use super::{addresses, hairpin, regions, replace};
+use super::{addresses, hairpin, own_port, regions, replace};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
 use crate::client::token::TokenClient;
@@ -65,7 +65,7 @@ impl<'a> Candidate<'a> {
             wanted.host.clone_from(&node.host);
             // The fleet knows the region of a server that it has had before.
             wanted.region_code = node.region_code().unwrap_or_default();
-            node.new_config()?
+            own_port::new_config(node)?
         };
         if let Some(id) = node.region_id {
             wanted.region_id = id;

@@ -9,7 +9,7 @@ use causeway_secret_file::input;
 use super::check::overridden_keys;
 use super::ports::Ports;
 use super::ports::Transport::{Tcp, Udp};
-use super::{own_port, regions};
+use super::regions;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::values::OwnPort;
@@ -80,7 +80,7 @@ impl Options {
         self.name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-")))
     }
 
-    /// A new configuration with the listeners and the certificate.
+    /// A new configuration with the listeners and the certificate, but without the own port.
     pub(super) fn new_config(&self) -> Result<Config, Failure> {
         let mut config = Config::default();
         // These get their values later, but come first in the file.
@@ -93,7 +93,10 @@ impl Options {
         } else {
             config.set(key::DERP_LISTEN, (ANY, self.claim_derp_port(&mut ports)?));
         }
-        own_port::edit(&mut config, self.own_port, &mut ports)?;
+        if let Some(OwnPort::At(port)) = self.own_port {
+            // The other listeners must avoid it.
+            ports.claim(Tcp, port);
+        }
         for (key, what, address, transport, default) in [
             (key::STUN_LISTEN, "STUN", ANY, Udp, STUN_PORT),
             (key::MESH_LISTEN, "the mesh", ANY, Tcp, MESH_PORT),
@@ -145,7 +148,6 @@ impl Options {
                 }
                 config.set_certificate(cert_file, key_file);
             }
-            Certificate::Proxy if own_port::of(config).is_some() => {}
             Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
             Certificate::Automatic | Certificate::Acme if is_name && use_acme(config, ports) => {}
             Certificate::Acme if is_name => return Err(no_acme_port()),

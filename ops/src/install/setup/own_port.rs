@@ -38,6 +38,13 @@ pub(crate) async fn offer(node: &mut Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// As [`Options::new_config`], with the own port.
+pub(super) fn new_config(node: &Options) -> Result<Config, Failure> {
+    let mut config = node.new_config()?;
+    edit(&mut config, node.own_port, &mut Ports::of_this_machine())?;
+    Ok(config)
+}
+
 /// Applies `--own-port` to a configuration whose proxy, if any, is set up.
 pub(super) fn edit(config: &mut Config, wanted: Option<OwnPort>, ports: &mut Ports) -> Result<(), Failure> {
     match wanted {

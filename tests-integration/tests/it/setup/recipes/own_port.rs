@@ -82,7 +82,11 @@ impl Fleet {
             for client in [&a, &b] {
                 self.fra
                     .shell
-                    .run(&format!("causeway client get {} -o json", client.key()), 0, &self.outside_ip.to_string())
+                    .run(
+                        &format!("causeway client get nodekey:{} -o json", client.key().to_untyped_hex()),
+                        0,
+                        &self.outside_ip.to_string(),
+                    )
                     .await?;
             }
             Ok(())
