@@ -153,27 +153,7 @@ impl Status {
         self.fleet.verdicts().map(|(node, verdict)| (node, verdict.availability)).collect()
     }
 
-    /// The nodes that claim to accept clients, against the evidence.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unusable_nodes(&self) -> Vec<NodeId> {
-        self.fleet
-            .verdicts()
-            .filter(|(_, verdict)| matches!(verdict.service, Service::Broken | Service::Doubtful))
-            .map(|(node, _)| node)
-            .collect()
-    }
-
-    /// Those of [`Self::unusable_nodes`] that fail even the clients that they admit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn failing_listeners(&self) -> Vec<NodeId> {
-        let failing =
-            self.fleet.verdicts().filter(|(_, verdict)| matches!(verdict.listener, Service::Broken | Service::Doubtful));
-        failing.map(|(node, _)| node).collect()
-    }
-
-    /// Those of [`Self::failing_listeners`] on which several probers agree.
+    /// The [failing](v1::Availability::Failing) nodes on which several probers agree, and those that were when they went down.
     #[doc(hidden)]
     #[must_use]
     pub fn broken_listeners(&self) -> Vec<NodeId> {

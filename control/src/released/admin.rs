@@ -64,7 +64,7 @@ impl Admin {
         self.set_map_settings(new.into(), dry_run).await.map(Into::into).map_err(AdminError::without_retry)
     }
 
-    /// Removes a node from the fleet for good, whatever that costs: its claims end, its connections are refused, it can only come back as
+    /// Removes a node from the fleet permanently, whatever that costs: its claims end, its connections are refused, it can only come back as
     /// a new node.
     ///
     /// A voter passes it on to the leader, and any node what an operator has signed.
