@@ -9,8 +9,8 @@ use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::text::abridged;
 
 use crate::publish::changes;
-use crate::publish::failover::{entries_of, stun};
-use crate::publish::suffix::{base_name, rename_number, without_suffix};
+use crate::publish::failover::{entries_of, is_cross_listed, stun};
+use crate::publish::suffix::{base_name, rename_number, without_suffix, without_suffixes};
 use crate::publish::verify::nodes;
 
 /// Between ordinary changes.
@@ -35,8 +35,9 @@ impl Reason {
             let mut before = entries_of(old, entry.region_id).iter();
             before.any(|old| base_name(old) == base_name(entry) && rename_number(old) < rename_number(entry))
         };
-        let own_entries = entries(old).into_iter().filter(|node| !is_substitute(node));
-        let is_fallback = !have_same_entries(old, new) && own_entries.eq(entries(new));
+        let has_failover = |map: &DerpMap| without_suffixes(map).regions.values().any(is_cross_listed);
+        let own_entries = |map: &DerpMap| entries(map).into_iter().filter(|node| !is_substitute(node));
+        let is_fallback = has_failover(old) && !has_failover(new) && own_entries(old).eq(own_entries(new));
         if nodes(new).any(is_renamed) || is_fallback { Self::Urgent } else { Self::Change }
     }
 
