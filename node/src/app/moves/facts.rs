@@ -8,7 +8,7 @@ use causeway_rpc::wire::v1::Availability;
 pub(super) struct Facts {
     /// A proxy may accept connections while this node refuses them, and clients would then never try their next entry.
     pub(super) is_behind_proxy: bool,
-    /// A client has come back after it was returned to its own node, so it may reach no node but this one.
+    /// Some client may reach no node but this one, as from behind a firewall.
     pub(super) has_confined_client: bool,
     /// This node's own listener fails its probes.
     pub(super) is_failing: bool,

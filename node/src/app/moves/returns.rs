@@ -136,13 +136,10 @@ fn route(ideal_node: &str, served: &[Arc<DerpMap>], first_entries: &HashMap<Stri
     if let Some(entries) = regions.find_map(|region| entries_before_own(region, fleet)) {
         return Some(Route { entries, needs_login: false });
     }
-    // In another region than its own, an entry is named `NAME@REGION`.
-    let is_ideal =
-        |relay: &Relay| ideal_node.strip_prefix(&relay.entry.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'));
-    if is_ideal(&fleet.own) {
+    if fleet.own.is_named(ideal_node) {
         return None;
     }
-    let (index, relay) = best(fleet, is_ideal)?;
+    let (index, relay) = best(fleet, |relay| relay.is_named(ideal_node))?;
     let is_held = if served.is_empty() {
         first_entries.get(&relay.entry.name).is_some_and(|first| relay.is_reached_by(first))
     } else {

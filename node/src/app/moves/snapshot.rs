@@ -36,6 +36,11 @@ impl Relay {
     pub(super) fn is_reached_by(&self, held: &Node) -> bool {
         self.entry_for(held).is_some()
     }
+
+    /// In another region than its own, its entry is named `NAME@REGION`.
+    pub(super) fn is_named(&self, entry_name: &str) -> bool {
+        entry_name.strip_prefix(&self.entry.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'))
+    }
 }
 
 impl Snapshot {

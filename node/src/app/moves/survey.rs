@@ -101,7 +101,7 @@ impl Surveyor {
     pub(super) async fn facts(&self, intent: Intent) -> Facts {
         let (fleet, depth) = (Snapshot::of(&self.status), Depth::of(intent));
         let connections = self.clients.real_connections();
-        let has_confined_client = connections.iter().any(|connection| connection.return_plan().failures > 0);
+        let has_confined_client = connections.iter().any(|connection| is_confined(connection, &fleet.own));
         let moving = Moving::of(connections);
         let offers = join_all(self.candidates(intent, &fleet).into_iter().map(|relay| self.offer(relay, &moving, &fleet, depth)));
         let (offers, admits_new) = tokio::join!(offers, async { depth == Depth::Admission && self.admission.admits_now().await });
@@ -200,4 +200,10 @@ impl Surveyor {
             can_move: Some(restart == Decision::Move),
         }
     }
+}
+
+/// Whether a client seems unable to reach other nodes. It has come back after a return, or it has missed this node's own port and
+/// arrived through its proxy.
+fn is_confined(connection: &ClientConnection, own: &Relay) -> bool {
+    connection.return_plan().failures > 0 || connection.software.ideal_node.as_deref().is_some_and(|ideal| own.is_named(ideal))
 }
