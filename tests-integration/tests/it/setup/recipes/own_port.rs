@@ -127,7 +127,7 @@ async fn a_rerun_adds_and_removes_the_port_and_both_paths_relay() -> anyhow::Res
 
     fra.until("echo 'mode = \"cross-listed\"' | causeway derpmap apply -", 0, "").await?;
     fleet.await_map("fra-1:8443 nyc-1@901:443 fra-1@proxy:443 | nyc-1:443 fra-1@902:8443 fra-1@902@proxy:443").await?;
-    fra.until("echo | causeway derpmap apply -", 0, "").await?;
+    fra.until("echo '# defaults' | causeway derpmap apply -", 0, "").await?;
 
     // Clients keep their map until the control server has read the new one.
     let _removed = fra.start(&format!("{init} --own-port none --yes"), "no longer needs 8443/tcp").await?;
