@@ -121,7 +121,6 @@ impl<'a> Publisher<'a> {
             (true, false) => remove_substitutes(fetched),
         };
         let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new(), faults: faults.to_vec() };
-        list_proxies_last(&mut plan.map, &fetched.map);
         for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
             let id = other.region.region_id;
             if is_retired(&fetched.map.regions[&id]) {
@@ -137,6 +136,7 @@ impl<'a> Publisher<'a> {
         if let Some(public_regions) = &self.public_regions {
             public_regions.extend(&mut plan.map, &self.written.map, self.server.other_regions());
         }
+        list_proxies_last(&mut plan.map, &fetched.map);
         if let ControlServer::Unmanaged(headscale) = &self.server {
             headscale.name_entries(&mut plan.map, &self.written.map);
         } else {

@@ -5,11 +5,13 @@ use std::path::Path;
 
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::{NetworkClients, RelayFacts};
+use causeway_rpc::wire::v1::RelayEndpoint;
 use proptest::prelude::*;
 
 use super::*;
 use crate::publish::failover::faults::Symptom::{self, Failing, Refusing, Silent};
 use crate::publish::failover::{entries_of, recover};
+use crate::publish::own_port::add_own_ports;
 use crate::publish::silence::{History, Round};
 use crate::publish::testing::{entries, map};
 use crate::publish::verify::nodes;
@@ -253,4 +255,16 @@ proptest! {
         link.fetched = recover(link.publisher.published());
         prop_assert_eq!(link.restart(), 0);
     }
+}
+
+#[tokio::test]
+async fn an_alias_that_lists_an_own_port_lists_its_proxy_too() {
+    let (mut link, dir) = (Link::new("a | b"), tempfile::tempdir().expect("a directory"));
+    link.publisher.public_regions = Some(PublicRegions::open(&dir.path().join("map.yaml"), None, &[1]));
+    let cert_name = format!("sha256-raw:{}", "0".repeat(64));
+    let own_port = RelayEndpoint { host_name: "a.example".to_owned(), derp_port: 8443, cert_name, ..RelayEndpoint::default() };
+    link.fetched.relays.get_mut("a").expect("its facts").second_entry = Some(own_port);
+    add_own_ports(&mut link.fetched, &DerpMap::default(), None).await;
+    assert_eq!(link.settle(), 1);
+    assert_eq!(entries(link.publisher.published()), "a@1 b@1 a@1@proxy | a b@901 a@proxy | b a@902 a@902@proxy");
 }
