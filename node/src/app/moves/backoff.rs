@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
+use causeway_rpc::wire::v1::Availability;
 
 use crate::dataplane::clients::ReturnPlan;
 
@@ -30,13 +32,22 @@ pub(super) struct Guest {
     pub(super) ideal_node: Box<str>,
 }
 
+/// A guest has been disconnected, so that it dials `to`.
+#[derive(Clone, Copy)]
+pub(super) struct Return {
+    pub(super) at: Instant,
+    pub(super) to: NodeId,
+    /// That of `to` at the time.
+    pub(super) availability: Availability,
+}
+
 struct Record {
     failures: u32,
     state: State,
 }
 
 enum State {
-    Returned { at: Instant },
+    Returned(Return),
     CameBack { not_before: Instant, seen_at: Instant },
 }
 
@@ -51,12 +62,12 @@ impl Backoff {
         let Some(record) = self.0.get_mut(guest) else { return ReturnPlan { failures: 0, not_before: Some(earliest) } };
         let not_before = match record.state {
             // The connection is still closing.
-            State::Returned { at } if connected_at < at => at + DIAL_TIME,
-            State::Returned { at } if connected_at > at + DIAL_TIME => {
+            State::Returned(Return { at, .. }) if connected_at < at => at + DIAL_TIME,
+            State::Returned(Return { at, .. }) if connected_at > at + DIAL_TIME => {
                 self.0.remove(guest);
                 return ReturnPlan { failures: 0, not_before: Some(earliest) };
             }
-            State::Returned { .. } => {
+            State::Returned(_) => {
                 let not_before = connected_at + WAIT_MIN.saturating_mul(2_u32.saturating_pow(record.failures)).min(WAIT_MAX);
                 *record =
                     Record { failures: record.failures.saturating_add(1), state: State::CameBack { not_before, seen_at: now } };
@@ -70,15 +81,23 @@ impl Backoff {
         ReturnPlan { failures: record.failures, not_before: Some(not_before) }
     }
 
-    pub(super) fn record_return(&mut self, guest: Guest, at: Instant) {
+    pub(super) fn record_return(&mut self, guest: Guest, attempt: Return) {
         let failures = self.0.get(&guest).map_or(0, |record| record.failures);
-        self.0.insert(guest, Record { failures, state: State::Returned { at } });
+        self.0.insert(guest, Record { failures, state: State::Returned(attempt) });
+    }
+
+    /// Forgets the guests whose node has changed its availability since their return. It is not their fault if they come back.
+    pub(super) fn excuse(&mut self, availability_of: impl Fn(NodeId) -> Availability) {
+        self.0.retain(|_, record| match record.state {
+            State::Returned(attempt) => availability_of(attempt.to) == attempt.availability,
+            State::CameBack { .. } => true,
+        });
     }
 
     /// Call this after all open connections have been observed.
     pub(super) fn forget_old(&mut self, now: Instant) {
         self.0.retain(|_, record| match record.state {
-            State::Returned { at } => now <= at + DIAL_TIME,
+            State::Returned(Return { at, .. }) => now <= at + DIAL_TIME,
             State::CameBack { seen_at, .. } => now <= seen_at + MEMORY,
         });
     }
@@ -99,7 +118,7 @@ mod tests {
         let due = backoff.observe(&guest(1), connected_at, connected_at).not_before.expect("a time");
         backoff.observe(&guest(1), connected_at, due);
         backoff.forget_old(due);
-        backoff.record_return(guest(1), due);
+        backoff.record_return(guest(1), Return { at: due, to: NodeId(1), availability: Availability::Open });
         due + away
     }
 
@@ -127,6 +146,17 @@ mod tests {
         let next_blip = return_once(&mut backoff, came_back, DIAL_TIME + SECOND);
         let plan = backoff.observe(&guest(1), next_blip, next_blip);
         assert_eq!(plan, ReturnPlan { failures: 0, not_before: Some(next_blip + FIRST_WAIT) });
+    }
+
+    #[test]
+    fn coming_back_from_a_node_that_has_just_closed_is_no_failure() {
+        for (availability, failures) in [(Availability::Open, 2), (Availability::Closed, 0)] {
+            let mut backoff = Backoff::default();
+            let firewalled = return_once(&mut backoff, Instant::now(), SECOND);
+            let came_back = return_once(&mut backoff, firewalled, 8 * SECOND);
+            backoff.excuse(|_| availability);
+            assert_eq!(backoff.observe(&guest(1), came_back, came_back).failures, failures);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A client that cannot reach the first entry of a region names it in `Ideal-Node`, and stays on its substitute until that
 //! connection closes. It then dials the region's entries in order again.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::network::NetworkId;
 use futures::future::join_all;
 
-use super::backoff::{Backoff, Guest};
+use super::backoff::{Backoff, Guest, Return};
 use super::decide::{Earlier, better_node};
 use super::slot::Slot;
 use super::snapshot::{Relay, Snapshot};
@@ -34,8 +35,8 @@ pub(super) struct Returns {
     /// Each node's entry when this process first saw it. By name, which a reinstalled node keeps.
     first_entries: HashMap<String, Node>,
     check_at: Instant,
-    /// Yields the guests that were disconnected, and when.
-    batch: Slot<Vec<(Guest, Instant)>>,
+    /// Yields the guests that were disconnected.
+    batch: Slot<Vec<(Guest, Return)>>,
 }
 
 impl Returns {
@@ -68,8 +69,8 @@ impl Returns {
     pub(super) async fn advance(&mut self) {
         let returned = self.batch.finished().await;
         self.check_at = if returned.len() == BATCH_LEN { now() } else { now() + CHECK_PERIOD };
-        for (guest, at) in returned {
-            self.backoff.record_return(guest, at);
+        for (guest, attempt) in returned {
+            self.backoff.record_return(guest, attempt);
         }
     }
 
@@ -85,6 +86,9 @@ impl Returns {
 
     /// By network and ideal node.
     fn due_guests(&mut self) -> BTreeMap<(NetworkId, Box<str>), Connections> {
+        // Verdicts are too expensive for an idle node.
+        let availabilities = LazyCell::new(|| self.surveyor.status.availabilities());
+        self.backoff.excuse(|node| availabilities.get(&node).copied().unwrap_or_default());
         let clients = &self.surveyor.clients;
         let connections = if clients.is_substitute() { clients.real_connections() } else { Vec::new() };
         let (mut due, now) = (BTreeMap::<_, Connections>::new(), now());
@@ -164,7 +168,7 @@ fn best(fleet: &Snapshot, matches: impl Fn(&Relay) -> bool) -> Option<(usize, &R
     fleet.others.iter().enumerate().filter(|(_, relay)| matches(relay)).max_by_key(|(_, relay)| relay.peer.availability)
 }
 
-async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -> Vec<(Guest, Instant)> {
+async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -> Vec<(Guest, Return)> {
     let mut entries: Vec<Entry> = Vec::new();
     for entry in groups.iter().flat_map(|group| &group.route.entries) {
         if !entries.contains(entry) {
@@ -181,10 +185,11 @@ async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -
 
     let mut returned = Vec::new();
     for (relay, connections) in choose(groups, &checked) {
-        let node = &fleet.others[relay].peer.name;
-        tracing::info!(node, connections = connections.len(), "returning clients to a node that they prefer");
+        let peer = &fleet.others[relay].peer;
+        tracing::info!(node = peer.name, connections = connections.len(), "returning clients to a node that they prefer");
         for connection in connections {
-            returned.extend(guest_of(&connection).map(|guest| (guest, now())));
+            let attempt = Return { at: now(), to: peer.node, availability: peer.availability };
+            returned.extend(guest_of(&connection).map(|guest| (guest, attempt)));
             surveyor.clients.send_away(&connection, "closed");
             tokio::time::sleep(time_to_move(1)).await;
         }
