@@ -23,6 +23,11 @@ pub(super) fn is_proxy(entry: &Node) -> bool {
     base_name(entry).ends_with(SUFFIX)
 }
 
+/// Whether `map` lists a proxy beside `entry`.
+pub(super) fn is_own_port(entry: &Node, map: &DerpMap) -> bool {
+    !is_proxy(entry) && proxies(map).contains_key(relay_name(entry))
+}
+
 /// `entry`, but leading to the port of `other`.
 fn with_port_of(entry: &Node, other: &Node) -> Node {
     Node { derp_port: other.derp_port, cert_name: other.cert_name.clone(), ..entry.clone() }

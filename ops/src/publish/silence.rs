@@ -1,7 +1,8 @@
 //! Detects the nodes that do not work for clients, as after a power cut.
 //!
 //! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
-//! is broken, because the link's own path may differ from that of the clients.
+//! is broken, because the link's own path may differ from that of the clients. That excludes a relay's own port: the fleet probes
+//! its proxy.
 
 mod probe;
 
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::probe::{HTTPS_TIMEOUT, Reply, Target};
 use super::failover::faults::{Fault, Symptom, clients_of, last_number, used_regions};
 use super::failover::{in_fleets_terms, members};
+use super::own_port::is_own_port;
 use super::source::Fetched;
 use super::verify::{nodes, server};
 use crate::base::output::note;
@@ -73,7 +75,7 @@ impl History {
             }
             Err(Symptom::Refusing) => self.symptom = Some(Symptom::Refusing),
             Err(_) if self.misses < MISSES_MIN => {}
-            Err(_) if is_heard && round.is_fresh => self.symptom = None,
+            Err(_) if is_heard && round.is_fresh && !is_own_port(entry, &round.fetched.map) => self.symptom = None,
             // A single probe can look as if it was accepted, when the node stops or returns during it.
             Err(Symptom::Failing) if !is_repeated => {}
             Err(symptom) => {
@@ -184,6 +186,18 @@ fn log_changes(before: &[Fault], now: &[Fault]) {
 mod tests {
     use super::*;
     use crate::publish::testing::map;
+
+    #[test]
+    fn the_fleet_does_not_vouch_for_an_own_port() {
+        for (fleet, expected) in [("a b", None), ("a b a@proxy", Some(Symptom::Silent))] {
+            let fetched = Fetched { map: map(fleet), heard: vec!["a".to_owned()], ..Fetched::default() };
+            let entry = nodes(&fetched.map).next().expect("an entry");
+            let round = Round { fetched: &fetched, is_fresh: true, published: &fetched.map, has_answer: true };
+            let mut history = History::new();
+            let faults = [Ok(()), Err(Symptom::Silent), Err(Symptom::Silent)].map(|reply| history.record(entry, reply, &round));
+            assert_eq!(faults[2].as_ref().map(|fault| fault.symptom), expected, "{fleet}");
+        }
+    }
 
     /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, or silent at every node (`o`).
     #[test]

@@ -131,11 +131,14 @@ impl Surveyor {
         fleet: &Snapshot,
     ) -> Earlier {
         let peer = &relay.peer;
-        if peer.is_connected && peer.availability == Availability::Open {
+        let is_open = peer.is_connected && peer.availability == Availability::Open;
+        // An offer includes a probe, but only of the entry in the fleet's map.
+        let dialled = if is_open && *entry == relay.entry { None } else { self.probes.dial(entry).await };
+        if is_open && dialled.is_none_or(|dialled| dialled == Dialled::LoggedIn) {
             return Earlier::Asked(self.offer(relay, &Moving::of(guests), fleet, Depth::Admission).await);
         }
         // Without the prober, the node's reports have to do.
-        let dialled = self.probes.dial(entry).await.unwrap_or(match peer.availability {
+        let dialled = dialled.unwrap_or(match peer.availability {
             Availability::Down | Availability::Closed | Availability::Full => Dialled::Unreachable,
             _ => Dialled::Failed,
         });
