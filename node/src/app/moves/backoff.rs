@@ -38,8 +38,11 @@ pub(super) struct Return {
     pub(super) at: Instant,
     pub(super) to: NodeId,
     /// That of `to` at the time.
-    pub(super) availability: Availability,
+    pub(super) condition: Condition,
 }
+
+/// A node's availability, and whether the mesh reaches it. The latter changes first when it is killed.
+pub(super) type Condition = (Availability, bool);
 
 struct Record {
     failures: u32,
@@ -86,10 +89,10 @@ impl Backoff {
         self.0.insert(guest, Record { failures, state: State::Returned(attempt) });
     }
 
-    /// Forgets the guests whose node has changed its availability since their return. It is not their fault if they come back.
-    pub(super) fn excuse(&mut self, availability_of: impl Fn(NodeId) -> Availability) {
+    /// Forgets the guests whose node has changed its condition since their return. It is not their fault if they come back.
+    pub(super) fn excuse(&mut self, condition_of: impl Fn(NodeId) -> Condition) {
         self.0.retain(|_, record| match record.state {
-            State::Returned(attempt) => availability_of(attempt.to) == attempt.availability,
+            State::Returned(attempt) => condition_of(attempt.to) == attempt.condition,
             State::CameBack { .. } => true,
         });
     }
@@ -118,7 +121,7 @@ mod tests {
         let due = backoff.observe(&guest(1), connected_at, connected_at).not_before.expect("a time");
         backoff.observe(&guest(1), connected_at, due);
         backoff.forget_old(due);
-        backoff.record_return(guest(1), Return { at: due, to: NodeId(1), availability: Availability::Open });
+        backoff.record_return(guest(1), Return { at: due, to: NodeId(1), condition: (Availability::Open, true) });
         due + away
     }
 
@@ -150,11 +153,12 @@ mod tests {
 
     #[test]
     fn coming_back_from_a_node_that_has_just_closed_is_no_failure() {
-        for (availability, failures) in [(Availability::Open, 2), (Availability::Closed, 0)] {
+        let (open, closed) = (Availability::Open, Availability::Closed);
+        for (condition, failures) in [((open, true), 2), ((closed, true), 0), ((open, false), 0)] {
             let mut backoff = Backoff::default();
             let firewalled = return_once(&mut backoff, Instant::now(), SECOND);
             let came_back = return_once(&mut backoff, firewalled, 8 * SECOND);
-            backoff.excuse(|_| availability);
+            backoff.excuse(|_| condition);
             assert_eq!(backoff.observe(&guest(1), came_back, came_back).failures, failures);
         }
     }

@@ -12,7 +12,7 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::network::NetworkId;
 use futures::future::join_all;
 
-use super::backoff::{Backoff, Guest, Return};
+use super::backoff::{Backoff, Condition, Guest, Return};
 use super::decide::{Earlier, better_node};
 use super::slot::Slot;
 use super::snapshot::{Relay, Snapshot};
@@ -87,8 +87,9 @@ impl Returns {
     /// By network and ideal node.
     fn due_guests(&mut self) -> BTreeMap<(NetworkId, Box<str>), Connections> {
         // Verdicts are too expensive for an idle node.
-        let availabilities = LazyCell::new(|| self.surveyor.status.availabilities());
-        self.backoff.excuse(|node| availabilities.get(&node).copied().unwrap_or_default());
+        let fleet = LazyCell::new(|| Snapshot::of(&self.surveyor.status));
+        let relay = |node| fleet.others.iter().find(|relay| relay.peer.node == node);
+        self.backoff.excuse(|node| relay(node).map(condition).unwrap_or_default());
         let clients = &self.surveyor.clients;
         let connections = if clients.is_substitute() { clients.real_connections() } else { Vec::new() };
         let (mut due, now) = (BTreeMap::<_, Connections>::new(), now());
@@ -103,6 +104,10 @@ impl Returns {
         self.backoff.forget_old(now);
         due
     }
+}
+
+const fn condition(relay: &Relay) -> Condition {
+    (relay.peer.availability, relay.peer.is_connected)
 }
 
 fn guest_of(connection: &ClientConnection) -> Option<Guest> {
@@ -188,7 +193,7 @@ async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -
         let peer = &fleet.others[relay].peer;
         tracing::info!(node = peer.name, connections = connections.len(), "returning clients to a node that they prefer");
         for connection in connections {
-            let attempt = Return { at: now(), to: peer.node, availability: peer.availability };
+            let attempt = Return { at: now(), to: peer.node, condition: condition(&fleet.others[relay]) };
             returned.extend(guest_of(&connection).map(|guest| (guest, attempt)));
             surveyor.clients.send_away(&connection, "closed");
             tokio::time::sleep(time_to_move(1)).await;
