@@ -153,7 +153,13 @@ impl Steps {
 
     pub(super) async fn dial(&self, entry: &Node) -> Dialled {
         let Some(endpoint) = Endpoint::of_node(&without_needless_lookup(entry)) else { return Dialled::Unreachable };
-        match Visitor::log_in(&self.as_prober(self.client.clone(), endpoint.clone())).await {
+        // Clients may trust a CA that this node does not, and the target would count a failed handshake as a client's rejection.
+        let (client, endpoint) = if probe::needs_trusted_ca(&endpoint) {
+            probe::without_verification(&self.client, &endpoint)
+        } else {
+            (self.client.clone(), endpoint)
+        };
+        match Visitor::log_in(&self.as_prober(client, endpoint.clone())).await {
             Ok(_) => Dialled::LoggedIn,
             Err(error) => match probe::classify(&error, &endpoint) {
                 Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable => Dialled::Unreachable,
