@@ -126,6 +126,7 @@ impl Startup<'_> {
             peers: core.control.peers.clone(),
             probes,
             status: core.control.status.clone(),
+            view: Arc::clone(&core.control.view),
         };
         let stopper = moves::Parts {
             admin: core.control.admin.clone(),

@@ -73,5 +73,11 @@ async fn a_guest_is_returned_to_a_node_that_restarts_without_a_mesh() -> anyhow:
     stays(&mut guest).await?;
     cluster.start_node("a-1").await?;
     returned(&mut guest).await?;
+    // It cannot reach the clients of `a-1` from here, so coming back earns it no wait.
+    let mut again = self::guest(&cluster, guest.private()).await?;
+    for _ in 0..3 {
+        returned(&mut again).await?;
+        again = self::guest(&cluster, guest.private()).await?;
+    }
     TestClient::connect_as(&cluster, "a-1", guest.private()).await?.ping().await.map(drop)
 }

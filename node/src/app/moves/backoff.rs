@@ -12,7 +12,7 @@ use causeway_rpc::wire::v1::Availability;
 use crate::dataplane::clients::ReturnPlan;
 
 /// The age of a connection at its first return. Whatever made the client miss its node may still last.
-const FIRST_WAIT: Duration = Duration::from_secs(3);
+pub(super) const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// The wait after the first failure, and the longest.
 const WAIT_MIN: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_secs(2 * 3600);

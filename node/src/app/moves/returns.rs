@@ -12,8 +12,9 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::network::NetworkId;
 use futures::future::join_all;
 
-use super::backoff::{Backoff, Condition, Guest, Return};
+use super::backoff::{Backoff, Condition, FIRST_WAIT, Guest, Return};
 use super::decide::{Earlier, better_node};
+use super::facts::Peer;
 use super::slot::Slot;
 use super::snapshot::{Relay, Snapshot};
 use super::survey::Surveyor;
@@ -55,9 +56,13 @@ impl Returns {
             return;
         }
         let fleet = Snapshot::of(&self.surveyor.status);
-        let group = |((network, ideal_node), guests): ((NetworkId, Box<str>), Connections)| {
-            let served: Vec<_> = self.surveyor.links.of_network(network).into_iter().filter_map(|link| link.served).collect();
-            Some(Group { network, route: route(&ideal_node, &served, &self.first_entries, &fleet)?, guests })
+        let group = |(due, guests): (Due, Connections)| {
+            let served: Vec<_> = self.surveyor.links.of_network(due.network).into_iter().filter_map(|link| link.served).collect();
+            let mut route = route(&due.ideal_node, &served, &self.first_entries, &fleet)?;
+            if due.is_early {
+                route.entries.truncate(1);
+            }
+            Some(Group { network: due.network, route, guests })
         };
         let groups: Vec<Group> = due.into_iter().filter_map(group).collect();
         if !groups.is_empty() {
@@ -84,21 +89,30 @@ impl Returns {
         }
     }
 
-    /// By network and ideal node.
-    fn due_guests(&mut self) -> BTreeMap<(NetworkId, Box<str>), Connections> {
+    fn due_guests(&mut self) -> BTreeMap<Due, Connections> {
         // Verdicts are too expensive for an idle node.
         let fleet = LazyCell::new(|| Snapshot::of(&self.surveyor.status));
         let relay = |node| fleet.others.iter().find(|relay| relay.peer.node == node);
         self.backoff.excuse(|node| relay(node).map(condition).unwrap_or_default());
+        let is_cut_off = |peer: &Peer| !peer.is_connected && self.surveyor.view.transits(peer.node).is_empty();
+        let has_no_mesh_to =
+            |name: &str| best(&fleet, |relay| relay.is_named(name)).is_some_and(|(_, relay)| is_cut_off(&relay.peer));
         let clients = &self.surveyor.clients;
         let connections = if clients.is_substitute() { clients.real_connections() } else { Vec::new() };
         let (mut due, now) = (BTreeMap::<_, Connections>::new(), now());
         for connection in connections {
             let Some(guest) = guest_of(&connection) else { continue };
-            let plan = self.backoff.observe(&guest, connection.connected_at, now);
+            let mut plan = self.backoff.observe(&guest, connection.connected_at, now);
+            let earliest = Some(connection.connected_at + FIRST_WAIT);
+            let is_early = plan.not_before > earliest.max(Some(now)) && has_no_mesh_to(&guest.ideal_node);
+            if is_early {
+                plan.not_before = earliest;
+            }
             connection.set_return_plan(plan);
             if plan.not_before <= Some(now) {
-                due.entry((connection.network, guest.ideal_node)).or_default().push(connection);
+                due.entry(Due { network: connection.network, ideal_node: guest.ideal_node, is_early })
+                    .or_default()
+                    .push(connection);
             }
         }
         self.backoff.forget_old(now);
@@ -113,6 +127,15 @@ const fn condition(relay: &Relay) -> Condition {
 fn guest_of(connection: &ClientConnection) -> Option<Guest> {
     let ideal_node = connection.software.ideal_node.clone()?;
     Some(Guest { key: connection.facts().key, address: connection.facts().remote.ip(), ideal_node })
+}
+
+/// What some guests that may be returned have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    network: NetworkId,
+    ideal_node: Box<str>,
+    /// Their backoff does not apply to their own node, because no packet passes between it and this one.
+    is_early: bool,
 }
 
 /// Guests that would dial the same entries.

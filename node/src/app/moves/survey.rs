@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use causeway_control::presence::PresenceView;
 use causeway_control::{PeerChannels, Status};
 use causeway_proto::derpmap::Node;
 use causeway_proto::network::NetworkId;
@@ -34,6 +35,7 @@ pub(in crate::app) struct Surveyor {
     pub(in crate::app) peers: PeerChannels,
     pub(in crate::app) probes: Probes,
     pub(in crate::app) status: Status,
+    pub(in crate::app) view: Arc<PresenceView>,
 }
 
 /// How thoroughly another node is checked. Each step includes those before it, and can take several seconds.
