@@ -29,6 +29,8 @@ use crate::client::token::TokenClient;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// An outage begins after this many probes in a row that are neither answered nor refused.
 const MISSES_MIN: u32 = 2;
+/// The same for a node that was down, and now accepts connections without answering. It is probably starting.
+const FAILURES_WHILE_STARTING: u32 = 4;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
@@ -36,7 +38,8 @@ const ASK_PERIOD: Duration = Duration::from_secs(30);
 /// What the probes of one node amount to. No I/O.
 pub(super) struct History {
     misses: u32,
-    last_reply: Reply,
+    /// The probes in a row that were accepted, and then failed.
+    failures: u32,
     /// `None` if it works.
     symptom: Option<Symptom>,
     /// Those of the present outage, which lasts until the node answers the link.
@@ -58,14 +61,16 @@ pub(super) struct Round<'a> {
 impl History {
     /// A node that has not been probed yet keeps its place, like one that refuses.
     pub(super) const fn new() -> Self {
-        Self { misses: 0, last_reply: Ok(()), symptom: Some(Symptom::Refusing), regions: None, number: 1 }
+        Self { misses: 0, failures: 0, symptom: Some(Symptom::Refusing), regions: None, number: 1 }
     }
 
     /// Returns the node's fault, if it has one.
     pub(super) fn record(&mut self, entry: &Node, reply: Reply, round: &Round<'_>) -> Option<Fault> {
         let (name, server) = (&entry.name, server(entry)?);
         let is_heard = round.fetched.heard.contains(name);
-        let is_repeated = std::mem::replace(&mut self.last_reply, reply) == reply;
+        self.failures = if reply == Err(Symptom::Failing) { self.failures.saturating_add(1) } else { 0 };
+        let was_down = matches!(self.symptom, Some(Symptom::Refusing | Symptom::Silent));
+        let failures_min = if was_down { FAILURES_WHILE_STARTING } else { MISSES_MIN };
         let is_miss = matches!(reply, Err(Symptom::Silent | Symptom::Failing)) && round.has_answer;
         self.misses = if is_miss { self.misses.saturating_add(1) } else { 0 };
         match reply {
@@ -77,7 +82,7 @@ impl History {
             Err(_) if self.misses < MISSES_MIN => {}
             Err(_) if is_heard && round.is_fresh && !is_own_port(entry, &round.fetched.map) => self.symptom = None,
             // A single probe can look as if it was accepted, when the node stops or returns during it.
-            Err(Symptom::Failing) if !is_repeated => {}
+            Err(Symptom::Failing) if self.failures < failures_min => {}
             Err(symptom) => {
                 self.symptom = Some(symptom);
                 self.regions.get_or_insert_with(|| {
@@ -209,6 +214,8 @@ mod tests {
             ("assa", "..S."),
             ("affsra", "..FSR."),
             ("afssfa", "..SSS."),
+            ("arfffa", ".RRRR."),
+            ("arffffa", ".RRRRF."),
             ("ahhhsh", "....S."),
             ("ahhff", "....F"),
             ("aooosa", "......"),
