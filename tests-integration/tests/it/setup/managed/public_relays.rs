@@ -55,8 +55,8 @@ fn a_public_region_id_survives_every_switch() -> anyhow::Result<()> {
             ensure!(served.len() == expected.len() && begins_as_expected, "{choice}: {served:?}");
             server.has_no_problem().await?;
             if choice != "keep" {
-                server.serves("901", "fn").await?;
-                server.serves("902", "nf").await?;
+                server.serves("901", "fffn").await?;
+                server.serves("902", "nnnf").await?;
                 let link = format!(r#"{FLEET_STATUS} | grep -E '"(served|failover_map)"' | sort | tr -d '\n,'"#);
                 nyc.until(&link, 0, r#""failover_map":true"served":"current""#).await?;
             }
@@ -85,7 +85,7 @@ fn an_alias_follows_the_fleet_and_leaves_without_a_restart_of_its_own() -> anyho
 
         let _sin = server.join("sin").await?;
         let _linked = server.relink("").await?;
-        server.serves("903", "sfn").await?;
+        hs.until(DEBUG_PAGE, 0, "sin-1").await?;
         ensure!(server.public_region().await?.is_empty());
         Ok(())
     })
@@ -128,7 +128,7 @@ fn forbidden_fault_restarts_are_stored_and_reported_and_a_join_is_still_delivere
         hs.stop(hs.start(&link, "not restarted for a silent relay").await?.0).await?;
         let linked = server.relink("--manage").await?;
         let (nyc, _node) = server.join("nyc").await?;
-        server.serves("902", "nf").await?;
+        server.serves("902", "nnnf").await?;
         nyc.until(FLEET_STATUS, 0, "--fault-restartsallow").await?;
         hs.stop(linked).await?;
 
