@@ -2,6 +2,8 @@
 
 #[doc(hidden)]
 pub mod cross_listing;
+#[doc(hidden)]
+pub mod entry_name;
 pub mod lint;
 
 use std::collections::{BTreeMap, BTreeSet};

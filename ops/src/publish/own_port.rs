@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use causeway_proto::derpmap::entry_name::{EntryName, PROXY_ENDING};
 use causeway_proto::derpmap::{DerpMap, Node, is_cert_name};
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
@@ -14,13 +15,11 @@ use super::source::Fetched;
 use super::suffix::{base_name, relay_name};
 use super::verify::{nodes, own_port_obstacle, server};
 
-const SUFFIX: &str = "@proxy";
-
 /// A client waits 1.5 s for each entry that its firewall drops, and gives up after 10 s.
 const ENTRIES_BEFORE_PROXY_MAX: usize = 5;
 
 pub(super) fn is_proxy(entry: &Node) -> bool {
-    base_name(entry).ends_with(SUFFIX)
+    EntryName::parse(base_name(entry)).is_proxy
 }
 
 /// Whether `map` lists a proxy beside `entry`.
@@ -34,7 +33,7 @@ fn with_port_of(entry: &Node, other: &Node) -> Node {
 }
 
 fn proxy_entry(entry: &Node, proxy: &Node) -> Node {
-    Node { name: format!("{}{SUFFIX}", entry.name), stun_port: -1, ..with_port_of(entry, proxy) }
+    Node { name: format!("{}{PROXY_ENDING}", entry.name), stun_port: -1, ..with_port_of(entry, proxy) }
 }
 
 /// By the name of their relay.

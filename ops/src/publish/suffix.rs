@@ -1,6 +1,7 @@
 //! A published entry may be named `NAME~SUFFIX`, so that clients or the debug page see it as changed. The fleet knows only `NAME`.
 
 use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
+use causeway_proto::derpmap::entry_name::EntryName;
 use causeway_proto::derpmap::{DerpMap, Node};
 
 pub(super) fn add_suffix(entry: &mut Node, suffix: &str) {
@@ -18,7 +19,7 @@ pub(super) fn base_name(entry: &Node) -> &str {
 
 /// The name by which the fleet knows the entry's relay: `a` for `a@902~1`.
 pub(super) fn relay_name(entry: &Node) -> &str {
-    base_name(entry).split('@').next().unwrap_or_default()
+    EntryName::parse(base_name(entry)).relay
 }
 
 pub(super) fn without_suffix(entry: &Node) -> Node {

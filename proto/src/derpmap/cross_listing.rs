@@ -11,6 +11,10 @@ pub const SUBSTITUTES_MAX: usize = 32;
 /// A link may append this and a suffix to an entry's name.
 pub const SUFFIX_SEPARATOR: char = '~';
 
+/// The RTT that a relay reports to every region while its egress budget is spent, which makes it each region's last substitute.
+#[doc(hidden)]
+pub const RTT_MS_BUDGET_SPENT: u32 = u32::MAX;
+
 /// The name of the entry that stands for all nodes of a balanced region.
 #[must_use]
 pub fn balancer_name(region: RegionId) -> String {

@@ -306,6 +306,7 @@ pub fn stun(data: &[u8]) {
 
 /// A DERP map: what is read is written and read alike, and the linter misses nothing that validation refuses.
 pub fn derp_map(data: &[u8]) {
+    entry_name(data);
     let faulty = lint(data).iter().any(|finding| finding.level != Level::Note);
     if let Ok(map) = DerpMap::from_json(data) {
         let valid = map.validate();
@@ -314,6 +315,14 @@ pub fn derp_map(data: &[u8]) {
         assert_eq!(again.validate(), valid);
         assert_eq!(again.to_json(), map.to_json());
     }
+}
+
+/// The name of a map entry, as a client sends it.
+fn entry_name(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let name = crate::derpmap::entry_name::EntryName::parse(&text);
+    assert!(text.starts_with(name.relay) && !name.relay.contains('@'));
+    assert!(name.relay != text || (name.region.is_none() && !name.is_proxy));
 }
 
 /// A DERP map in YAML, as Headscale reads files: judged, whatever it is.

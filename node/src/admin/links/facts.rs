@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::checks::Code;
+use causeway_proto::derpmap::cross_listing::RTT_MS_BUDGET_SPENT;
 use causeway_proto::id::RegionId;
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::tokens::NetworkClients;
@@ -21,8 +22,6 @@ const TICKS_PER_SAMPLE: u64 = 4;
 /// For each network. A link's report decides which names count, so it must not be able to inflate the health reports.
 const IDEAL_NODES_MAX: usize = 128;
 const NAME_LEN_MAX: usize = 128;
-/// Reported in place of every RTT, which makes this node the last substitute of each region.
-const BUDGET_SPENT: u32 = u32::MAX;
 
 /// The lowest RTT to each region that this process has seen, in milliseconds.
 #[derive(Default)]
@@ -31,7 +30,7 @@ struct Distances(BTreeMap<u64, u32>);
 impl Distances {
     /// Ignores a measurement that is not lower by more than 2 ms and a twentieth.
     fn record(&mut self, region: RegionId, rtt: Duration) {
-        let measured = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).min(BUDGET_SPENT - 1);
+        let measured = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).min(RTT_MS_BUDGET_SPENT - 1);
         let lowest = self.0.entry(region.0).or_insert(measured);
         if lowest.saturating_sub(measured) > (*lowest / 20).max(2) {
             *lowest = measured;
@@ -63,8 +62,11 @@ impl Links {
                     let regions: BTreeSet<u64> = nodes.others().map(|other| other.region_id().0).collect();
                     distances.0.retain(|region, _| regions.contains(region));
                     let is_spent = health.warning_findings().iter().any(|finding| finding.code == Code::EgressBudgetSpent);
-                    let rtts_ms =
-                        if is_spent { regions.into_iter().map(|id| (id, BUDGET_SPENT)).collect() } else { distances.0.clone() };
+                    let rtts_ms = if is_spent {
+                        regions.into_iter().map(|id| (id, RTT_MS_BUDGET_SPENT)).collect()
+                    } else {
+                        distances.0.clone()
+                    };
                     links.status.update_relay_facts(|facts| facts.rtts_ms = rtts_ms);
                 }
                 links.status.tick(TICK).await;

@@ -1,20 +1,19 @@
 //! Reads the entries of a relay that has its own port beside a proxy. A link lists the port as `NAME`, and the proxy as `NAME@proxy`.
 
+use causeway_proto::derpmap::entry_name::{EntryName, PROXY_ENDING};
 use causeway_proto::derpmap::{DerpMap, Node};
 
 use super::{Links, relays};
 
-const SUFFIX: &str = "@proxy";
-
 /// The proxy's entry, if `entry` is a relay's own port.
 pub(super) fn proxy_of<'a>(entry: &Node, map: &'a DerpMap) -> Option<&'a Node> {
-    map.regions.get(&entry.region_id)?.nodes.iter().find(|other| other.name.strip_suffix(SUFFIX) == Some(&entry.name))
+    map.regions.get(&entry.region_id)?.nodes.iter().find(|other| other.name.strip_suffix(PROXY_ENDING) == Some(&entry.name))
 }
 
 /// Whether the relay `name` is listed with its own port, and clients try another relay before its proxy in every region.
 fn bypasses_proxy(map: &DerpMap, name: &str) -> bool {
-    let is_its = |entry: &&Node| entry.name.split('@').next() == Some(name);
-    let is_proxy = |entry: &Node| entry.name.ends_with(SUFFIX);
+    let is_its = |entry: &&Node| EntryName::parse(&entry.name).relay == name;
+    let is_proxy = |entry: &Node| EntryName::parse(&entry.name).is_proxy;
     let has_own_port = relays(map).filter(is_its).any(is_proxy);
     has_own_port
         && map.regions.values().all(|region| {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use causeway_proto::derpmap::Node;
+use causeway_proto::derpmap::cross_listing::RTT_MS_BUDGET_SPENT;
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::RelayFacts;
 
 use crate::publish::suffix::base_name;
 
-/// A relay whose egress budget is spent reports this RTT to every region.
-const BUDGET_SPENT: u32 = u32::MAX;
 /// A substitute overtakes another only if it is nearer by this much, and by a quarter of its own RTT.
 const MARGIN_MIN_MS: u32 = 20;
 
@@ -22,7 +21,7 @@ pub(super) fn rtt_ms(
 ) -> Option<u32> {
     let measured = |from: &str, to: RegionId| facts.get(from)?.rtts_ms.get(&to.0).copied();
     let outward = measured(relay, region)?;
-    if outward == BUDGET_SPENT {
+    if outward == RTT_MS_BUDGET_SPENT {
         return Some(outward);
     }
     let home = own.values().flatten().find(|node| node.name == relay)?.region_id;
