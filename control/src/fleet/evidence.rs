@@ -202,6 +202,7 @@ impl Fleet {
             failure.as_ref().map(|(error, since)| format!(" for {} ({error})", rounded(now().saturating_duration_since(*since))));
         let has_successor =
             nodes.iter().any(|other| other.record.name == node.record.name && self.reach(other.id()) == Reach::Direct);
+        let mut code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };
         let remedy = match self.view.transits(id).first() {
             _ if has_successor && self.is_majority_down() => {
                 "another node has its name. If it has lost its data and no other voter can be started, run `causeway raft recover \
@@ -238,6 +239,11 @@ impl Fleet {
                     "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
                 )
             }
+            None if self.reports.isolated.lock().contains(&id) => {
+                code = Code::LinkDown;
+                "it accepts logins, so it is running, but the mesh is blocked in both directions. Check the firewalls of both servers \
+                 and `advertise.mesh`; until then, no packet passes between its clients and those of this node".to_owned()
+            }
             None if group.voters.iter().eq([&id]) => {
                 format!(
                     "start it; as the only voter, it cannot be evicted. If its disk is lost, {}",
@@ -248,7 +254,6 @@ impl Fleet {
                 "start it, replace it (`causeway join` on its reinstalled server), or if it is gone permanently, evict it (`causeway node evict {id}`)"
             ),
         };
-        let code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };
         (code, format!("{role}is unreachable at {address}{}: {remedy}", cause.unwrap_or_default()))
     }
 

@@ -3,7 +3,7 @@
 mod logins;
 pub(crate) mod routes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -107,6 +107,8 @@ pub(crate) struct Reports {
     pub(crate) admits: Mutex<Admits>,
     pub(crate) previous_entries: Mutex<Vec<RelayEndpoint>>,
     pub(crate) has_mesh_address: Mutex<bool>,
+    /// The nodes whose reports do not arrive, but that have accepted this node's login within the last few seconds.
+    pub(crate) isolated: Mutex<BTreeSet<NodeId>>,
     pub(crate) host: Mutex<Option<Host>>,
     pub(crate) relay: Mutex<RelayFacts>,
     pub(crate) admission_sequence: Mutex<u64>,

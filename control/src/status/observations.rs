@@ -1,6 +1,6 @@
 //! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links and admission sources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +81,25 @@ impl Status {
     /// Replaces this node's probes in its health reports.
     pub fn set_probes(&self, probes: Vec<Probe>) {
         *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Records whether `node` accepts logins although its reports do not arrive. That changes the remedy, but not the verdict:
+    /// the fleet can neither see that node's clients nor reach them.
+    #[doc(hidden)]
+    pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
+        let mut isolated = self.fleet.reports.isolated.lock();
+        if is_isolated {
+            isolated.insert(node);
+        } else {
+            isolated.remove(&node);
+        }
+    }
+
+    /// The nodes that [`Self::set_isolated`] has marked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn isolated(&self) -> BTreeSet<NodeId> {
+        self.fleet.reports.isolated.lock().clone()
     }
 
     /// Reports this node's earlier entries that still work, and whether its machine has the address that other nodes dial.

@@ -81,11 +81,6 @@ impl Probes {
         prober.serves_in_isolation(&prober.status.probe_targets(), node).await
     }
 
-    /// The nodes whose reports do not arrive, but that have accepted a login within the last few seconds.
-    pub(crate) fn isolated(&self) -> BTreeSet<NodeId> {
-        self.0.as_ref().map(|prober| prober.isolated.lock().clone()).unwrap_or_default()
-    }
-
     /// Connects to `entry` and logs in, as a client would. `None` if the prober is off.
     pub(crate) async fn dial(&self, entry: &Node) -> Option<Dialled> {
         Some(self.0.as_ref()?.dial(entry).await)
@@ -117,8 +112,7 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     let file = data_dir.join(baseline::FILE);
     let (baseline, changes) = watch::channel(Baseline::load(&file));
     let steps = Steps { client, keys, router: Arc::clone(&node.router) };
-    let (latest, isolated) = (Mutex::default(), Mutex::default());
-    let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest, isolated, metrics });
+    let prober = Arc::new(Prober { status: control.status.clone(), steps, baseline, latest: Mutex::default(), metrics });
     let run = join4(
         Schedule::new(Arc::clone(&prober), settings.interval).run(),
         own_ports::keep_dialling(Arc::clone(&prober)),
@@ -136,7 +130,6 @@ struct Prober {
     baseline: watch::Sender<Baseline>,
     /// For the console.
     latest: Mutex<Vec<monitor::Probe>>,
-    isolated: Mutex<BTreeSet<NodeId>>,
     metrics: ProbeMetrics,
 }
 

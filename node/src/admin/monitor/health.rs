@@ -5,21 +5,14 @@ use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::{monitor, v1};
 
-use super::isolation;
 use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
-use crate::admin::prober::Probes;
 
 /// The fleet's status, with the findings behind it.
-pub(crate) fn cluster_status(
-    status: &Status,
-    probes: &Probes,
-    links: Option<&Links>,
-    invitations: Option<&Invitations>,
-) -> v1::ClusterStatus {
+pub(crate) fn cluster_status(status: &Status, links: Option<&Links>, invitations: Option<&Invitations>) -> v1::ClusterStatus {
     let snapshot = match links {
-        Some(links) => Snapshot::complete(status, probes, links, invitations),
-        None => Snapshot::take(status, probes),
+        Some(links) => Snapshot::complete(status, links, invitations),
+        None => Snapshot::take(status),
     };
     v1::ClusterStatus { health: Some(snapshot.health()), ..snapshot.cluster }
 }
@@ -34,16 +27,15 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn take(status: &Status, probes: &Probes) -> Self {
-        let (mut cluster, mut findings) = status.cluster_with_findings();
-        isolation::correct(&mut cluster, &mut findings, &probes.isolated());
+    pub(super) fn take(status: &Status) -> Self {
+        let (cluster, mut findings) = status.cluster_with_findings();
         findings.sort_by_key(|finding| finding.severity);
         Self { own: status.own(), cluster, findings, map_links: Vec::new() }
     }
 
     /// Links and invitations add only warnings, and change no verdict.
-    pub(super) fn complete(status: &Status, probes: &Probes, links: &Links, invitations: Option<&Invitations>) -> Self {
-        let mut snapshot = Self::take(status, probes);
+    pub(super) fn complete(status: &Status, links: &Links, invitations: Option<&Invitations>) -> Self {
+        let mut snapshot = Self::take(status);
         for link in links.all() {
             let relays = links.relays_in_service(&snapshot.cluster, &snapshot.findings);
             snapshot.findings.extend(link.findings(&relays));

@@ -12,19 +12,17 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::health::Snapshot;
 use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;
-use crate::admin::prober::Probes;
 
 #[derive(Debug)]
 pub(super) struct HealthMetrics {
     pub(super) status: Status,
-    pub(super) probes: Probes,
     pub(super) links: Links,
     pub(super) invitations: Option<Invitations>,
 }
 
 impl Collector for HealthMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let snapshot = Snapshot::complete(&self.status, &self.probes, &self.links, self.invitations.as_ref());
+        let snapshot = Snapshot::complete(&self.status, &self.links, self.invitations.as_ref());
         let one = ConstGauge::new(1i64);
 
         let help = "Always 1; links this scrape target to the node's name in findings";

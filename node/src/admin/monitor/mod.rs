@@ -5,7 +5,6 @@ mod clients;
 mod displaced;
 mod events;
 mod health;
-mod isolation;
 mod measurement;
 mod metrics;
 mod nodes;
@@ -96,14 +95,14 @@ impl Monitor {
             accounting: Arc::clone(&node.accounting),
             certificate: Arc::clone(&node.certificate),
             listeners,
-            probes: probes.clone(),
+            probes,
             links: links.clone(),
             invitations: node.handles.get(),
             traffic: traffic::History::default(),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),
         });
-        let metrics = metrics::HealthMetrics { status: control.status.clone(), probes, links, invitations: node.handles.get() };
+        let metrics = metrics::HealthMetrics { status: control.status.clone(), links, invitations: node.handles.get() };
         node.exporter.add(|registry| registry.register_collector(Box::new(metrics)));
         node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
         let service = MonitorService::new(monitor, node.tasks.cancel.clone());

@@ -32,7 +32,7 @@ impl Monitor {
         let mut answers: BTreeMap<NodeId, Result<Fleet, String>> = others.chain([(self.status.own(), Ok(own))]).collect();
         let history = traffic::sum(answers.values().flatten(), at_us);
 
-        let snapshot = Snapshot::complete(&self.status, &self.probes, &self.links, self.invitations.as_ref());
+        let snapshot = Snapshot::complete(&self.status, &self.links, self.invitations.as_ref());
         let node = |(record, summary): (&v1::NodeRecord, &v1::NodeSummary)| {
             let node = describe(&snapshot, record, summary);
             match answers.remove(&NodeId(record.node_id)).unwrap_or_else(|| Err("it has just appeared".to_owned())) {

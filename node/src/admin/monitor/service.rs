@@ -66,8 +66,8 @@ impl MonitorService {
 
 impl monitor_server::Monitor for MonitorService {
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<Health>, Status> {
-        let Monitor { status, probes, links, invitations, .. } = &*self.monitor;
-        Ok(Response::new(Snapshot::complete(status, probes, links, invitations.as_ref()).health()))
+        let Monitor { status, links, invitations, .. } = &*self.monitor;
+        Ok(Response::new(Snapshot::complete(status, links, invitations.as_ref()).health()))
     }
 
     async fn get_fleet(&self, request: Request<GetFleetRequest>) -> Result<Response<Fleet>, Status> {

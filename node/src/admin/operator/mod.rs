@@ -300,8 +300,7 @@ impl Operator for OperatorService {
 
     async fn get_cluster_status(&self, _: Request<v1::GetClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
         let handles = &self.parts.handles;
-        let probes = handles.get().unwrap_or_default();
-        Ok(Response::new(monitor::cluster_status(&self.parts.status, &probes, handles.get().as_ref(), handles.get().as_ref())))
+        Ok(Response::new(monitor::cluster_status(&self.parts.status, handles.get().as_ref(), handles.get().as_ref())))
     }
 
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Result<Response<v1::ListNodesResponse>, Status> {

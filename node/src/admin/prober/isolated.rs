@@ -15,7 +15,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two logins at a node that sends no reports.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps `prober.isolated` current, so that no question of an operator waits for a dead node. Never returns.
+/// Keeps `Status::isolated` current, so that no question of an operator waits for a dead node. Never returns.
 pub(super) async fn watch(prober: Arc<Prober>) {
     let mut next_logins: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
@@ -23,7 +23,9 @@ pub(super) async fn watch(prober: Arc<Prober>) {
         let targets = prober.status.probe_targets();
         let down: BTreeSet<NodeId> = targets.iter().filter(|target| !target.is_running).map(|target| target.node).collect();
         next_logins.retain(|node, _| down.contains(node));
-        prober.isolated.lock().retain(|node| down.contains(node));
+        for node in prober.status.isolated().difference(&down) {
+            prober.status.set_isolated(*node, false);
+        }
 
         let now = Instant::now();
         let due: Vec<NodeId> = down.into_iter().filter(|node| next_logins.get(node).is_none_or(|at| *at <= now)).collect();
@@ -33,9 +35,5 @@ pub(super) async fn watch(prober: Arc<Prober>) {
 }
 
 async fn check(prober: &Prober, all: &[ProbeTarget], node: NodeId) {
-    if prober.serves_in_isolation(all, node).await {
-        prober.isolated.lock().insert(node);
-    } else {
-        prober.isolated.lock().remove(&node);
-    }
+    prober.status.set_isolated(node, prober.serves_in_isolation(all, node).await);
 }

@@ -42,7 +42,7 @@ pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
     let mut map_changes = MapChanges::default();
     let mut guests = Guests::default();
     loop {
-        let snapshot = Snapshot::take(status, &monitor.probes);
+        let snapshot = Snapshot::take(status);
         let ahead = snapshot.nodes().filter(|(record, summary)| summary.heard && NodeId(record.node_id) < snapshot.own);
         let turn = u32::try_from(ahead.take(TURNS_MAX).count()).unwrap_or_default();
         // A node that has discarded its log for a recovery knows no members for a moment.
