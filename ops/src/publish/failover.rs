@@ -34,7 +34,7 @@ pub(super) fn entries_of(map: &DerpMap, id: RegionId) -> &[Node] {
     map.regions.get(&id).map_or(&[], |region| &region.nodes)
 }
 
-fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
+pub(super) fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
     let mut own: BTreeMap<RegionId, Vec<Node>> = BTreeMap::new();
     for (id, region) in &map.regions {
         for node in region.nodes.iter().filter(|node| !is_substitute(node)) {

@@ -51,11 +51,10 @@ impl Returns {
         }
         self.check_at = now() + CHECK_PERIOD;
         self.remember_entries();
-        let due = self.due_guests();
-        if due.is_empty() {
-            return;
-        }
-        let fleet = Snapshot::of(&self.surveyor.status);
+        // Verdicts are too expensive for an idle node.
+        let status = self.surveyor.status.clone();
+        let fleet = LazyCell::new(|| Arc::new(Snapshot::of(&status)));
+        let due = self.due_guests(|| &fleet);
         let group = |(due, guests): (Due, Connections)| {
             let served: Vec<_> = self.surveyor.links.of_network(due.network).into_iter().filter_map(|link| link.served).collect();
             let mut route = route(&due.ideal_node, &served, &self.first_entries, &fleet)?;
@@ -66,7 +65,7 @@ impl Returns {
         };
         let groups: Vec<Group> = due.into_iter().filter_map(group).collect();
         if !groups.is_empty() {
-            self.batch.start(return_batch(self.surveyor.clone(), fleet, groups));
+            self.batch.start(return_batch(self.surveyor.clone(), Arc::clone(&fleet), groups));
         }
     }
 
@@ -89,14 +88,12 @@ impl Returns {
         }
     }
 
-    fn due_guests(&mut self) -> BTreeMap<Due, Connections> {
-        // Verdicts are too expensive for an idle node.
-        let fleet = LazyCell::new(|| Snapshot::of(&self.surveyor.status));
-        let relay = |node| fleet.others.iter().find(|relay| relay.peer.node == node);
+    fn due_guests<'a>(&mut self, fleet: impl Fn() -> &'a Snapshot) -> BTreeMap<Due, Connections> {
+        let relay = |node| fleet().others.iter().find(|relay| relay.peer.node == node);
         self.backoff.excuse(|node| relay(node).map(condition).unwrap_or_default());
         let is_cut_off = |peer: &Peer| !peer.is_connected && self.surveyor.view.transits(peer.node).is_empty();
         let has_no_mesh_to =
-            |name: &str| best(&fleet, |relay| relay.is_named(name)).is_some_and(|(_, relay)| is_cut_off(&relay.peer));
+            |name: &str| best(fleet(), |relay| relay.is_named(name)).is_some_and(|(_, relay)| is_cut_off(&relay.peer));
         let clients = &self.surveyor.clients;
         let connections = if clients.is_substitute() { clients.real_connections() } else { Vec::new() };
         let (mut due, now) = (BTreeMap::<_, Connections>::new(), now());
@@ -196,7 +193,7 @@ fn best(fleet: &Snapshot, matches: impl Fn(&Relay) -> bool) -> Option<(usize, &R
     fleet.others.iter().enumerate().filter(|(_, relay)| matches(relay)).max_by_key(|(_, relay)| relay.peer.availability)
 }
 
-async fn return_batch(surveyor: Surveyor, fleet: Snapshot, groups: Vec<Group>) -> Vec<(Guest, Return)> {
+async fn return_batch(surveyor: Surveyor, fleet: Arc<Snapshot>, groups: Vec<Group>) -> Vec<(Guest, Return)> {
     let mut entries: Vec<Entry> = Vec::new();
     for entry in groups.iter().flat_map(|group| &group.route.entries) {
         if !entries.contains(entry) {

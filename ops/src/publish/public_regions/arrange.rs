@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use causeway_client::Endpoint;
-use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 
 use super::kinds::{alias, alias_ids, copy_ids, fleet_part, is_copy, is_public_id};
 use super::public_map::REGIONS_MAX;
+use crate::publish::failover::own_entries;
 use crate::publish::suffix::without_suffixes;
 use crate::publish::verify::server;
 
@@ -108,12 +108,11 @@ fn copies_in(map: &DerpMap, is_free: impl Fn(&RegionId) -> bool) -> Regions {
 }
 
 fn own_relays(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
-    let mut own: BTreeMap<RegionId, Vec<Node>> = BTreeMap::new();
-    for (id, region) in without_suffixes(map).regions {
-        for node in region.nodes.into_iter().filter(|node| !is_substitute(node) && !node.stun_only) {
-            own.entry(id).or_default().push(node);
-        }
-    }
+    let mut own = own_entries(&without_suffixes(map));
+    own.retain(|_, nodes| {
+        nodes.retain(|node| !node.stun_only);
+        !nodes.is_empty()
+    });
     own
 }
 
