@@ -16,8 +16,8 @@ const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
 const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
 const RESTART_COST: &str = "A restart can withdraw subnet routes for a moment, and reset connections through redundant subnet \
     routers. `--fault-restarts forbid` makes restarts rarer.";
-const NO_FAULT_RESTARTS: &str = "It is not restarted for a silent relay, whose idle clients then wait up to two minutes, unless \
-    the fault lasts until the fleet drops that relay. `causeway status` therefore shows `FAILOVER no`.";
+const NO_FAULT_RESTARTS: &str = "It is not restarted for a silent relay, whose idle clients then wait up to two minutes. \
+    `causeway status` therefore shows `FAILOVER no`.";
 const NO_TLS: &str = "Without an https `server_url`, clients can take 10 s longer to get a new map, also in a failover.";
 const UNMANAGED: &str =
     "Failover between regions needs `causeway link --manage`, which also edits and restarts Headscale for you.";
