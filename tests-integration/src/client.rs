@@ -42,6 +42,20 @@ impl TestClient {
         Self::connect_as(cluster, node, NodePrivate::generate()).await
     }
 
+    /// Connects over a line that loses packets. Like a real client it retries, because a few losses in a row exceed the time
+    /// limit of a handshake.
+    ///
+    /// # Errors
+    /// Three attempts have failed.
+    pub async fn connect_despite_loss(cluster: &Cluster, node: &str) -> anyhow::Result<Self> {
+        for _ in 0..2 {
+            if let Ok(client) = Self::connect(cluster, node).await {
+                return Ok(client);
+            }
+        }
+        Self::connect(cluster, node).await
+    }
+
     /// Connects `key` to `node`.
     ///
     /// # Errors

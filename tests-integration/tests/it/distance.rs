@@ -34,7 +34,8 @@ fn far_away(
         let arguments = ["--regions=1", "--nodes-per-region=1", &format!("--bind={}", address(1))].map(str::to_owned);
         let cluster = Cluster::start_with(&arguments).await?;
         host.run(async || {
-            let (from, mut to) = (TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "a-1").await?);
+            let from = TestClient::connect_despite_loss(&cluster, "a-1").await?;
+            let mut to = TestClient::connect_despite_loss(&cluster, "a-1").await?;
             talk(&from, &mut to).await?;
             sockets = network.hub().command("ss").args(["-tinOH", "dst", "10.90.1.0/24"]).output()?.stdout;
             Ok(())

@@ -34,7 +34,7 @@ fn narrow(host: &Host, device: &str) -> anyhow::Result<()> {
 
 fn idle_client_gets(wire: Wire, cause: &str, text: &str) -> anyhow::Result<()> {
     across(Some(wire), async |cluster, _| {
-        let mut client = TestClient::connect(cluster, "a-1").await?;
+        let mut client = TestClient::connect_despite_loss(cluster, "a-1").await?;
         let key = client.key().to_text();
         during(listen(&mut client), wait_for_answer(cluster, &key, cause, text)).await
     })
