@@ -23,7 +23,7 @@ use cases::CASES;
 
 /// Between the starts of two sites. A site uses most of its CPU time while it starts.
 const START_INTERVAL: Duration = Duration::from_secs(6);
-const JOBS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
+const JOBS: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
 /// The flags that only this benchmark has.
 #[derive(Debug)]
