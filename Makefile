@@ -75,7 +75,7 @@ script-check:
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
 	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/clouds-go/build ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
-	shellcheck --shell=sh ops/src/install/machine/first-boot.sh
+	shellcheck --shell=sh ops/src/install/machine/{first-boot,apply/authorize}.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
 .PHONY: go-check

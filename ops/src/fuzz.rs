@@ -7,6 +7,7 @@ use clap::Parser;
 use crate::base::{quote, text};
 use crate::cli::args;
 use crate::install::config::{Config, key};
+use crate::install::machine::apply;
 use crate::install::machine::spec::NodeWanted;
 use crate::install::setup::change::comments;
 use crate::install::{derper, guard, local};
@@ -46,6 +47,7 @@ fn headscale_config(text: &str) {
 
 fn installer_node(json: &str) {
     drop(local::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
+    drop((apply::desired::Desired::parse(json), apply::Found::parse(json)));
     if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
         assert!(config.parse::<toml::Table>().is_ok(), "{config}");
     }

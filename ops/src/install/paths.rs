@@ -12,5 +12,17 @@ pub const NONCE: &str = "/etc/causeway/nonce";
 pub const SEEDS: &str = "/etc/causeway/seeds.json";
 /// The IDs of the nodes that `causeway machine` has created in this fleet.
 pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
+/// Where a node keeps the mesh key that it was enrolled with.
+pub(super) const ENROLLED_MESH_KEY: &str = "/var/lib/causeway/mesh.key";
+/// The name and generation of the node that Terraform has installed or adopted. It is written before the node's data.
+pub(super) const BIRTH: &str = "/etc/causeway/birth";
+/// The configuration that a node had when Terraform adopted it.
+pub(super) const ADOPTED: &str = "/etc/causeway/adopted.toml";
+/// The digests of the fleet's mesh keys, oldest first.
+pub(super) const KEY_HISTORY: &str = "/etc/causeway/key-history";
+/// The SSH keys that Terraform has authorised on a cloud machine.
+pub(super) const SSH_KEYS: &str = "/etc/causeway/ssh-keys";
+/// The settings of links. Not below /etc/causeway, which a node on this machine can read.
+pub(super) const LINK_SETTINGS: &str = "/etc/causeway-link";
 /// Its data.
 pub const DATA: &str = "/var/lib/causeway";

@@ -108,7 +108,7 @@ async fn keep_applying(file: &Path, settings: &Settings, mut submit: impl AsyncF
 }
 
 /// Returns the policy with its files, if it suits an installer.
-fn read(file: &Path) -> Result<String, Failure> {
+pub(super) fn read(file: &Path) -> Result<String, Failure> {
     let document = policy::read(file)?;
     let bundle = document.bundle();
     let admission = bundle.parse::<toml::Table>().ok().and_then(|mut policy| policy.remove("admission"));
@@ -141,7 +141,7 @@ async fn reachable_voter(nodes: &[Asked]) -> Result<Target, Failure> {
     Err(anyhow!("no voter is reachable, so the policy was not applied").into())
 }
 
-fn check_releases(fleet: &v1::ClusterStatus) -> Result<(), Failure> {
+pub(super) fn check_releases(fleet: &v1::ClusterStatus) -> Result<(), Failure> {
     let outdated = fleet.nodes.iter().find(|node| (1..POLICY_LEVEL).contains(&node.feature_level));
     match outdated.and_then(|summary| summary.node.as_ref()).filter(|_| fleet.feature_level < POLICY_LEVEL) {
         Some(node) => {

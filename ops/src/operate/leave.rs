@@ -233,8 +233,9 @@ async fn try_to_leave(
     };
     // The clients of the last node have nowhere to go, however long one waits.
     let even_if_crowded = how.even_if_crowded || (reason.is_permanent() && names.0.len() == 1);
-    // A successor takes over the node's entry in the map.
-    let on_trial = !even_if_crowded && !machine.successor;
+    // A successor takes over the node's entry in the map, unless that pins a certificate.
+    let is_inherited = machine.successor && record.relay.as_ref().is_none_or(|relay| relay.cert_name.is_empty());
+    let on_trial = !even_if_crowded && !is_inherited;
     let how = DrainArgs { even_if_crowded, on_trial, ..how.clone() };
     let patience = Patience {
         // The drain needs the rest of --timeout.

@@ -51,7 +51,12 @@ impl Evictable<'_> {
 
 /// Whether any of the nodes is in a fleet.
 pub async fn is_formed(nodes: &[Asked]) -> bool {
-    statuses(nodes).await.iter().any(|(_, status)| !status.fleet_id.is_empty())
+    formed(nodes).await.is_some()
+}
+
+/// The fleet as the first node that is in one sees it.
+pub(crate) async fn formed(nodes: &[Asked]) -> Option<v1::ClusterStatus> {
+    statuses(nodes).await.into_iter().map(|(_, status)| status).find(|status| !status.fleet_id.is_empty())
 }
 
 /// The fleet as each node that answers sees it.
@@ -113,35 +118,52 @@ pub(crate) async fn provision(
     before_policy: bool,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + request.wait;
-    if let Some(mut roster) = store.load().await? {
-        roster.0.extend(&members.present);
-        store.save(&roster).await?;
-        reconcile(nodes, members, Evictable::Listed(&roster), request).await?;
-    } else {
-        reconcile(nodes, members, Evictable::Removed(&store.removals().names()), request).await?;
-        // Only now, so that a rerun after a failure still evicts what an earlier release has created.
-        store.save(&Roster(members.present.clone())).await?;
-    }
-    store.removals().clear()?;
+    with_roster(members, store, async |evictable| reconcile(nodes, members, evictable, request).await).await?;
     if !before_policy {
         formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await?;
     }
     Ok(())
 }
 
+/// As [`provision`], for a fleet that is formed. Does not wait for health.
+pub(crate) async fn update(nodes: &[Asked], members: &Members, store: &impl Store, wait: Duration) -> Result<(), Failure> {
+    with_roster(members, store, async |evictable| update_members(nodes, members, evictable, wait).await).await
+}
+
+async fn with_roster(
+    members: &Members,
+    store: &impl Store,
+    change: impl AsyncFnOnce(Evictable<'_>) -> anyhow::Result<()>,
+) -> Result<(), Failure> {
+    if let Some(mut roster) = store.load().await? {
+        roster.0.extend(&members.present);
+        store.save(&roster).await?;
+        change(Evictable::Listed(&roster)).await?;
+    } else {
+        change(Evictable::Removed(&store.removals().names())).await?;
+        // Only now, so that a rerun after a failure still evicts what an earlier release has created.
+        store.save(&Roster(members.present.clone())).await?;
+    }
+    Ok(store.removals().clear()?)
+}
+
 async fn reconcile(nodes: &[Asked], members: &Members, evictable: Evictable<'_>, request: Init) -> anyhow::Result<()> {
     let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
+    update_members(nodes, members, evictable, request.wait).await?;
+    formation::init(first.socket.clone(), request).await.map(drop)
+}
+
+/// Does nothing unless a fleet is formed.
+async fn update_members(nodes: &[Asked], members: &Members, evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
     let (inside, outside): (Vec<_>, Vec<_>) =
         statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
-    if let Some((member, fleet)) = inside.first() {
-        // Initialising opens a fleet of one, such as that of a node that was standalone.
-        if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
-            return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
-        }
-        drain::end_abandoned(&mut member.open(DEFAULT_TIMEOUT).await?).await;
-        members.settle_with(nodes, evictable, request.wait).await?;
+    let Some((member, fleet)) = inside.first() else { return Ok(()) };
+    // Initialising opens a fleet of one, such as that of a node that was standalone.
+    if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
+        return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
     }
-    formation::init(first.socket.clone(), request).await.map(drop)
+    drain::end_abandoned(&mut member.open(DEFAULT_TIMEOUT).await?).await;
+    members.settle_with(nodes, evictable, wait).await
 }
 
 /// Lets these nodes vote, and no others.

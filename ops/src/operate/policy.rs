@@ -4,7 +4,7 @@
 //! the text refers to it as `fleet:NAME`. Units and key lists are rewritten as release 0.3.0 reads them, for a mixed fleet and a
 //! rollback. Nodes validate the rest.
 
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "`init` makes most of the edits"))]
 pub(crate) mod edit;
 mod identity;
 pub(crate) mod plan;
@@ -19,7 +19,7 @@ use causeway_proto::key_list::{self, Purpose, Remarks};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::text::lookalike_hint;
 use causeway_rpc::policy::{EMBEDDED, POLICY_LEN_MAX, check_len};
-use causeway_rpc::wire::policy::{Content, File};
+use causeway_rpc::wire::policy::{Content, File, Revision};
 use causeway_secret_file::input;
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
@@ -74,6 +74,11 @@ pub(crate) fn read(path: &Path) -> Result<Document, Failure> {
 }
 
 impl Document {
+    /// The text of `revision`, whose files and secrets stay with the fleet.
+    pub(crate) fn of_revision(revision: &Revision) -> Result<Self, Failure> {
+        Self::parse(revision.content.as_ref().map_or("", |content| &content.toml)).map_err(Failure::Usage)
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // The line is not quoted, because it may hold a secret.
         let mut toml: DocumentMut = crate::base::text::toml_head(text)

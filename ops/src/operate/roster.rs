@@ -26,15 +26,18 @@ pub(crate) trait Store {
     fn removals(&self) -> Removals;
 }
 
+/// The working data of the Terraform root that runs this command.
+pub(crate) fn terraform_data_dir() -> PathBuf {
+    std::env::var_os("TF_DATA_DIR").unwrap_or_else(|| ".terraform".into()).into()
+}
+
 /// A file with the names of the nodes that were removed since the last `init`, one per line. A fleet without a roster has no other
 /// record that a dead machine was its own.
 pub(crate) struct Removals(pub(crate) PathBuf);
 
 impl Removals {
-    /// In the working data of the Terraform root that runs this command.
     pub(crate) fn of_terraform() -> Self {
-        let dir = std::env::var_os("TF_DATA_DIR").unwrap_or_else(|| ".terraform".into());
-        Self(PathBuf::from(dir).join("causeway-removed"))
+        Self(terraform_data_dir().join("causeway-removed"))
     }
 
     /// If this fails, as it does outside Terraform, `init` asks the operator to evict the node.

@@ -28,9 +28,39 @@ pub(crate) struct MachinesArg {
     pub(crate) machines: String,
 }
 
+/// A whole fleet.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct FleetArg {
+    /// The fleet as JSON, as Terraform's module `operate` writes it.
+    #[arg(long, value_name = "JSON", env = "CAUSEWAY_FLEET", hide_env_values = true)]
+    pub(crate) fleet: String,
+}
+
 /// Subcommands of `causeway machine`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MachineCommand {
+    /// Make the whole fleet as declared.
+    ///
+    /// Reads and checks every server first. Then installs, adopts, starts, reconfigures, replaces and upgrades nodes, applies the
+    /// policy, and links Headscale. If a check fails, only the policy is applied.
+    Apply(FleetArg),
+    /// Show what `machine apply` would repair.
+    ///
+    /// Changes nothing, and exits with 0 also if there is drift.
+    Diff(FleetArg),
+    /// Undo the link that `machine apply` has installed, and leave Headscale running.
+    Unlink {
+        /// The fleet's name in Terraform.
+        #[arg(long)]
+        name: String,
+        #[command(flatten)]
+        machine: MachineArg,
+        #[command(flatten)]
+        machines: MachinesArg,
+    },
+    /// Record where the nodes were, for the next `machine apply`.
+    #[command(hide = true)]
+    Remember(MachinesArg),
     /// Install a node on a machine and wait until it serves.
     ///
     /// Copies the release, the mesh key and the configuration. A node that already serves is not changed. For a cloud

@@ -3,6 +3,7 @@
 #[cfg(target_os = "linux")]
 mod here;
 
+use std::io::stderr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use super::fleet_status;
 use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
-use crate::base::output::{Output, Table, note};
+use crate::base::output::{Format, Output, Table, note};
 use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
+use crate::install::machine::apply::desired::Desired;
+use crate::install::machine::apply::{converge, drift, link, previous};
 use crate::install::machine::fleet::Fleet;
 use crate::install::machine::removal::{self, Removal};
 use crate::install::machine::spec::{Machine, parse};
@@ -37,6 +40,28 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         ));
     }
     match command {
+        MachineCommand::Apply(fleet) => {
+            // The steps are progress, not the result.
+            let submit = async |file: &Path, voter: &Settings| {
+                super::policy::submit(file, voter, &mut Output::new(Format::Table, &mut stderr())).await
+            };
+            converge::run(&Desired::parse(&fleet.fleet)?, settings, submit, &mut Output::new(Format::Table, &mut stderr()))
+                .await?;
+            Ok(output.one(&serde_json::json!({ "converged": true }), || "the fleet is as declared, and healthy".to_owned())?)
+        }
+        MachineCommand::Diff(fleet) => {
+            let drift = drift::find(&Desired::parse(&fleet.fleet)?).await?.join("\n");
+            // Terraform's provider `external` accepts only strings.
+            let json = serde_json::json!({ "drift": drift });
+            Ok(output.one(&json, || if drift.is_empty() { "the fleet is as declared".to_owned() } else { drift })?)
+        }
+        MachineCommand::Unlink { name, machine, machines } => {
+            let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
+            let unlinked = link::remove(&name, &parse("--machine", &machine.machine)?, &machines).await?;
+            let said = if unlinked { "the link is removed" } else { "no link of this fleet was found" };
+            Ok(output.one(&serde_json::json!({ "unlinked": unlinked }), || said.to_owned())?)
+        }
+        MachineCommand::Remember(machines) => Ok(previous::save(&parse::<Vec<Machine>>("--machines", &machines.machines)?)?),
         MachineCommand::Install { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             remote::install(&machine, &parse("--node", &node)?, wait).await?;
@@ -52,7 +77,9 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             let outcome = match removal::remove(&machine, how).await? {
                 Removal::Uninstalled => "is removed",
                 Removal::Skipped => "was not reached, so nothing was uninstalled there",
+                Removal::Foreign => "is not the node on that server, so nothing was uninstalled there",
             };
+            previous::forget(&machine.name)?;
             Removals::of_terraform().add(&machine.name);
             Ok(output.one(&Named { node: &machine.name }, || format!("{} {outcome}", machine.name))?)
         }

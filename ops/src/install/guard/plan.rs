@@ -144,6 +144,19 @@ impl Plan {
         module
     }
 
+    /// What a running fleet of machines was declared as, and what it will be. Values that are not known yet are null.
+    pub(super) fn converged(&self) -> Option<[&Value; 2]> {
+        let is_converge = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "converge";
+        let change = &self.resource_changes.iter().find(is_converge)?.change;
+        (!change.before.is_null()).then(|| [&change.before["triggers_replace"], &change.after["triggers_replace"]])
+    }
+
+    /// The nodes for which a machine is created. `in_cloud_only` leaves out those that `causeway machine apply` installs.
+    pub(super) fn created(&self, in_cloud_only: bool) -> impl Iterator<Item = &str> {
+        let created = self.machines().filter(|(_, machine)| machine.change.creates());
+        created.filter(move |(_, machine)| !in_cloud_only || MACHINE_TYPES.contains(&&*machine.kind)).map(|(node, _)| node)
+    }
+
     /// Nodes that vote: those that did when the fleet was formed or changed last, and those that shall.
     pub(super) fn voters(&self) -> BTreeSet<String> {
         // `operate` forms the fleet anew, as far as Terraform knows, when the list of voters changes: the only list there.
@@ -151,6 +164,8 @@ impl Plan {
             self.resource_changes.iter().filter(|resource| resource.kind == "terraform_data" && resource.name == "initialise");
         let triggers = formed.filter_map(|resource| resource.change.before["triggers_replace"].as_array()).flatten();
         let before = triggers.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(str::to_owned);
+        let converged = self.converged().into_iter().filter_map(|[before, _]| before["voters"].as_array()).flatten();
+        let before = before.chain(converged.filter_map(Value::as_str).map(str::to_owned));
         let regions = self.variable("regions").as_object().into_iter().flatten();
         let wished = regions.flat_map(|(code, region)| {
             // No fleet has more voters than that; a number may be anything.

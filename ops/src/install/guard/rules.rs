@@ -43,22 +43,31 @@ pub(super) fn voters(plan: &Plan) -> Vec<String> {
 }
 
 pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
-    let is = numbers_served(plan);
-    let wished: BTreeMap<&str, u64> = {
-        let regions = plan.variable("regions").as_object().into_iter().flatten();
-        regions.filter_map(|(code, region)| Some((code.as_str(), region["derp_region_id"].as_u64()?))).collect()
-    };
+    let mut is = numbers_served(plan);
+    let regions = plan.variable("regions").as_object().into_iter().flatten();
+    let mut wished: BTreeMap<String, u64> =
+        regions.filter_map(|(code, region)| Some((code.clone(), region["derp_region_id"].as_u64()?))).collect();
+    // An operator's own root may have neither that variable nor that output.
+    if let Some([before, after]) = plan.converged() {
+        is.extend(numbers_declared(before));
+        wished.extend(numbers_declared(after));
+    }
     let changed = wished.iter().filter_map(|(code, wished)| {
-        let before = is.get(*code).filter(|before| *before != wished)?;
+        let before = is.get(code).filter(|before| *before != wished)?;
         Some(format!(
             "the id of region {code} would change from {before} to {wished}: clients store region ids, so never change one"
         ))
     });
     let moved = wished.iter().filter_map(|(code, number)| {
-        let (other, _) = is.iter().find(|(other, before)| *before == number && other != code)?;
+        let (other, _) = is.iter().find(|(other, before)| *before == number && *other != code)?;
         Some(format!("id {number} belongs to region {other} and would be reused for {code}: give a new region an unused id"))
     });
     changed.chain(moved).collect()
+}
+
+fn numbers_declared(fleet: &Value) -> impl Iterator<Item = (String, u64)> {
+    let regions = fleet["nodes"].as_object().into_iter().flatten().map(|(_, node)| &node["config"]["region"]);
+    regions.filter_map(|region| Some((region["code"].as_str()?.to_owned(), region["id"].as_u64()?)))
 }
 
 /// The numbers of the regions in the DERP map that the root puts out, as it was.
@@ -174,11 +183,10 @@ pub(super) fn regions(plan: &Plan) -> Vec<String> {
 pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
     let is_key = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "mesh_key";
     let changes = plan.resource_changes.iter().filter(is_key).any(|key| key.change.deletes() && key.change.creates());
-    let new = plan.machines().filter(|(_, machine)| changes && machine.change.creates());
-    new.map(|(node, _)| {
-        format!("{node} would be created during a mesh key rotation and could not join: rotate the key separately")
-    })
-    .collect()
+    let changes_on_machines = plan.converged().is_some_and(|[before, after]| is_other(&before["mesh_key"], &after["mesh_key"]));
+    let new = plan.created(!changes).filter(|_| changes || changes_on_machines);
+    new.map(|node| format!("{node} would be created during a mesh key rotation and could not join: rotate the key separately"))
+        .collect()
 }
 
 /// A new machine refuses clients until the fleet has its policy, which is applied once all machines exist.
@@ -187,11 +195,12 @@ pub(super) fn first_policy(plan: &Plan) -> Vec<String> {
     let is_added = plan.resource_changes.iter().filter(is_policy).any(|policy| policy.change.creates());
     let is_running =
         plan.resource_changes.iter().any(|resource| resource.name == "initialise" && !resource.change.before.is_null());
-    let new = plan.machines().filter(|(_, machine)| is_added && is_running && machine.change.creates());
-    new.map(|(node, _)| {
-        format!("{node} would refuse its clients until the fleet has its first policy: add the policy separately")
-    })
-    .collect()
+    let is_first = is_added && is_running;
+    let has_policy = |fleet: &Value| !fleet["policy"].is_null() || !fleet["headscale"].is_null();
+    let is_first_on_machines = plan.converged().is_some_and(|[before, after]| !has_policy(before) && has_policy(after));
+    let new = plan.created(!is_first).filter(|_| is_first || is_first_on_machines);
+    new.map(|node| format!("{node} would refuse its clients until the fleet has its first policy: add the policy separately"))
+        .collect()
 }
 
 pub(super) fn authorities(plan: &Plan) -> Vec<String> {

@@ -115,6 +115,27 @@ fn a_new_region_or_mesh_key_comes_in_an_apply_of_its_own() {
 }
 
 #[test]
+fn a_fleet_of_machines_is_judged_by_what_it_converges_to() {
+    let fleet = |id: u64, key: &str, policy: Value| {
+        let nodes = json!({ "ams-1": { "config": { "region": { "code": "ams", "id": id } } } });
+        json!({ "triggers_replace": { "nodes": nodes, "mesh_key": key, "policy": policy } })
+    };
+    let with = |after: Value| {
+        let change = json!({ "actions": ["delete", "create"], "before": fleet(950, "a", Value::Null), "after": after });
+        rules(&cloud(
+            "fleet",
+            &["fra-1"],
+            true,
+            &[json!({ "address": "c", "type": "terraform_data", "name": "converge", "change": change })],
+        ))
+    };
+    assert_eq!(with(fleet(950, "a", Value::Null)), []);
+    assert_eq!(with(fleet(951, "a", Value::Null)), [Rule::RegionId]);
+    assert_eq!(with(fleet(950, "b", Value::Null)), [Rule::Rolling]);
+    assert_eq!(with(fleet(950, "a", json!("digest"))), [Rule::Rolling]);
+}
+
+#[test]
 fn a_running_fleet_gets_its_first_policy_in_an_apply_of_its_own() {
     let step = |name: &str, change: Value| json!({ "address": name, "type": "terraform_data", "name": name, "change": change });
     let steps = [step("first_policy", json!({ "actions": ["create"] })), step("initialise", json!({ "before": {} }))];

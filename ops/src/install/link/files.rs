@@ -7,8 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::base::files::make_private_dir;
+use crate::install::paths::LINK_SETTINGS;
 
 pub(crate) const MAP_DIR: &str = "/var/lib/causeway-link";
+
+/// Whether a link is installed on this machine.
+pub(crate) fn has_link() -> bool {
+    Dirs::new(None).is_ok_and(|dirs| !dirs.links().is_empty())
+}
 
 pub(super) struct Dirs {
     settings: PathBuf,
@@ -21,8 +27,7 @@ impl Dirs {
     pub(super) fn new(dir: Option<&Path>) -> anyhow::Result<Self> {
         let dir = dir.map(std::path::absolute).transpose().context("--dir")?;
         let or = |default: &str| dir.clone().unwrap_or_else(|| default.into());
-        // Not below /etc/causeway, which a node on this machine can read.
-        Ok(Self { settings: or("/etc/causeway-link"), maps: or(MAP_DIR), manager: or("/var/lib/causeway-manager") })
+        Ok(Self { settings: or(LINK_SETTINGS), maps: or(MAP_DIR), manager: or("/var/lib/causeway-manager") })
     }
 
     pub(super) fn links(&self) -> Vec<Files> {

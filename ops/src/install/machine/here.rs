@@ -11,16 +11,14 @@ use super::voucher::Voucher;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file};
 use crate::install::host::service::{Service, succeed};
 use crate::install::host::{Host, StartError};
+use crate::install::link::files::has_link;
+use crate::install::paths::{BIRTH, ENROLLED_MESH_KEY};
 pub use crate::install::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
 use crate::install::plan::{Plan, Writing};
 use crate::operate::mesh_key;
 
 const FILES: &str = "/etc/causeway";
-/// Where a node keeps the mesh key that it was enrolled with.
-const ENROLLED_MESH_KEY: &str = "/var/lib/causeway/mesh.key";
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
-/// Which node lives here: made before its data, so that half of another one is known for that.
-const BIRTH: &str = "/etc/causeway/birth";
 const LOCK: &str = "/run/causeway-machine.lock";
 
 fn is_enrolled() -> bool {
@@ -115,7 +113,7 @@ async fn explain(started: Result<(), StartError>, service: Service, wait: Durati
     bail!("the node {why}; last lines of its log:\n{}", service.last_words().await)
 }
 
-/// Ends the node and removes all that belongs to it, the programs too.
+/// Ends the node and removes all that belongs to it, and the programs unless a link needs them.
 ///
 /// # Errors
 /// Naming what cannot be removed.
@@ -125,6 +123,9 @@ pub async fn remove() -> anyhow::Result<()> {
     service.stop().await?;
     service.remove().await?;
     remove_dir(Path::new(DATA))?;
+    if has_link() {
+        return remove_dir(Path::new(FILES));
+    }
     if Path::new("/var/lib/dpkg/info/causeway.list").exists() {
         succeed("dpkg", &["--purge", "causeway"]).await?;
     }

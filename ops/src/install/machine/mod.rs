@@ -1,5 +1,6 @@
 //! Nodes on machines that are reached by SSH: `causeway machine`, which Terraform calls. Only `here` runs on the machine itself.
 
+pub(crate) mod apply;
 pub mod fleet;
 #[cfg(target_os = "linux")]
 pub mod here;

@@ -23,10 +23,15 @@ const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
 /// Holds the nonce of a machine that is installed: arguments are shown to everybody.
 const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
 
+/// The text of the file `birth`.
+pub(super) fn birth(name: &str, generation: u64) -> String {
+    format!("{name} {generation}\n")
+}
+
 /// Without the mesh key: another one comes to all nodes together.
 fn wanted(machine: &Machine, node: &NodeWanted, wait: Duration) -> anyhow::Result<Wanted> {
     Ok(Wanted {
-        birth: Some(format!("{} {}\n", machine.name, node.generation)),
+        birth: Some(birth(&machine.name, node.generation)),
         config: Some(node.config_toml()?),
         seeds: node.seeds.clone(),
         wait_ms: whole_ms(wait),
@@ -52,12 +57,7 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
     let wanted = wanted(machine, node, wait)?;
     let key = mesh_key::read(&node.mesh_key_file).context("mesh_key_file")?;
     let equip = async |ssh: &Ssh<'_>, wanted: &Wanted| {
-        if let Some(release) = &node.release
-            && !rollout::runs(&ssh.installed().await?, &release.version)
-        {
-            note(&format!("{}: installing release {}", machine.name, release.version));
-            ssh.install(release).await?;
-        }
+        ensure_release(ssh, &machine.name, node.release.as_ref()).await?;
         ssh.settle(wanted).await.map(drop)
     };
     let Some(mesh_port) = &node.enrol_at else {
@@ -70,6 +70,18 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
     equip(&ssh, &wanted).await?;
     enrol(&machine.name, mesh_port, &Secrets { nonce, key, next: None }, wait).await?;
     ssh.settle(&wanted).await.map(drop)
+}
+
+/// Installs `release` unless the machine has it. A package restarts the node at once, so this is not for one that serves.
+pub(super) async fn ensure_release(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
+    if let Some(release) = release
+        && !rollout::runs(&ssh.installed().await?, &release.version)
+    {
+        note(&format!("{name}: installing release {}", release.version));
+        ssh.install(release).await?;
+        staging::discard(ssh).await;
+    }
+    Ok(())
 }
 
 /// Copies and checks a release on the machines that lack it, before its rollout touches any node.

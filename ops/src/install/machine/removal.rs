@@ -12,6 +12,7 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::reported::SshFailure;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
+use crate::install::paths::{BIRTH, CONFIG};
 use crate::operate::leave::{self, GoArgs};
 use crate::operate::members::SILENCE_WAIT;
 
@@ -27,6 +28,8 @@ pub(crate) enum Removal {
     Uninstalled,
     /// The machine was not reached.
     Skipped,
+    /// Its node is not the one of that name that Terraform has installed or adopted.
+    Foreign,
 }
 
 /// Lets the node leave its fleet, and cleans the machine. Skips a machine that is gone.
@@ -45,14 +48,22 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
                 Err(unproven) if teardown || is_declared_gone => return Err(Failure::Unreachable(unproven.to_string())),
                 ssh => ssh?,
             };
+            let born = ssh.read(BIRTH).await?;
+            let is_foreign = match born.split_whitespace().next() {
+                Some(owner) => owner != name,
+                None => !ssh.read(CONFIG).await?.is_empty(),
+            };
+            if is_foreign {
+                return Ok(Removal::Foreign);
+            }
             if !teardown {
                 ssh.causeway(&leave).await?;
             }
-            ssh.causeway(&["machine", "here", "remove"]).await
+            ssh.causeway(&["machine", "here", "remove"]).await.map(|_| Removal::Uninstalled)
         };
         let why = match attempt.await {
             Err(Failure::Unreachable(why)) => why,
-            done => return done.map(|_| Removal::Uninstalled),
+            done => return done,
         };
         let cause = SshFailure::of(&why);
         let reason = if is_declared_gone {
@@ -137,6 +148,15 @@ const fn is_in_cloud(machine: &Machine) -> bool {
     matches!(machine.ssh.host_key, HostKey::Vouched { .. })
 }
 
+/// For a server without a node, whose SSH connection has failed with `why`: fails unless the server is gone.
+pub(super) async fn skip_if_silent(machine: &Machine, why: &str) -> Result<(), Failure> {
+    if !is_declared_gone(machine) {
+        check_ssh_is_silent(machine, why, SshFailure::of(why)).await?;
+    }
+    note(&format!("{why}; assuming that the machine no longer exists"));
+    Ok(())
+}
+
 async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
     let is_silent = match cause {
         SshFailure::Unanswered => true,
@@ -163,7 +183,7 @@ async fn check_gone(machine: &Machine, why: &str, cause: SshFailure) -> Result<(
 
 fn refusal(machine: &Machine, why: &str, cause: SshFailure) -> Failure {
     let Machine { name, ssh } = machine;
-    let remedy = match (cause, &ssh.key_file) {
+    let remedy = match (cause, ssh.key_path()) {
         (SshFailure::LoginRefused, Some(file)) if !file.exists() => {
             format!("The key file {} does not exist: load the key with `ssh-add`, or link it to that path", file.display())
         }

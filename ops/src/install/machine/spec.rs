@@ -127,6 +127,17 @@ pub fn parse<T: DeserializeOwned>(flag: &str, text: &str) -> Result<T, Failure> 
     serde_json::from_str(text).map_err(|error| Failure::Usage(format!("{flag}: {error}")))
 }
 
+impl Access {
+    /// The key file, with `~` expanded here, so that Terraform's state has nobody's home directory.
+    pub(super) fn key_path(&self) -> Option<PathBuf> {
+        let file = self.key_file.as_ref()?;
+        match (file.strip_prefix("~"), std::env::home_dir()) {
+            (Ok(below), Some(home)) => Some(home.join(below)),
+            _ => Some(file.clone()),
+        }
+    }
+}
+
 impl Machine {
     /// Checks what cannot be seen by its form.
     ///
@@ -184,7 +195,7 @@ impl NodeWanted {
 }
 
 /// Terraform has a null where something is left out, and no TOML has one.
-fn without_null(value: Value) -> Value {
+pub(super) fn without_null(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name, without_null(value))).collect()

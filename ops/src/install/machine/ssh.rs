@@ -190,7 +190,7 @@ impl<'a> Ssh<'a> {
         ] {
             command.arg("-o").arg(format!("{option}={value}"));
         }
-        if let Some(key) = &access.key_file {
+        if let Some(key) = access.key_path() {
             // Terraform's state may have the path of another checkout. ssh then warns, and tries the agent's keys.
             if key.exists() {
                 command.args(["-o", "IdentitiesOnly=yes"]);
@@ -318,7 +318,8 @@ impl<'a> Ssh<'a> {
 
     /// Replaces a file there atomically. The length check covers a connection that breaks.
     pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
-        let script = r#"rm -f "$1.new" && set -C && cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
+        let script =
+            r#"umask 077 && rm -f "$1.new" && set -C && cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
         let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
         Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
     }
@@ -342,7 +343,16 @@ impl<'a> Ssh<'a> {
 
     /// Runs a shell script as root, and returns its output.
     pub(crate) async fn script(&self, script: &str, arguments: &[&str]) -> Result<String, Failure> {
-        let output = self.run(&[&["sh", "-ec", script, "sh"], arguments].concat(), Input::Nothing).await?;
+        self.run_script(script, arguments, Input::Nothing).await
+    }
+
+    /// As [`Self::script`], with `text` on standard input, where other users cannot see it.
+    pub(super) async fn script_reading(&self, script: &str, arguments: &[&str], text: &str) -> Result<String, Failure> {
+        self.run_script(script, arguments, Input::Text(text)).await
+    }
+
+    async fn run_script(&self, script: &str, arguments: &[&str], input: Input<'_>) -> Result<String, Failure> {
+        let output = self.run(&[&["sh", "-ec", script, "sh"], arguments].concat(), input).await?;
         Ok(output.with_context(|| format!("{}: Causeway is not installed", self.name))?)
     }
 

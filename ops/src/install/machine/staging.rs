@@ -14,6 +14,15 @@ const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null
 /// A shell reports a missing loader with the code of a missing program.
 const VERSION: &str = r#""$1/causewayd" --version || exit 1"#;
 const CHECK: &str = r#"[ ! -e "$2" ] || "$1/causewayd" --config "$2" --check"#;
+/// Reads the configuration from standard input. It lies beside the real one, because paths in it may be relative.
+const CHECK_CANDIDATE: &str = r#"
+[ -x "$1/causewayd" ] || exit 0
+umask 077
+candidate=$(mktemp "$2.XXXXXX")
+trap 'rm -f "$candidate"' EXIT
+cat >"$candidate"
+"$1/causewayd" --config "$candidate" --check
+"#;
 /// A package normally restarts the service by itself.
 const ACTIVATE: &str = r#"
 process() { systemctl show --property=InvocationID --value causeway 2>/dev/null || true; }
@@ -42,6 +51,17 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
     checked
         .map(drop)
         .map_err(|failure| explain(failure, &format!("release {version} was not installed, because it would not start")))
+}
+
+/// Checks that the node would start with `config`: under `release`, which this stages, or else under the installed one.
+pub(super) async fn check_config(ssh: &Ssh<'_>, release: Option<&Release>, config: &str) -> Result<(), Failure> {
+    let mut programs = "/usr/bin";
+    if let Some(release) = release {
+        stage(ssh, release).await?;
+        programs = DIR;
+    }
+    let checked = ssh.script_reading(CHECK_CANDIDATE, &[programs, CONFIG], config).await;
+    checked.map(drop).map_err(|failure| explain(failure, "a node would not start with the declared configuration and release"))
 }
 
 /// Installs the release, and restarts the node once.

@@ -15,12 +15,11 @@ use super::snapshot::Snapshot;
 use super::verify::{Relay, Run, await_fleet, verify};
 use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
-use crate::base::web;
 use crate::client::api::Operator;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
-use crate::operate::policy::Document;
 use crate::operate::policy::plan::apply_first;
+use crate::operate::policy::{Document, edit};
 use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
 
 /// The contents of the file `secret`, embedded in a policy.
@@ -153,12 +152,5 @@ fn tailscale_variable(name: &str) -> Result<String, Failure> {
 }
 
 pub(super) fn verify_url(typed: &str, allows_http: bool) -> Result<Url, Failure> {
-    let usage = |problem: &str| Failure::Usage(format!("--headscale: {problem}"));
-    let typed = if typed.contains("://") { typed.to_owned() } else { format!("https://{typed}") };
-    let url = Url::parse(&typed).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    let url = url.ok_or_else(|| usage("expected Headscale's URL, such as https://hs.example.com"))?;
-    if !allows_http && web::secure_url(&typed).is_none() {
-        return Err(usage("over plain HTTP, anyone on the path could admit clients: use https, or add --allow-http"));
-    }
-    Ok(if url.path().ends_with("/verify") { url } else { web::below(&url, ["verify"]) })
+    edit::verify_url(typed, allows_http, "--allow-http").map_err(|problem| Failure::Usage(format!("--headscale: {problem}")))
 }

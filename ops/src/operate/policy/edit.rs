@@ -1,15 +1,28 @@
-//! The edits that `init` and `join` make to a policy. The rest of its text stays.
+//! The edits that `init`, `join` and Terraform make to a policy. The rest of its text stays.
 
 use causeway_proto::network::DEFAULT_NETWORK;
 use toml_edit::{Array, Item, TableLike, Value};
+use url::Url;
 
 use super::{Document, admission, for_each_network, set_text, text_of};
+use crate::base::web;
 
 const VERIFY_URL: &str = "verify_url";
 const VERIFY_URL_PLAIN: &str = "verify_url_plain";
 
 pub(crate) fn without_query(url: &str) -> &str {
     url.split_once('?').map_or(url, |(base, _)| base)
+}
+
+/// The URL at which the Headscale server `typed` verifies clients. `option` is what sets `allows_http`.
+pub(crate) fn verify_url(typed: &str, allows_http: bool, option: &str) -> Result<Url, String> {
+    let typed = if typed.contains("://") { typed.to_owned() } else { format!("https://{typed}") };
+    let url = Url::parse(&typed).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or("expected Headscale's URL, such as https://hs.example.com")?;
+    if !allows_http && web::secure_url(&typed).is_none() {
+        return Err(format!("over plain HTTP, anyone on the path could admit clients: use https, or add {option}"));
+    }
+    Ok(if url.path().ends_with("/verify") { url } else { web::below(&url, ["verify"]) })
 }
 
 impl Document {

@@ -46,7 +46,7 @@ impl PolicyChange {
             return Ok(change);
         }
         let current = operator.policy(false).await?;
-        let mut document = document_of(&current)?;
+        let mut document = Document::of_revision(&current)?;
         let unedited = document.bundle();
         match request.admission {
             // The first `init` was killed before it applied a policy.
@@ -140,7 +140,7 @@ impl PolicyChange {
 
 /// Gives a restored policy Headscale's present URL. Fails if it admits clients in another way.
 pub(crate) async fn update_admission(operator: &mut Operator, current: Revision, admission: &Admission) -> Result<(), Failure> {
-    let mut document = document_of(&current)?;
+    let mut document = Document::of_revision(&current)?;
     if PolicyChange::default().edit_admission(&mut document, admission, false).is_err() {
         return Err(Failure::Usage(
             "the backup's policy admits clients in another way: omit --headscale, --tailscale and --open".to_owned(),
@@ -156,18 +156,13 @@ pub(crate) async fn update_admission(operator: &mut Operator, current: Revision,
 /// Removes the limits of a code that no node has any more, so that a later region does not inherit them.
 pub(super) async fn forget_region(operator: &mut Operator, code: &str) -> Result<(), Failure> {
     let current = operator.policy(false).await?;
-    let mut document = document_of(&current)?;
+    let mut document = Document::of_revision(&current)?;
     if document.has_region(code) {
         document.remove_region(code);
         let (draft, _) = plan(operator, current, Some(document)).await?;
         operator.apply_policy(draft).await?;
     }
     Ok(())
-}
-
-/// Its files and secrets stay with the fleet.
-fn document_of(revision: &Revision) -> Result<Document, Failure> {
-    Document::parse(revision.content.as_ref().map_or("", |content| &content.toml)).map_err(Failure::Usage)
 }
 
 async fn check_code_is_free(operator: &mut Operator, config: &Config, code: &str) -> Result<(), Failure> {

@@ -1,0 +1,272 @@
+//! `causeway machine apply`: checks everything first, and then makes the whole fleet as declared. Safe to interrupt and rerun.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
+use futures::future::{join_all, try_join_all};
+
+use super::desired::Desired;
+use super::installer::{Installer, TURN_WAIT, authorize, config_of};
+use super::key_history::Keys;
+use super::link::{self, Installed};
+use super::plan::{Plan, Step, fleet_of, runs_elsewhere};
+use super::survey::{Server, Survey};
+use super::{previous, settings};
+use crate::base::failure::Failure;
+use crate::base::output::{Output, note};
+use crate::client::api::Operator;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Settings, Target};
+use crate::install::machine::fleet::Fleet;
+use crate::install::machine::spec::Machine;
+use crate::install::machine::ssh::Ssh;
+use crate::install::machine::{removal, staging};
+use crate::install::policy::{self, InstallPolicyArgs};
+use crate::operate::formation::{self, Init};
+use crate::operate::leave::GoArgs;
+use crate::operate::members::{self, SILENCE_WAIT};
+use crate::operate::mesh_key;
+use crate::operate::rollout::{self, RolloutArgs};
+
+/// The time limit for each step of a node's upgrade.
+const UPGRADE_WAIT: Duration = Duration::from_mins(10);
+/// How long a server that is being removed may be unreachable before it counts as gone.
+const GONE_AFTER: Duration = Duration::from_secs(30);
+/// The fleet gives votes to further nodes until it has this many voters.
+const AUTOMATIC_VOTERS_MAX: usize = 3;
+
+/// `submit` applies a policy file through the given node, as `policy apply --yes` does.
+pub(crate) async fn run(
+    desired: &Desired,
+    settings: &Settings,
+    submit: impl AsyncFn(&Path, &Settings) -> Result<(), Failure>,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    settings::check(desired)?;
+    let key = desired.mesh_key_file.as_deref().map(mesh_key::read).transpose().context("mesh_key_file")?;
+    let mut survey = Survey::take(desired).await;
+    if survey.servers.iter().any(|server| runs_elsewhere(server, &survey).is_some()) {
+        // Its server may have been reinstalled a moment ago.
+        tokio::time::sleep(SILENCE_WAIT).await;
+        survey = Survey::take(desired).await;
+    }
+    let mut plan = Plan::new(desired, &survey, key.as_ref());
+    let mut apply =
+        Apply { desired, settings, submit, machines: survey.servers.iter().map(|server| server.route.clone()).collect() };
+
+    plan.problems.extend(apply.link_obstacle(&survey).await);
+    if plan.problems.is_empty() {
+        let checks = join_all(plan.steps.iter().map(|(server, step)| apply.check(server, *step))).await;
+        plan.problems.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
+    }
+    // Nothing may hold up a revocation, but a fleet that has not been adopted is not ours to change.
+    let ours: Vec<&Server<'_>> = if plan.problems.is_empty() {
+        plan.servers(&[Step::Keep, Step::Replace, Step::Adopt]).collect()
+    } else {
+        plan.servers(&[Step::Keep, Step::Replace]).collect()
+    };
+    let has_policy = apply.revoke(&ours).await?;
+    try_join_all(plan.steps.iter().map(|(server, _)| authorize(server))).await?;
+    let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else {
+        let unchanged = if has_policy { "The policy is in force, but nothing else was changed." } else { "Nothing was changed." };
+        return Err(anyhow!("{}\n{unchanged}", plan.problems.join("\n")).into());
+    };
+    apply.converge(&plan, keys, has_policy, output).await?;
+    Ok(previous::clear()?)
+}
+
+struct Apply<'a, F> {
+    desired: &'a Desired,
+    settings: &'a Settings,
+    submit: F,
+    /// Where each node is now.
+    machines: Vec<Machine>,
+}
+
+impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
+    async fn link_obstacle(&self, survey: &Survey<'_>) -> Option<String> {
+        let headscale = self.desired.headscale.as_ref()?;
+        let machine = headscale.machine.as_ref()?;
+        let fleet_id = survey.servers.iter().find_map(fleet_of).map_or("", |fleet| &fleet.fleet_id);
+        match Installed::on(machine).await {
+            Ok(installed) => Some(format!("{}: {}", machine.name, installed.obstacle(self.desired, headscale, fleet_id)?)),
+            Err(failure) => Some(failure.to_string()),
+        }
+    }
+
+    /// Checks that the declared release runs on a node's server, and accepts its configuration and its data.
+    async fn check(&self, server: &Server<'_>, step: Step) -> Result<(), Failure> {
+        if step == Step::Install {
+            return Ok(());
+        }
+        let is_missing = |version: &str| !rollout::runs(server.release(), version) || server.found.release.is_empty();
+        let release = self.desired.release.as_ref().filter(|release| is_missing(&release.version));
+        if let Some(release) = release {
+            note(&format!("{}: copying and checking release {}", server.name(), release.version));
+        }
+        let config = config_of(server, step, true).with_context(|| server.name().to_owned())?;
+        staging::check_config(&Ssh::to(&server.route).await?, release, &config).await
+    }
+
+    /// Applies the policy if these servers can. Returns whether it is in force.
+    async fn revoke(&self, servers: &[&Server<'_>]) -> Result<bool, Failure> {
+        let can_decide =
+            |server: &&&Server<'_>| fleet_of(server).is_some_and(|fleet| fleet.quorum && policy::check_releases(fleet).is_ok());
+        let nodes: Vec<Asked> = servers.iter().filter(can_decide).filter_map(|server| server.asked()).collect();
+        if !self.desired.has_policy() || members::voter(&nodes).await.is_err() {
+            return Ok(false);
+        }
+        self.apply_policy(&nodes).await.map(|()| true)
+    }
+
+    async fn apply_policy(&self, nodes: &[Asked]) -> Result<(), Failure> {
+        let Desired { policy, headscale, wait, .. } = self.desired;
+        if let Some(file) = policy {
+            let args = InstallPolicyArgs { file: file.clone(), if_supported: false, wait: *wait };
+            policy::apply(nodes, &args, self.settings, async |voter| (self.submit)(file, voter).await).await
+        } else if let Some(headscale) = headscale {
+            settings::admit_only(&mut self.voter(nodes).await?, headscale).await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn through_voter(&self, nodes: &[Asked]) -> Result<Settings, Failure> {
+        Ok(Settings { target: Ok(Target::Socket(members::voter(nodes).await?.socket.clone())), ..self.settings.clone() })
+    }
+
+    async fn voter(&self, nodes: &[Asked]) -> Result<Operator, Failure> {
+        self.through_voter(nodes).await?.open_for_replication().await
+    }
+
+    async fn converge(&mut self, plan: &Plan<'_>, keys: &Keys, has_policy: bool, output: &mut Output<'_>) -> Result<(), Failure> {
+        let desired = self.desired;
+        let installer = Installer::new(desired, plan, keys);
+        let keeps_own_rules = desired.has_policy() && !has_policy;
+
+        try_join_all(plan.steps.iter().map(|(server, step)| installer.prepare(server, *step, !keeps_own_rules))).await?;
+        plan.servers(&[Step::Install]).for_each(|server| self.note_moved(server));
+        if keys.is_split {
+            self.rotate().await?;
+        } else if plan.steps.iter().any(|(server, _)| fleet_of(server).is_some_and(has_dead_member)) {
+            // A node that is down keeps the others from taking their turn to restart.
+            self.settle_members().await?;
+        }
+        installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
+        self.settle_members().await?;
+
+        let mut has_policy = has_policy;
+        if keeps_own_rules && self.supports_policy().await? {
+            self.apply_policy(&Fleet::reach(&self.machines).await?.asked).await?;
+            has_policy = true;
+        }
+        for server in plan.servers(&[Step::Replace]) {
+            note(&format!("{}: replacing the node", server.name()));
+            removal::remove(&server.route, GoArgs { successor: true, wait: TURN_WAIT, after: GONE_AFTER }).await?;
+            installer.install(server).await?;
+            self.note_moved(server);
+            self.settle_members().await?;
+            // The only node takes its fleet with it.
+            has_policy &= self.machines.len() > 1;
+        }
+        if keys.needs_rotation && !keys.is_split {
+            self.rotate().await?;
+        }
+        self.upgrade(output).await?;
+
+        let fleet = Fleet::reach(&self.machines).await?;
+        if !has_policy {
+            self.apply_policy(&fleet.asked).await?;
+        }
+        if keeps_own_rules {
+            installer.configure(plan, &[Step::Keep, Step::Adopt, Step::Start], true).await?;
+        }
+        self.publish(&fleet).await
+    }
+
+    fn note_moved(&mut self, server: &Server<'_>) {
+        for machine in self.machines.iter_mut().filter(|machine| machine.name == server.name()) {
+            machine.clone_from(&server.desired.machine);
+        }
+    }
+
+    async fn supports_policy(&self) -> Result<bool, Failure> {
+        let fleet = Fleet::reach(&self.machines).await?;
+        Ok(policy::check_releases(&self.voter(&fleet.asked).await?.cluster_status().await?).is_ok())
+    }
+
+    async fn rotate(&self) -> Result<(), Failure> {
+        if let Some(file) = &self.desired.mesh_key_file {
+            note("rotating the mesh key");
+            Fleet::reach(&self.machines).await?.change_mesh_key(file, self.desired.wait).await?;
+        }
+        Ok(())
+    }
+
+    /// Forms the fleet; or evicts the nodes that were removed or replaced, and gives the declared voters their votes.
+    async fn settle_members(&self) -> Result<(), Failure> {
+        let Desired { voters, wait, .. } = self.desired;
+        let fleet = Fleet::reach(&self.machines).await?;
+        let mut present = fleet.members(voters).await?;
+        let Some(cluster) = members::formed(&fleet.asked).await else {
+            note("forming the fleet");
+            let request = Init { voters: voters.clone(), nodes: self.machines.len(), operator_ca_der: Vec::new(), wait: *wait };
+            return members::provision(&fleet.asked, &present, &fleet, request, true).await;
+        };
+        let voting: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
+        // The fleet would only give these votes back.
+        if voting.is_superset(&present.voters) && voting.len() <= AUTOMATIC_VOTERS_MAX && !has_dead_member(&cluster) {
+            present.voters = voting;
+        }
+        members::update(&fleet.asked, &present, &fleet, *wait).await
+    }
+
+    async fn upgrade(&self, output: &mut Output<'_>) -> Result<(), Failure> {
+        let Some(release) = &self.desired.release else { return Ok(()) };
+        let fleet = Fleet::reach(&self.machines).await?;
+        let mut outdated = Vec::new();
+        for node in &fleet.asked {
+            let record = node.open(DEFAULT_TIMEOUT).await?.node_status().await?.node.unwrap_or_default();
+            if !rollout::runs(&record.version, &release.version) {
+                outdated.push(NodeId(record.node_id).to_string());
+            }
+        }
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        let install = async |name: &str| {
+            let machine = self.machines.iter().find(|machine| machine.name == name).context("it is not among the machines")?;
+            staging::activate(&Ssh::to(machine).await?, release).await
+        };
+        let to = Some(release.version.clone());
+        let args = RolloutArgs { to, only: outdated, wait: UPGRADE_WAIT, watch: self.desired.watch, ..RolloutArgs::default() };
+        rollout::run_with(args, install, "the earlier `release`", &self.through_voter(&fleet.asked).await?, output).await
+    }
+
+    /// Sets the map's settings, waits for health, and has Headscale serve the map.
+    async fn publish(&self, fleet: &Fleet<'_>) -> Result<(), Failure> {
+        let desired = self.desired;
+        let mut operator = self.voter(&fleet.asked).await?;
+        if let Some(wanted) = &desired.derp_map
+            && settings::map_differs(&mut operator, wanted).await?
+        {
+            formation::set_derp_map(&fleet.asked, wanted.to_message(), desired.wait).await?;
+        }
+        formation::wait_healthy(&fleet.asked, desired.wait).await?;
+        let Some(headscale) = &desired.headscale else { return Ok(()) };
+        if let Some(machine) = &headscale.machine {
+            return link::install(desired, headscale, machine, &mut operator).await;
+        }
+        if operator.cluster_health().await?.1.map_links.is_empty() {
+            note("warning: no link publishes the fleet's map: set `headscale.ssh`, or run `causeway token link` on a voter");
+        }
+        Ok(())
+    }
+}
+
+fn has_dead_member(fleet: &v1::ClusterStatus) -> bool {
+    fleet.nodes.iter().any(|summary| !summary.heard)
+}

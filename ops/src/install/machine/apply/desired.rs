@@ -1,0 +1,95 @@
+//! The fleet as Terraform declares it: the JSON of `--fleet`. Nothing in it is secret.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer};
+
+use crate::base::failure::Failure;
+use crate::base::values::parse_duration;
+use crate::install::machine::spec::{Machine, NodeWanted, parse};
+use crate::operate::release::Release;
+use crate::publish::settings::MapSettings;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Desired {
+    pub(super) name: String,
+    pub(super) nodes: Vec<DesiredNode>,
+    pub(super) voters: Vec<String>,
+    /// The mesh addresses of all nodes.
+    pub(super) seeds: Vec<String>,
+    /// Each of the following is left as it is if it is `None`.
+    pub(super) release: Option<Release>,
+    pub(super) mesh_key_file: Option<PathBuf>,
+    pub(super) policy: Option<PathBuf>,
+    #[serde(default, deserialize_with = "map_settings")]
+    pub(super) derp_map: Option<MapSettings>,
+    pub(super) headscale: Option<Headscale>,
+    /// The time limit for forming the fleet, and for its health.
+    #[serde(deserialize_with = "duration")]
+    pub(super) wait: Duration,
+    /// How long the fleet must stay healthy between two upgrades.
+    #[serde(deserialize_with = "duration")]
+    pub(super) watch: Duration,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DesiredNode {
+    pub(super) machine: Machine,
+    pub(super) node: NodeWanted,
+    /// The public keys that may log in to a cloud machine.
+    pub(super) ssh_keys: Option<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Headscale {
+    pub(super) url: String,
+    pub(super) allow_http: bool,
+    /// The server on which to install the link.
+    pub(super) machine: Option<Machine>,
+    pub(super) public_relays: Option<String>,
+    /// More arguments of `causeway link`.
+    pub(super) link_arguments: Vec<String>,
+}
+
+impl Desired {
+    pub(crate) fn parse(json: &str) -> Result<Self, Failure> {
+        let desired: Self = parse("--fleet", json)?;
+        if let Some(voter) = desired.voters.iter().find(|voter| desired.nodes.iter().all(|node| node.name() != *voter)) {
+            return Err(Failure::Usage(format!("--fleet: the voter {voter:?} is not among the nodes")));
+        }
+        for node in &desired.nodes {
+            node.machine.check()?;
+            node.node.config_toml()?;
+        }
+        Ok(desired)
+    }
+
+    pub(super) const fn has_policy(&self) -> bool {
+        self.policy.is_some() || self.headscale.is_some()
+    }
+}
+
+impl DesiredNode {
+    pub(super) fn name(&self) -> &str {
+        &self.machine.name
+    }
+
+    /// Terraform creates and replaces such a machine itself.
+    pub(super) const fn is_in_cloud(&self) -> bool {
+        self.node.enrol_at.is_some()
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+fn map_settings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<MapSettings>, D::Error> {
+    let json = Option::<String>::deserialize(deserializer)?;
+    json.map(|json| MapSettings::parse_json(&json).map_err(|why| serde::de::Error::custom(format!("derp_map: {why}"))))
+        .transpose()
+}

@@ -1,0 +1,79 @@
+//! The declared settings that the fleet replicates: its policy and those of its DERP map.
+
+use anyhow::anyhow;
+use causeway_rpc::wire::policy::Draft;
+use causeway_rpc::wire::v1;
+
+use super::desired::{Desired, Headscale};
+use crate::base::failure::Failure;
+use crate::base::output::{note, one_line};
+use crate::client::api::Operator;
+use crate::install::policy as installed;
+use crate::operate::policy::edit::{verify_url, without_query};
+use crate::operate::policy::plan::plan;
+use crate::operate::policy::preview::Preview;
+use crate::operate::policy::{self, Document};
+use crate::publish::settings::MapSettings;
+
+/// Checks what can be checked without the fleet.
+pub(super) fn check(desired: &Desired) -> Result<(), Failure> {
+    if let Some(file) = &desired.policy {
+        installed::read(file)?;
+    }
+    desired.headscale.iter().try_for_each(|headscale| url_of(headscale).map(drop))
+}
+
+fn url_of(headscale: &Headscale) -> Result<String, Failure> {
+    match verify_url(&headscale.url, headscale.allow_http, "`allow_http = true`") {
+        Ok(url) => Ok(url.into()),
+        Err(problem) => Err(Failure::Usage(format!("headscale.url: {problem}"))),
+    }
+}
+
+/// Makes the fleet ask Headscale about its clients, as `init --headscale` does. The rest of the policy stays.
+pub(super) async fn admit_only(operator: &mut Operator, headscale: &Headscale) -> Result<(), Failure> {
+    let Some((draft, preview)) = plan_admission(operator, headscale).await? else { return Ok(()) };
+    let url = without_query(&headscale.url);
+    if !preview.faults.is_empty() {
+        let faults = one_line(&preview.faults.join("; "));
+        return Err(anyhow!("the policy was not changed: {faults}. The relays must reach {url}: check `headscale.url`").into());
+    }
+    operator.apply_policy(draft).await?;
+    note(&format!("the fleet now admits only the clients of {url}"));
+    Ok(())
+}
+
+/// `None` if the fleet asks that Headscale already.
+async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Option<(Draft, Preview)>, Failure> {
+    let current = operator.policy(false).await?;
+    let mut document = Document::of_revision(&current)?;
+    let url = url_of(headscale)?;
+    let unedited = document.bundle();
+    if document.set_verify_url(&url, headscale.allow_http).is_none() {
+        return Err(Failure::Usage(
+            "headscale.url: the fleet's policy admits clients in another way: declare the whole policy in the variable `policy`"
+                .to_owned(),
+        ));
+    }
+    if document.bundle() == unedited {
+        return Ok(None);
+    }
+    let (draft, preview) = plan(operator, current, Some(document)).await?;
+    Ok(preview.changed.then_some((draft, preview)))
+}
+
+pub(super) async fn policy_differs(operator: &Operator, desired: &Desired) -> Result<bool, Failure> {
+    if let Some(file) = &desired.policy {
+        let (_, preview) = plan(operator, operator.policy(false).await?, Some(policy::read(file)?)).await?;
+        return Ok(preview.changed);
+    }
+    match &desired.headscale {
+        Some(headscale) => Ok(plan_admission(operator, headscale).await?.is_some()),
+        None => Ok(false),
+    }
+}
+
+pub(super) async fn map_differs(operator: &mut Operator, wanted: &MapSettings) -> Result<bool, Failure> {
+    let current = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
+    Ok(MapSettings::from_message(current) != MapSettings::from_message(wanted.to_message()))
+}

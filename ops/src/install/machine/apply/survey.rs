@@ -1,0 +1,172 @@
+//! Reads what is on each server, without changing anything. It uses the shell, because any release or none may be installed.
+
+use anyhow::anyhow;
+use causeway_proto::key::MeshKey;
+use causeway_rpc::wire::v1;
+use futures::future::join_all;
+
+use super::desired::{Desired, DesiredNode};
+use super::previous;
+use crate::base::failure::Failure;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
+use crate::install::machine::spec::Machine;
+use crate::install::machine::ssh::{Ssh, Tunnel};
+use crate::install::paths::{ADOPTED, BIRTH, CONFIG, DATA, ENROLLED_MESH_KEY, KEY_HISTORY, MESH_KEY};
+
+/// Prints the fields of [`Found`], each followed by a NUL.
+const SCRIPT: &str = r#"
+field() { "$@" 2>/dev/null || true; printf '\0'; }
+flag() { if "$@" >/dev/null 2>&1; then printf yes; fi; printf '\0'; }
+key=$6
+[ ! -e "$7" ] || key=$7
+field /usr/bin/causewayd --version
+field cat "$1"
+field cat "$2"
+field cat "$3"
+field cat "$4"
+field cat "$key"
+flag test -e "$key.next"
+flag test -e "$5/identity/evicted"
+flag /usr/bin/causeway node get
+"#;
+
+/// The files of a server. A text is empty if its file is missing.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub(super) release: String,
+    /// `NAME GENERATION`.
+    pub(super) birth: String,
+    pub(super) config: String,
+    /// The configuration with which the node was adopted.
+    pub(super) adopted: String,
+    pub(super) key_history: Vec<String>,
+    pub(super) key: Option<MeshKey>,
+    pub(super) has_next_key: bool,
+    pub(super) is_evicted: bool,
+    /// Its node answers on the operator socket.
+    pub(super) is_running: bool,
+}
+
+impl Found {
+    pub(crate) fn parse(output: &str) -> Option<Self> {
+        let fields: Vec<&str> = output.split_terminator('\0').collect();
+        let [release, birth, config, adopted, key_history, key, has_next_key, is_evicted, is_running] = fields[..] else {
+            return None;
+        };
+        Some(Self {
+            release: release.trim().trim_start_matches("causewayd ").to_owned(),
+            birth: birth.trim().to_owned(),
+            config: config.to_owned(),
+            adopted: adopted.to_owned(),
+            key_history: key_history.split_whitespace().map(str::to_owned).collect(),
+            key: MeshKey::from_typed(key).ok(),
+            has_next_key: !has_next_key.is_empty(),
+            is_evicted: !is_evicted.is_empty(),
+            is_running: !is_running.is_empty(),
+        })
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.birth.is_empty() && self.config.is_empty()
+    }
+
+    /// The name of the node that Terraform has installed or adopted here.
+    pub(super) fn owner(&self) -> Option<&str> {
+        self.birth.split_whitespace().next()
+    }
+}
+
+/// A declared node, and the server on which it is now.
+pub(super) struct Server<'a> {
+    pub(super) desired: &'a DesiredNode,
+    /// The declared machine, or the previous one if the node has yet to move.
+    pub(super) route: Machine,
+    pub(super) found: Found,
+    /// The fleet as its node sees it, if that runs.
+    pub(super) cluster: Option<v1::ClusterStatus>,
+    pub(super) tunnel: Option<Tunnel>,
+}
+
+impl Server<'_> {
+    pub(super) fn name(&self) -> &str {
+        self.desired.name()
+    }
+
+    pub(super) fn asked(&self) -> Option<Asked> {
+        Some(Asked { name: self.name().to_owned(), socket: self.tunnel.as_ref()?.socket.clone() })
+    }
+
+    /// The release of its running node, or else the installed one.
+    pub(super) fn release(&self) -> &str {
+        let mut nodes = self.cluster.iter().flat_map(|cluster| &cluster.nodes).filter(|summary| summary.heard);
+        let own = nodes.find_map(|summary| summary.node.as_ref().filter(|record| record.name == self.name()));
+        own.map_or(&self.found.release, |record| &record.version)
+    }
+}
+
+pub(super) struct Survey<'a> {
+    pub(super) servers: Vec<Server<'a>>,
+    /// Why each of the other servers could not be read.
+    pub(super) unreachable: Vec<String>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) async fn take(desired: &'a Desired) -> Self {
+        let mut survey = Self { servers: Vec::new(), unreachable: Vec::new() };
+        for server in join_all(desired.nodes.iter().map(locate)).await {
+            match server {
+                Ok(server) => survey.servers.push(server),
+                Err(failure) => survey.unreachable.push(failure.to_string()),
+            }
+        }
+        survey
+    }
+}
+
+async fn locate(desired: &DesiredNode) -> Result<Server<'_>, Failure> {
+    let mut server =
+        Server { desired, route: desired.machine.clone(), found: read(&desired.machine).await?, cluster: None, tunnel: None };
+    if server.found.is_empty()
+        && let Some(route) = previous::load(desired.name()).filter(|route| *route != desired.machine)
+        && let Ok(found) = read(&route).await
+        && found.owner() == Some(desired.name())
+    {
+        server.route = route;
+        server.found = found;
+    }
+    if server.found.is_running {
+        let tunnel = Ssh::to(&server.route).await?.operator().await?;
+        let node = Asked { name: desired.name().to_owned(), socket: tunnel.socket.clone() };
+        let status = async { Ok::<_, Failure>(node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?) };
+        let no_tunnel =
+            |failure| anyhow!("{}: its node runs, but does not answer through SSH's forwarding: {failure}", node.name);
+        server.cluster = Some(status.await.map_err(no_tunnel)?);
+        server.tunnel = Some(tunnel);
+    }
+    Ok(server)
+}
+
+async fn read(machine: &Machine) -> Result<Found, Failure> {
+    let files = [BIRTH, CONFIG, ADOPTED, KEY_HISTORY, DATA, MESH_KEY, ENROLLED_MESH_KEY];
+    let output = Ssh::to(machine).await?.script(SCRIPT, &files).await?;
+    Found::parse(&output).ok_or_else(|| anyhow!("{}: {CONFIG} or a file beside it is not text", machine.name).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_configuration_arrives_unchanged_or_not_at_all(config in "(?s).{0,40}") {
+            let found = Found::parse(&format!("causewayd 0.5.0\n\0fra-1 2\n\0{config}\0\0a\nb\n\0\0\0\0yes\0"));
+            prop_assert_eq!(found.is_none(), config.contains('\0'));
+            if let Some(found) = found {
+                prop_assert_eq!((found.owner(), &*found.release, &found.config), (Some("fra-1"), "0.5.0", &config));
+                prop_assert!(found.is_running && !found.is_evicted && found.key_history == ["a", "b"]);
+            }
+        }
+    }
+}
