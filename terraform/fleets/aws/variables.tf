@@ -26,7 +26,7 @@ variable "acme" {
 }
 
 variable "birth" {
-  description = "First-boot configuration: `ssh_keys` (the public keys of everyone who runs Terraform) and optionally `release`, which machines download at first boot (a version and, per platform, the URL and SHA-256 of a Debian package or archive). Any change replaces every machine."
+  description = "First-boot configuration: `ssh_keys` (the public keys of everyone who runs Terraform) and optionally `release`, which machines download at first boot (a version and, per platform, the URL and SHA-256 of a Debian package or archive). A change of `ssh_keys` is applied to the running machines; any other change replaces every machine."
   type = object({
     ssh_keys = list(string)
     release  = optional(object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }))
@@ -105,6 +105,18 @@ variable "config" {
   description = "Extra configuration sections for every node (see `node/config.example.toml`), such as { limits = { connections = 50000 } }. A region's `config` in `machines` is merged into them."
   type        = any
   default     = {}
+}
+
+variable "headscale" {
+  description = "Headscale server. The fleet admits only the clients of `url`, unless `policy` is set. With `ssh`, the apply also installs a managed link there: `public_relays` is drop (the default for a new link), fallback or keep, and `link_arguments` are passed to `causeway link`."
+  type = object({
+    url            = string
+    allow_http     = optional(bool, false)
+    ssh            = optional(object({ host = string, port = optional(number, 22), user = optional(string, "root"), host_key = string }))
+    public_relays  = optional(string)
+    link_arguments = optional(list(string), [])
+  })
+  default = null
 }
 
 variable "policy" {

@@ -28,7 +28,7 @@ module "settings" {
 
   config         = var.config
   regions        = { for code in keys(var.regions) : code => try(var.machines[code], {}) }
-  require_policy = var.policy != null
+  require_policy = var.policy != null || var.headscale != null
 }
 
 module "topology" {
@@ -111,6 +111,8 @@ module "operate" {
   ssh           = merge([for region in local.regions : region.ssh]...)
   derp_map      = var.derp_map
   policy        = module.policy.policy
+  headscale     = var.headscale
+  ssh_key_file  = var.ssh_key_file
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = var.mesh_key_file
   release       = module.release.release

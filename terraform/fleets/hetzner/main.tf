@@ -25,7 +25,7 @@ module "settings" {
 
   config         = var.config
   regions        = { for code in keys(var.regions) : code => try(var.machines[code], var.machines.all, {}) }
-  require_policy = var.policy != null
+  require_policy = var.policy != null || var.headscale != null
 }
 
 module "topology" {
@@ -84,6 +84,8 @@ module "operate" {
   ssh           = merge([for region in module.region : region.ssh]...)
   derp_map      = var.derp_map
   policy        = module.policy.policy
+  headscale     = var.headscale
+  ssh_key_file  = var.ssh_key_file
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = var.mesh_key_file
   release       = module.release.release

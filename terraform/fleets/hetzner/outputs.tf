@@ -4,7 +4,7 @@ locals {
 }
 
 output "nodes" {
-  description = "Name, addresses and machine of each node, and the digest of its first-boot data. A change of the digest replaces the machine."
+  description = "Name, addresses and machine of each node, and the digest of its first-boot data. A change of the digest replaces the machine, unless only `birth.ssh_keys` has changed."
   value       = { for name, machine in local.machines : name => { fqdn = machine.fqdn, machine = machine.id, first_boot = machine.first_boot, ipv4 = machine.public_ipv4, ipv6 = machine.public_ipv6 } }
 }
 
@@ -26,4 +26,10 @@ output "tailscale_policy" {
 output "headscale_yaml" {
   description = "DERP map as a YAML file for Headscale's `derp.paths`."
   value       = local.map.headscale_yaml
+}
+
+output "drift" {
+  description = "Input of the module `drift`. It has no secret, and is marked sensitive only because it is long."
+  value       = module.operate.drift
+  sensitive   = true
 }

@@ -1,15 +1,17 @@
 # A fleet on machines that are there already, reached by SSH. Needs the built-in provider only.
 
+# Paths stay as they are given, so that the state suits every checkout.
 locals {
-  state_dir     = abspath(var.state_dir == null ? "${path.root}/.fleet" : var.state_dir)
-  mesh_key_file = abspath(var.mesh_key_file)
-  release       = merge(module.release.release, { source = startswith(var.release.source, "https://") ? var.release.source : abspath(module.release.release.source) })
+  # Without the default file, the key exists only on the servers.
+  mesh_key_file = var.mesh_key_file == "mesh.key" && !fileexists("mesh.key") ? null : var.mesh_key_file
   settings = {
     hosts         = var.hosts
-    release       = local.release
-    mesh_key_file = local.mesh_key_file
-    key_file      = var.ssh_key_file == null ? null : abspath(pathexpand(var.ssh_key_file))
+    release       = module.release.release
+    mesh_key_file = coalesce(var.mesh_key_file, "mesh.key")
+    key_file      = var.ssh_key_file
+    acme          = var.acme
   }
+  dns_records = { for key, record in module.plan.dns_records : key => record if var.acme != null && contains(keys(module.topology.nodes), dirname(key)) }
 }
 
 module "release" {
@@ -29,7 +31,7 @@ module "settings" {
 
   config         = var.config
   regions        = { for code in keys(var.regions) : code => local.settings }
-  require_policy = var.policy != null
+  require_policy = var.policy != null || var.headscale != null
 }
 
 module "topology" {
@@ -48,7 +50,6 @@ module "region" {
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
   settings = module.settings.regions[each.key]
-  cli      = var.cli
 }
 
 module "plan" {
@@ -67,13 +68,17 @@ module "operate" {
   ssh           = merge([for region in module.region : region.ssh]...)
   derp_map      = var.derp_map
   policy        = module.policy.policy
+  headscale     = var.headscale
+  ssh_key_file  = var.ssh_key_file
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = local.mesh_key_file
-  release       = local.release
+  release       = module.release.release
   cli           = var.cli
-  state_dir     = local.state_dir
+  state_dir     = coalesce(var.state_dir, "${path.root}/.fleet")
   wait          = var.wait
   watch         = var.watch
+
+  external_dns_records = local.dns_records
 }
 
 # Goes first, and only with the whole fleet. Later no node is left that could say whether a silent machine still runs one.

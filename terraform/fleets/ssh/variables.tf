@@ -33,7 +33,7 @@ variable "regions" {
 }
 
 variable "hosts" {
-  description = "Machine of each node, by node name (CODE-ORDINAL): its SSH address, a user with root privileges, its SSH host key on one line, and `ipv4` or `ipv6` if `host` is a DNS name."
+  description = "Machine of each node, by node name (CODE-ORDINAL): its SSH address, a user with root privileges, its SSH host key, and `ipv4` or `ipv6` if `host` is a DNS name."
   type = map(object({
     host     = string
     port     = optional(number, 22)
@@ -50,9 +50,18 @@ variable "release" {
 }
 
 variable "mesh_key_file" {
-  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients. If `mesh.key` does not exist, the key is generated, and stays on the servers."
   type        = string
   default     = "mesh.key"
+}
+
+variable "acme" {
+  description = "ACME settings for the node certificates. `{ contact = \"ops@example.net\" }` uses Let's Encrypt and accepts its terms of service; NODE.DOMAIN must then resolve to each node. If null, nodes use self-signed certificates."
+  type = object({
+    directory = optional(string)
+    contact   = optional(string, "")
+  })
+  default = null
 }
 
 variable "ssh_key_file" {
@@ -65,6 +74,18 @@ variable "config" {
   description = "Extra configuration sections for every node (see `node/config.example.toml`), such as { limits = { connections = 50000 } }."
   type        = any
   default     = {}
+}
+
+variable "headscale" {
+  description = "Headscale server. The fleet admits only the clients of `url`, unless `policy` is set. With `ssh`, the apply also installs a managed link there: `public_relays` is drop (the default for a new link), fallback or keep, and `link_arguments` are passed to `causeway link`."
+  type = object({
+    url            = string
+    allow_http     = optional(bool, false)
+    ssh            = optional(object({ host = string, port = optional(number, 22), user = optional(string, "root"), host_key = string }))
+    public_relays  = optional(string)
+    link_arguments = optional(list(string), [])
+  })
+  default = null
 }
 
 variable "policy" {
@@ -113,7 +134,7 @@ variable "derp_map" {
 }
 
 variable "state_dir" {
-  description = "Local directory for the fleet's status. If null, `.fleet` in this module's directory."
+  description = "Local directory for the fleet's status. If null, `.fleet` in the root module's directory."
   type        = string
   default     = null
 }

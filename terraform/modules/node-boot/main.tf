@@ -1,5 +1,5 @@
 # What a machine is told at its first boot: who it is, how it proves that, which release it begins with, and who may log in. Never who its peers are,
-# and no lasting secret. Another text is another machine, so what a published `boot` writes is never changed: tests/user_data.tftest.hcl has its digest.
+# and no lasting secret. Another text, apart from the SSH keys, is another machine, so what a published `boot` writes is never changed: tests/user_data.tftest.hcl has its digest.
 # Pure: no resource, no provider.
 
 locals {
@@ -28,9 +28,11 @@ locals {
     }
   })
 
-  user_data = var.format != "cloud-init" ? null : templatefile("${local.template}/user-data.yaml.tftpl", {
-    name = var.name, generation = var.node.birth.generation, machine = local.machine, files = local.files, ssh_keys = local.ssh_keys
-  })
+  arguments = { name = var.name, generation = var.node.birth.generation, machine = local.machine, files = local.files }
+  user_data = var.format != "cloud-init" ? null : templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = local.ssh_keys }))
+
+  # `operate` changes the keys on the running machine.
+  identity = sha256(templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = [] })))
 
   # length() counts characters; base64 has four for three bytes.
   base64 = base64encode(local.user_data == null ? "" : local.user_data)

@@ -17,3 +17,13 @@ output "bytes" {
   description = "Size of `user_data` in bytes."
   value       = local.bytes
 }
+
+output "identity" {
+  description = "Digest of the first-boot data without the SSH keys. A change of it must replace the machine."
+  value       = local.identity
+}
+
+output "ssh_keys" {
+  description = "Public SSH keys that may log in to the machine."
+  value       = local.ssh_keys
+}

@@ -1,14 +1,15 @@
 locals {
-  status = try(jsondecode(file(terraform_data.status.output)), {})
+  report = local.is_local ? { file = terraform_data.status.output, text = try(file(terraform_data.status.output), "") } : terraform_data.report[0].output
+  status = try(jsondecode(local.report.text), {})
 }
 
 output "status_file" {
-  description = "Path of the fleet's status file (JSON), as of the last applied change."
-  value       = terraform_data.status.output
+  description = "Path of the fleet's status file (JSON), in the checkout that applied the last change."
+  value       = local.report.file
 }
 
 output "served" {
-  description = "DERP map that a fleet of remote machines serves, read from the status file: as JSON, as a tailnet policy fragment, and as YAML for Headscale. Null if the file does not exist."
+  description = "DERP map that a fleet of remote machines served at the last applied change: as JSON, as a tailnet policy fragment, and as YAML for Headscale."
   value = {
     derp_map_json    = try(jsonencode(local.status.derp_map), null)
     tailscale_policy = try(jsonencode({ derpMap = local.status.derp_map }), null)
@@ -17,6 +18,11 @@ output "served" {
 }
 
 output "releases" {
-  description = "Release that each node runs, by node name, read from the status file."
+  description = "Release that each node ran at the last applied change, by node name."
   value       = try(local.status.nodes, {})
+}
+
+output "drift" {
+  description = "Input of the module `drift`. Null for local nodes."
+  value       = local.is_local ? null : { program = [var.cli.path, "--output", "json", "machine", "diff", "--fleet", local.declared], applied = terraform_data.status.id }
 }

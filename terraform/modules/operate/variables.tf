@@ -77,7 +77,35 @@ variable "derp_map" {
 
 variable "policy" {
   description = "Output of the `policy` module. If null, the policy is not managed."
-  type        = object({ file = string, digest = string })
+  type        = object({ file = string, path = optional(string), digest = string })
+  default     = null
+}
+
+variable "headscale" {
+  description = "Headscale server whose clients the fleet admits, unless `policy` is set, and with `ssh` the one that it is linked to. Only for machines."
+  type = object({
+    url            = string
+    allow_http     = optional(bool, false)
+    ssh            = optional(object({ host = string, port = optional(number, 22), user = optional(string, "root"), host_key = string }))
+    public_relays  = optional(string)
+    link_arguments = optional(list(string), [])
+  })
+  default = null
+
+  validation {
+    condition     = try(var.headscale.ssh, null) == null || can(regex("(ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", var.headscale.ssh.host_key))
+    error_message = "headscale.ssh.host_key must be the server's SSH host key, such as `ssh-ed25519 AAAA...`. `ssh-keyscan -t ed25519 HOST` prints it."
+  }
+
+  validation {
+    condition     = contains(["drop", "fallback", "keep"], try(coalesce(var.headscale.public_relays), "drop"))
+    error_message = "headscale.public_relays must be drop, fallback or keep."
+  }
+}
+
+variable "ssh_key_file" {
+  description = "Path of the local SSH private key for Headscale's server. If null, the SSH agent is used."
+  type        = string
   default     = null
 }
 
@@ -93,12 +121,12 @@ variable "state_dir" {
 
 variable "ssh" {
   description = "SSH access and desired state of each machine, merged from the `ssh` outputs of the region modules. If null, the nodes are local."
-  type        = map(object({ machine = string, node = string }))
+  type        = map(object({ machine = string, node = string, ssh_keys = optional(list(string)) }))
   default     = null
 }
 
 variable "mesh_key_file" {
-  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients. If null, local nodes use a generated key."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients. If null, the nodes keep their key, or generate one."
   type        = string
   default     = null
 }

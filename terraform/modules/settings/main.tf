@@ -28,3 +28,10 @@ check "admission_in_every_region" {
     error_message = "Any client can relay through ${join(", ", local.without_admission)}, although other regions restrict admission. A region's entry in `machines` replaces `machines.all`: move admission to `policy`, or to the top-level `config`."
   }
 }
+
+check "admission" {
+  assert {
+    condition     = length(local.without_admission) < length(local.configs)
+    error_message = "Anyone who finds these relays can use them, unless the fleet has a policy that Terraform does not manage. Set `headscale` or `policy`. To admit everybody without this warning, use a policy with an empty [admission] section."
+  }
+}

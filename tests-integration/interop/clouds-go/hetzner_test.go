@@ -34,7 +34,7 @@ func TestAFleetIsMadeGrowsAndGoes(t *testing.T) {
 	if records := w.cloud.things["rrsets"]; records["peers.relay/A"] == nil || records["nbg-2.relay/AAAA"] == nil || len(records) != 2*(4+3+1) {
 		t.Errorf("records: %v", records)
 	}
-	if !w.fleet.hasSaid("install nbg-1") || !w.fleet.hasSaid("init") {
+	if !w.fleet.hasSaid("install nbg-1") || !w.fleet.hasSaid("apply") {
 		t.Errorf("nobody made a fleet of the machines: %v", w.fleet.said)
 	}
 	state, err := os.ReadFile(filepath.Join(w.root, "terraform.tfstate"))
@@ -45,11 +45,15 @@ func TestAFleetIsMadeGrowsAndGoes(t *testing.T) {
 	w.changes()
 	w.vars["regions"].(object)["sin"] = region(904, "sin", 1, 0)
 	w.region("nbg")["title"] = "Nuremberg"
+	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC3", "ssh-ed25519 AAAAC4 colleague"}
 	w.apply()
 	for name, server := range before {
 		if now := w.servers()[name]; now["id"] != server["id"] || now["user_data"] != server["user_data"] {
-			t.Errorf("another region changed %s", name)
+			t.Errorf("another region and a colleague's key changed %s", name)
 		}
+	}
+	if userData := w.servers()["relay-sin-1"]["user_data"].(string); !strings.Contains(userData, "AAAAC4") {
+		t.Errorf("the new machine lacks the colleague's key:\n%s", userData)
 	}
 	for _, change := range w.changes() {
 		if strings.HasPrefix(change, "DELETE") {
@@ -242,7 +246,7 @@ func TestThePageLeadsToAFleetWithoutAHostedPackage(t *testing.T) {
 
 	said := w.terraform("apply", "-auto-approve", "-input=false", "-parallelism=30")
 	record := "ash-1.relay.example.net. 300 IN A " + ipv4(w.servers()["relay-ash-1"])
-	if at := strings.Index(said, record); at < 0 || at > strings.Index(said, "terraform_data.initialise: Creating") {
+	if at := strings.Index(said, record); at < 0 || at > strings.Index(said, "terraform_data.converge[0]: Creating") {
 		t.Errorf("%q was not printed before the wait:\n%s", record, said)
 	}
 	if nbg, ash := w.machineOf("nbg-1"), w.machineOf("ash-1"); nbg != "cx23 debian-13" || ash != "cpx11 debian-13" {

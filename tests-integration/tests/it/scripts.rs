@@ -94,6 +94,18 @@ fn install_test_of_the_everyday_changes() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_terraform_from_two_checkouts() -> anyhow::Result<()> {
+    suite("package/tests/journey-terraform", &["new"])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_terraform_adopting_a_fleet() -> anyhow::Result<()> {
+    suite("package/tests/journey-terraform", &["adopt"])
+}
+
+#[test]
 fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
     suite("package/tests/docker", &["derper"])
 }

@@ -1,5 +1,6 @@
 //! `terraform apply` of `terraform/fleets/local`, for real: apply, an empty second plan, packets, destroy without a trace.
 
+mod converge;
 mod day_two;
 mod readme;
 pub(crate) mod root;

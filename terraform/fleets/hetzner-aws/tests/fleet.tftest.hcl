@@ -28,6 +28,7 @@ variables {
   fleet          = { name = "test", domain = "relay.example.net" }
   acme           = { contact = "ops@example.net" }
   zone           = "example.net"
+  headscale      = { url = "https://hs.example.net" }
   operator_cidrs = ["198.51.100.7/32"]
   cli            = { path = "true" }
   mesh_key_file  = "versions.tf" # Only its digest is looked at.

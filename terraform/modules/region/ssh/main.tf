@@ -1,5 +1,4 @@
-# A region of machines that are there already. There is nothing shared to make; the firewall is the owner's. Every node is a call of ./node,
-# so that each can be replaced on its own.
+# A region of existing machines. Their firewall is the owner's.
 
 locals {
   # A host that is named by its address is reached there by everybody.
@@ -7,6 +6,8 @@ locals {
     for name, host in var.settings.hosts : name => merge(host, {
       ipv4 = host.ipv4 != null ? host.ipv4 : can(cidrnetmask("${host.host}/32")) ? host.host : null
       ipv6 = host.ipv6 != null ? host.ipv6 : strcontains(host.host, ":") ? host.host : null
+      # A line of `ssh-keyscan` begins with the host.
+      host_key = try(regex("(?:ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", host.host_key), host.host_key)
     })
   }
   seeds = [for host in values(local.hosts) : "${host.ipv4 != null ? host.ipv4 : "[${host.ipv6}]"}:${var.fleet.ports.internal}"]
@@ -24,5 +25,4 @@ module "node" {
   listeners = var.fleet.listeners
   region    = { code = var.code, title = var.region.title, latitude = var.region.latitude, longitude = var.region.longitude }
   settings  = var.settings
-  cli       = var.cli
 }

@@ -55,7 +55,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings. For each node, `hosts` has the SSH `host`, `port` and `user` (root, or a user with passwordless sudo), the `host_key` on one line, and `ipv4` or `ipv6` if `host` is a DNS name. `release` is installed on new machines. `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent) are local paths. `config` has extra node configuration sections."
+  description = "Machine settings. For each node, `hosts` has the SSH `host`, `port` and `user` (root, or a user with passwordless sudo), the `host_key`, and `ipv4` or `ipv6` if `host` is a DNS name. `release` is installed on new machines. `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent) are local paths. With `acme`, certificates come from an ACME CA. `config` has extra node configuration sections."
   type = object({
     hosts = map(object({
       host     = string
@@ -68,6 +68,7 @@ variable "settings" {
     release       = object({ version = string, source = string, sha256 = string })
     mesh_key_file = string
     key_file      = optional(string)
+    acme          = optional(object({ directory = optional(string), contact = optional(string, "") }))
     config        = optional(any, {})
   })
 
@@ -82,8 +83,8 @@ variable "settings" {
   }
 
   validation {
-    condition     = alltrue([for host in values(var.settings.hosts) : can(regex("^(ssh|ecdsa|sk)-[^ ]+ [A-Za-z0-9+/=]+( [^\n]*)?\n?$", host.host_key))])
-    error_message = "settings.hosts: host_key must be the machine's SSH host key on one line, such as `ssh-ed25519 AAAA...`. Copy it from /etc/ssh/ssh_host_ed25519_key.pub, or run `ssh-keyscan HOST`."
+    condition     = alltrue([for host in values(var.settings.hosts) : can(regex("(ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", host.host_key))])
+    error_message = "settings.hosts: host_key must be the machine's SSH host key, such as `ssh-ed25519 AAAA...`. Copy it from /etc/ssh/ssh_host_ed25519_key.pub, or run `ssh-keyscan -t ed25519 HOST`."
   }
 
   validation {
@@ -93,6 +94,7 @@ variable "settings" {
 }
 
 variable "cli" {
-  description = "Path of the `causeway` program, or its name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH. Unused since 0.5.0."
   type        = object({ path = string })
+  default     = null
 }

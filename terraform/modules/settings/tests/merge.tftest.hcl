@@ -49,3 +49,11 @@ run "an_open_region_is_reported_and_not_changed" {
     error_message = "wrong settings: ${jsonencode(output.regions)}"
   }
 }
+
+run "an_open_fleet_is_reported" {
+  command = plan
+  variables {
+    regions = { nbg = {}, hel = {} }
+  }
+  expect_failures = [check.admission]
+}

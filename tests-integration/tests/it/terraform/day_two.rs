@@ -55,7 +55,7 @@ async fn apply(fleet: &mut dyn Target, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Applies it after Ctrl-C, which kills what Terraform runs: once soon after each of `commands` was begun.
+/// Applies it after Ctrl-C, which kills what Terraform runs: once soon after it has printed each of `commands`.
 async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) -> anyhow::Result<()> {
     for command in commands {
         let apply = fleet.root().command(&["apply", "-auto-approve", "-input=false", "-no-color"]);
@@ -63,7 +63,7 @@ async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) ->
         let mut running = Pid::from_raw(apply.id().context("a process")?.cast_signed());
         let mut lines = BufReader::new(apply.stdout.take().context("piped")?).lines();
         while let Some(line) = lines.next_line().await? {
-            if let Some(terraform) = running.take_if(|_| line.contains("Executing") && line.contains(command)) {
+            if let Some(terraform) = running.take_if(|_| line.contains(command)) {
                 let delay = Duration::from_millis(rand::random_range(0..400));
                 println!("Ctrl-C {delay:?} after {command}");
                 // Not to wait for anything: any moment will do.
@@ -195,27 +195,35 @@ async fn changes(fleet: &mut dyn Target, anew: &[&str]) -> anyhow::Result<()> {
     fleet.is_clean()
 }
 
-/// `makes` is the command by which a node comes to be.
-async fn accidents(fleet: &mut dyn Target, makes: &str) -> anyhow::Result<()> {
+/// What Terraform prints as each step begins.
+struct Steps {
+    install: &'static str,
+    form: &'static str,
+    rotate: &'static str,
+    upgrade: &'static str,
+    replace: &'static str,
+}
+
+async fn accidents(fleet: &mut dyn Target, steps: Steps) -> anyhow::Result<()> {
     let three = [("fra", 1), ("nyc", 1), ("sin", 1)];
     fleet.root().set("regions", &regions(&three, &[]));
-    apply_after_interruptions(fleet, &[makes, "\"init\""]).await?;
+    apply_after_interruptions(fleet, &[steps.install, steps.form]).await?;
     let (id, before) = (is_whole(fleet, 3, &VOTERS)?, running(fleet)?);
 
     let (version, mesh_key) = (want_next_release(fleet.root())?, want_next_mesh_key(fleet.root())?);
-    apply_after_interruptions(fleet, &["\"mesh-key\"", "\"rollout\""]).await?;
+    apply_after_interruptions(fleet, &[steps.rotate, steps.upgrade]).await?;
     all_run(fleet, &version)?;
     all_have(fleet, &mesh_key)?;
 
     let mut two = json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) });
     fleet.root().set("regions", &two);
-    apply_after_interruptions(fleet, &["terraform_data.place"]).await?;
+    apply_after_interruptions(fleet, &["\"] (local-exec): Executing"]).await?;
     is_whole(fleet, 2, &["fra-1"])?;
 
     // The only voter.
     two["fra"]["births"] = json!({ "fra-1": { "generation": 2 } });
     fleet.root().set("regions", &two);
-    apply_after_interruptions(fleet, &["--successor", makes]).await?;
+    apply_after_interruptions(fleet, &[steps.replace, steps.install]).await?;
     ensure!(is_whole(fleet, 2, &["fra-1"])? == id, "it is another fleet");
     ensure!(running(fleet)?["fra-1"].1 != before["fra-1"].1, "it is the same node");
 
@@ -248,7 +256,9 @@ async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() -> anyhow::Result<()> {
     let Some(mut fleet) = Workspace::new()? else { return Ok(()) };
-    accidents(&mut fleet, "\"start\"").await?;
+    let steps =
+        Steps { install: "\"start\"", form: "\"init\"", rotate: "\"mesh-key\"", upgrade: "\"rollout\"", replace: "--successor" };
+    accidents(&mut fleet, steps).await?;
     fleet.is_clean()
 }
 
@@ -257,6 +267,13 @@ async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() ->
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_ssh_machines() -> anyhow::Result<()> {
     Site::run(Duration::from_mins(20), async |site| {
         let Some(mut fleet) = Fleet::new(site, &VOTERS)? else { return Ok(()) };
-        accidents(&mut fleet, "\"install\"").await
+        let steps = Steps {
+            install: "installing a new node",
+            form: "forming the fleet",
+            rotate: "rotating",
+            upgrade: "checking the new process",
+            replace: "replacing",
+        };
+        accidents(&mut fleet, steps).await
     })
 }

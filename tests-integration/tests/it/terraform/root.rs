@@ -9,7 +9,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_test_support::skip;
 use causeway_tests_integration::cluster::PROBES;
 use causeway_tests_integration::files::{copy_files, files_below};
-use causeway_tests_integration::programs::{Programs, repository};
+use causeway_tests_integration::programs::{Programs, output_of, repository};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -24,6 +24,13 @@ pub(crate) struct Root {
     pub(crate) variables: BTreeMap<String, String>,
 }
 
+fn copy_modules(dir: &Path) -> anyhow::Result<()> {
+    let is_read = |file: &Path| file.extension().is_some_and(|extension| extension == "tf" || extension == "tftpl");
+    let is_ours = |file: &Path| is_read(file) && !file.components().any(|part| part.as_os_str() == ".terraform");
+    copy_files(&repository().join("terraform"), &dir.join("terraform"), is_ours)?;
+    Ok(())
+}
+
 impl Root {
     /// `None` where neither Terraform nor OpenTofu is installed.
     pub(crate) fn new(fleet: &'static str) -> anyhow::Result<Option<Self>> {
@@ -33,15 +40,38 @@ impl Root {
             return Ok(None);
         };
         let dir = tempfile::Builder::new().prefix("cwtf").tempdir()?;
-        let is_read = |file: &Path| file.extension().is_some_and(|extension| extension == "tf" || extension == "tftpl");
-        let is_ours = |file: &Path| is_read(file) && !file.components().any(|part| part.as_os_str() == ".terraform");
-        copy_files(&repository().join("terraform"), &dir.path().join("terraform"), is_ours)?;
+        copy_modules(dir.path())?;
         let cli = serde_json::json!({ "path": Programs::get()?.causeway() });
         let variables = BTreeMap::from([("TF_VAR_cli".to_owned(), cli.to_string())]);
         let root = Self { terraform, fleet, dir, variables };
         root.succeed(&["init"])?;
         ensure!(!root.path().join(".terraform.lock.hcl").exists(), "nothing was to be downloaded");
         Ok(Some(root))
+    }
+
+    /// Moves to another directory, with only the state and these files of the root.
+    pub(crate) fn check_out_again(&mut self, files: &[&str]) -> anyhow::Result<()> {
+        let (old, dir) = (self.path(), tempfile::Builder::new().prefix("cwtf").tempdir()?);
+        copy_modules(dir.path())?;
+        let _old_dir = std::mem::replace(&mut self.dir, dir);
+        for file in files.iter().chain(&["terraform.tfstate"]) {
+            std::fs::copy(old.join(file), self.path().join(file))?;
+        }
+        self.succeed(&["init"]).map(drop)
+    }
+
+    /// Replaces the modules with those of a commit, or else with today's. The state stays.
+    pub(crate) fn use_modules_of(&self, commit: Option<&str>) -> anyhow::Result<()> {
+        self.shell("find ../.. -name '*.tf' -delete")?;
+        match commit {
+            Some(commit) => {
+                let mut unpack = Command::new("sh");
+                unpack.args(["-c", r#"git archive "$1" terraform | tar -x -C "$2""#, "sh", commit]).arg(self.dir());
+                output_of(unpack.current_dir(repository()))?;
+            }
+            None => copy_modules(self.dir())?,
+        }
+        self.succeed(&["init"]).map(drop)
     }
 
     /// The directory that holds the working copy, and all that tests put beside it.

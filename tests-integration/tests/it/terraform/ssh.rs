@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
+use causeway_test_support::document;
 use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::programs::{Programs, repository};
@@ -27,9 +28,9 @@ const PLACES: &str =
 
 /// A fleet, as somebody has it who has machines and Terraform.
 pub(super) struct Fleet {
-    root: Root,
-    machines: BTreeMap<&'static str, Machine>,
-    site: Site,
+    pub(super) root: Root,
+    pub(super) machines: BTreeMap<&'static str, Machine>,
+    pub(super) site: Site,
 }
 
 impl Fleet {
@@ -54,7 +55,7 @@ impl Fleet {
     }
 
     /// Tells Terraform of the machines there are.
-    fn set_hosts(&mut self) {
+    pub(super) fn set_hosts(&mut self) {
         let hosts: BTreeMap<_, _> = self.machines.iter().map(|(name, machine)| (*name, machine.for_terraform())).collect();
         self.root.set("hosts", &json!(hosts));
     }
@@ -132,10 +133,12 @@ pub(super) fn region(id: u32, nodes: u32, voters: u32) -> Value {
     json!({ "derp_region_id": id, "title": format!("Region {id}"), "nodes": nodes, "voters": voters })
 }
 
-/// The file of the page, with the machines and the release there are in place of its examples.
+/// The file of the page, with the machines and the release there are in place of its examples. Headscale needs machines that
+/// boot, so `journey-terraform` covers it.
 fn with_machines(text: &str, fleet: &Fleet, release: &Value) -> String {
+    let text = text.split("\nheadscale = ").next().unwrap_or_default();
     let line = |line: &str| match line.split_once(" = ") {
-        Some(("release", _)) => format!("release = {release}"),
+        Some((name, _)) if name.trim() == "release" => format!("release = {release}"),
         Some((name, _)) if fleet.machines.contains_key(name.trim()) => {
             format!("{name} = {}", fleet.machines[name.trim()].for_terraform())
         }
@@ -155,6 +158,7 @@ async fn follow_the_page(site: Site) -> anyhow::Result<()> {
     for block in blocks(&page, &[&servers[..], &["laptop"]].concat())? {
         let (host, command, shown) = match block {
             Block::File(path, text) => {
+                ensure!(document("README.md").contains(&text), "the README shows another {}", path.display());
                 std::fs::write(fleet.root.path().join(path), with_machines(&text, &fleet, &release))?;
                 continue;
             }
@@ -182,9 +186,9 @@ async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
     let token = printed.split_whitespace().find(|word| word.starts_with("cwl1:")).context("the page creates no link token")?;
     let map = fleet.root.shell(&format!("causeway link '{token}' --dir link --dry-run"))?;
     ensure!(fleet.machines.keys().all(|node| map.contains(node)), "the link's map lacks a node: {map}");
-    let key_file = fleet.root.path().join("mesh.key");
-    let mesh_key = std::fs::read_to_string(&key_file)?.trim().to_owned();
-    assert_eq!(fleet.root.files_holding(&mesh_key)?, [key_file]);
+    let mesh_key = fleet.machines["fra-1"].run("cat /etc/causeway/mesh.key")?.trim().to_owned();
+    ensure!(fleet.root.files_holding(&mesh_key)?.is_empty(), "the mesh key has left the servers");
+    ensure!(printed.contains("Anyone who finds these relays"), "the plan does not warn of an open fleet");
     let there = fleet.machines["nyc-1"].run("cat /etc/causeway/mesh.key; stat -c %a /etc/causeway/mesh.key")?;
     ensure!(there == format!("{mesh_key}\n600\n"));
     ensure!(mesh_key.len() == 64 && !printed.contains(&mesh_key), "Terraform printed the mesh key");

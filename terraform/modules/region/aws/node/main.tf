@@ -57,6 +57,11 @@ module "commands" {
   cli       = var.cli
 }
 
+# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
+resource "terraform_data" "first_boot" {
+  input = module.boot.identity
+}
+
 resource "aws_instance" "machine" {
   region                      = var.region.location
   instance_type               = var.settings.instance_type
@@ -80,9 +85,10 @@ resource "aws_instance" "machine" {
     encrypted = true
   }
 
-  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
   lifecycle {
-    ignore_changes = [ami]
+    ignore_changes       = [instance_type, ami, user_data, key_name]
+    replace_triggered_by = [terraform_data.first_boot]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.

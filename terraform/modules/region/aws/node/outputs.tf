@@ -10,12 +10,12 @@ output "machine" {
     public_ipv4    = local.ipv4
     public_ipv6    = local.ipv6
     internal       = "${local.ipv4}:${var.fleet.ports.internal}"
-    first_boot     = sha256(module.boot.user_data) # Another one is another machine.
+    first_boot     = sha256(module.boot.user_data)
   }
 }
 
 output "ssh" {
   description = "Values of `--machine` and `--node` for `causeway machine`. They contain no secrets."
-  value       = module.commands.ssh
+  value       = merge(module.commands.ssh, { ssh_keys = module.boot.ssh_keys })
   depends_on  = [terraform_data.member]
 }

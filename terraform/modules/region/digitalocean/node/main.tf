@@ -21,6 +21,11 @@ module "boot" {
   nonce   = local.nonce
 }
 
+# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
+resource "terraform_data" "first_boot" {
+  input = module.boot.identity
+}
+
 resource "digitalocean_droplet" "machine" {
   name              = var.node.fqdn # Reverse DNS says it.
   size              = var.settings.size
@@ -32,9 +37,10 @@ resource "digitalocean_droplet" "machine" {
   tags              = [var.tag]
   graceful_shutdown = true
 
-  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
   lifecycle {
-    ignore_changes = [image]
+    ignore_changes       = [size, image, user_data, ssh_keys]
+    replace_triggered_by = [terraform_data.first_boot]
   }
 }
 

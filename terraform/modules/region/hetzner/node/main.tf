@@ -74,6 +74,11 @@ module "commands" {
   cli       = var.cli
 }
 
+# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
+resource "terraform_data" "first_boot" {
+  input = module.boot.identity
+}
+
 resource "hcloud_server" "machine" {
   name                     = "${var.fleet.name}-${var.name}"
   server_type              = coalesce(var.settings.server_type, var.offer.type)
@@ -90,9 +95,10 @@ resource "hcloud_server" "machine" {
     ipv6 = hcloud_primary_ip.v6.id
   }
 
-  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
   lifecycle {
-    ignore_changes = [server_type, image]
+    ignore_changes       = [server_type, image, user_data, ssh_keys]
+    replace_triggered_by = [terraform_data.first_boot]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.

@@ -1,4 +1,4 @@
-# One node on a machine that is there already. It depends on variables only, so replacing several machines waits for nobody but the fleet.
+# One node on an existing machine. `operate` installs and replaces it.
 
 module "config" {
   source = "../../../node-config"
@@ -9,13 +9,11 @@ module "config" {
   addresses = var.host
   ports     = var.ports
   listeners = var.listeners
+  acme      = var.settings.acme
   config    = var.settings.config
 }
 
 locals {
-  # A machine that answers on one of these is not gone. The state omits the defaults.
-  ports = "${var.ports.https},${var.ports.internal}"
-
   machine = { name = var.name, ssh = { host = var.host.host, port = var.host.port, user = var.host.user, host_key = var.host.host_key, key_file = var.settings.key_file } }
   wanted = {
     generation    = var.node.birth.generation
@@ -26,20 +24,15 @@ locals {
   }
 }
 
-# The node from its birth to its end. Before it is made anew, it makes room: whoever has a turn before it is waited for.
+resource "terraform_data" "generation" {
+  input = var.node.birth.generation
+}
+
+# Stands for the node in plans: it is replaced when the node is.
 resource "terraform_data" "machine" {
-  input            = merge({ cli = var.cli.path, machine = jsonencode(local.machine) }, local.ports == "443,7443" ? {} : { ports = local.ports })
-  triggers_replace = [var.name, var.host.host, var.host.port, var.node.birth.generation]
-
-  provisioner "local-exec" {
-    interpreter = [var.cli.path, "machine", "install", "--machine", jsonencode(local.machine), "--node"]
-    command     = jsonencode(local.wanted)
-  }
-
-  provisioner "local-exec" {
-    when        = destroy
-    interpreter = [self.output.cli, "machine", "remove", "--successor", "--machine"]
-    command     = self.output.machine
-    environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
+  lifecycle {
+    replace_triggered_by = [terraform_data.generation]
+    # Before 0.5.0 these held the SSH address.
+    ignore_changes = [input, triggers_replace]
   }
 }

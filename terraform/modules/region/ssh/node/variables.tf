@@ -49,16 +49,18 @@ variable "region" {
 }
 
 variable "settings" {
-  description = "Settings for all machines: `release` (installed on new machines), the local paths `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent), and `config` (extra node configuration sections)."
+  description = "Settings for all machines: `release` (installed on new machines), the local paths `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent), `acme` (null uses self-signed certificates), and `config` (extra node configuration sections)."
   type = object({
     release       = object({ version = string, source = string, sha256 = string })
     mesh_key_file = string
     key_file      = optional(string)
+    acme          = optional(object({ directory = optional(string), contact = optional(string, "") }))
     config        = optional(any, {})
   })
 }
 
 variable "cli" {
-  description = "Path of the `causeway` program, or its name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH. Unused since 0.5.0."
   type        = object({ path = string })
+  default     = null
 }

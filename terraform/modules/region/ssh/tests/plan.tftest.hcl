@@ -8,8 +8,8 @@ variables {
     release       = { version = "1.0.0", source = "/a.tar.gz", sha256 = "5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03" }
     mesh_key_file = "/mesh.key"
     hosts = {
-      "fra-1" = { host = "192.0.2.1", host_key = "ssh-ed25519 AAAA fra" }
-      "fra-2" = { host = "fra-2.example.net", port = 2222, user = "admin", host_key = "ssh-ed25519 AAAA", ipv6 = "2001:db8::2" }
+      "fra-1" = { host = "192.0.2.1", host_key = "# 192.0.2.1:22 SSH-2.0-OpenSSH_9.2\n192.0.2.1 ssh-ed25519 AAAAC3\n" }
+      "fra-2" = { host = "fra-2.example.net", port = 2222, user = "admin", host_key = "ssh-ed25519 AAAAC3", ipv6 = "2001:db8::2" }
     }
   }
   cli = { path = "causeway" }
@@ -30,6 +30,10 @@ run "machines_follow_the_contract" {
     condition     = jsonencode([for machine in [for way in output.ssh : jsondecode(way.machine)] : [machine.name, machine.ssh.port, machine.ssh.user]]) == jsonencode([["fra-1", 22, "root"], ["fra-2", 2222, "admin"]])
     error_message = "wrong ways: ${jsonencode(output.ssh)}"
   }
+  assert {
+    condition     = jsondecode(output.ssh["fra-1"].machine).ssh.host_key == "ssh-ed25519 AAAAC3"
+    error_message = "the output of ssh-keyscan was not reduced to its key"
+  }
 }
 
 run "every_node_has_a_machine" {
@@ -49,7 +53,7 @@ run "a_machine_with_a_name_needs_an_address" {
     settings = {
       release       = { version = "1.0.0", source = "/a.tar.gz", sha256 = "5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03" }
       mesh_key_file = "/mesh.key"
-      hosts         = { "fra-1" = { host = "fra", host_key = "ssh-ed25519 AAAA" }, "fra-2" = { host = "192.0.2.2", host_key = "ssh-ed25519 AAAA" } }
+      hosts         = { "fra-1" = { host = "fra", host_key = "ssh-ed25519 AAAAC3" }, "fra-2" = { host = "192.0.2.2", host_key = "ssh-ed25519 AAAAC3" } }
     }
   }
 
@@ -63,7 +67,7 @@ run "a_host_key_is_a_public_key" {
     settings = {
       release       = { version = "1.0.0", source = "/a.tar.gz", sha256 = "5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03" }
       mesh_key_file = "/mesh.key"
-      hosts         = { "fra-1" = { host = "192.0.2.1", host_key = "SHA256:abc" }, "fra-2" = { host = "192.0.2.2", host_key = "ssh-ed25519 AAAA" } }
+      hosts         = { "fra-1" = { host = "192.0.2.1", host_key = "SHA256:abc" }, "fra-2" = { host = "192.0.2.2", host_key = "ssh-ed25519 AAAAC3" } }
     }
   }
 

@@ -1,0 +1,10 @@
+variable "fleet" {
+  description = "The output `drift` of the module `operate`, or of a root that you use as a module."
+  type        = object({ program = list(string), applied = string })
+}
+
+variable "module_address" {
+  description = "Address of the module `operate`, for the command that the warning names."
+  type        = string
+  default     = "module.operate"
+}

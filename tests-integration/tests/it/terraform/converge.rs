@@ -1,0 +1,180 @@
+//! What `terraform apply` of `fleets/ssh` does in a team, and to servers that are not as it left them.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use causeway_client::Trust;
+use causeway_proto::id::RegionId;
+use causeway_proto::key::NodePrivate;
+use causeway_tests_integration::ssh::Site;
+use serde_json::{Value, json};
+
+use super::day_two::Target as _;
+use super::ssh::{Fleet, region};
+use crate::example_policy::{is_connected, log_in};
+
+const LIMIT: Duration = Duration::from_secs(420);
+const REPAIR: &str = "-replace=module.operate.terraform_data.converge[0]";
+const POLICY: &str = "[admission]\nsources = ['deny_file']\ndeny_file = 'deny'\n";
+
+/// The variables of a fleet with one node in each region, of which the first votes. All its paths are relative.
+fn describe(site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Fleet>> {
+    let Some(mut fleet) = Fleet::new(site, nodes)? else { return Ok(None) };
+    let regions = nodes.iter().zip(901..).map(|(node, id)| (node[..3].to_owned(), region(id, 1, u32::from(id == 901))));
+    fleet.root.set("regions", &regions.collect());
+    fleet.root.variables.remove("TF_VAR_mesh_key_file");
+    fleet.root.set("policy", &json!("policy.toml"));
+    std::fs::write(fleet.root.path().join("policy.toml"), POLICY)?;
+    fleet.root.shell("echo '# nobody' >deny")?;
+    Ok(Some(fleet))
+}
+
+/// The ID and the process of each node.
+fn identities(fleet: &Fleet) -> anyhow::Result<Vec<[Value; 2]>> {
+    let identity = |node: &&str| fleet.ask(node, "node get").map(|own| [own["node_id"].clone(), own["pid"].clone()]);
+    fleet.machines.keys().map(identity).collect()
+}
+
+fn expect_refusal(fleet: &Fleet, text: &str) -> anyhow::Result<()> {
+    let refusal = fleet.root.apply(&[]).err().context("the apply has succeeded")?.to_string();
+    ensure!(refusal.split_whitespace().collect::<Vec<_>>().join(" ").contains(text), "expected {text:?}: {refusal}");
+    Ok(())
+}
+
+/// What the module `drift` would report.
+fn drift(fleet: &Fleet) -> anyhow::Result<String> {
+    let program: Vec<String> = serde_json::from_value(fleet.root.outputs()?["drift"]["program"].clone())?;
+    let output = std::process::Command::new(&program[0]).args(&program[1..]).current_dir(fleet.root.path()).output()?;
+    let result: Value = serde_json::from_slice(&output.stdout).context(String::from_utf8(output.stderr)?)?;
+    Ok(result["drift"].as_str().context("a string")?.to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_checkout_changes_routes_and_revokes_but_restores_no_retired_key() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.shell("causeway mesh-key new mesh.key && cp mesh.key old.key && terraform apply")?;
+        let (before, outputs, map) = (identities(&fleet)?, fleet.root.outputs()?, fleet.root.derp_map()?);
+        let files = ["mesh.key", "old.key", "policy.toml", "deny"];
+        fleet.root.check_out_again(&files)?;
+        fleet.root.plan_is_empty(&[])?;
+        ensure!(fleet.root.outputs()? == outputs, "the outputs differ");
+
+        // A new route and a new key, planned in one directory and applied in another.
+        let mut hosts: Value = serde_json::from_str(&fleet.root.variables["TF_VAR_hosts"])?;
+        fleet.machines["nyc-1"]
+            .run("useradd --password '*' admin && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")?;
+        hosts["nyc-1"]["user"] = json!("admin");
+        fleet.root.set("hosts", &hosts);
+        fleet.root.shell("rm mesh.key && causeway mesh-key new mesh.key && terraform plan -out=plan")?;
+        fleet.root.check_out_again(&[&files[..], &["plan"]].concat())?;
+        fleet.root.succeed(&["apply", "plan"])?;
+        let key = std::fs::read_to_string(fleet.root.path().join("mesh.key"))?;
+        ensure!(identities(&fleet)? == before && fleet.mesh_keys("nyc-1")? == key);
+
+        fleet.root.shell("mv mesh.key new.key && cp old.key mesh.key")?;
+        expect_refusal(&fleet, "mesh.key is a mesh key that this fleet has retired")?;
+        fleet.root.shell("mv new.key mesh.key")?;
+        fleet.root.set("config", &json!({ "limits": { "no_such_limit": 1 } }));
+        expect_refusal(&fleet, "no_such_limit")?;
+        ensure!(identities(&fleet)? == before && fleet.mesh_keys("fra-1")? == key);
+
+        fleet.root.set("config", &json!({}));
+        let (entry, trust, thief) = (&map.regions[&RegionId(901)].nodes[0], Trust::system()?, NodePrivate::generate());
+        is_connected(log_in(entry, &trust, &thief).await?, &thief).await?;
+        fleet.machines.get_mut("nyc-1").context("nyc-1")?.kill()?;
+        std::fs::write(fleet.root.path().join("deny"), thief.public().to_text())?;
+        expect_refusal(&fleet, "The policy is in force, but nothing else was changed")?;
+        let admitted = async { is_connected(log_in(entry, &trust, &thief).await?, &thief).await };
+        ensure!(admitted.await.is_err(), "a dead server has held up the revocation");
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drift_is_reported_and_any_apply_repairs_it() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "nyc-1", "sin-1"])? else { return Ok(()) };
+        fleet.root.set("derp_map", &json!({ "mode": "cross-listed", "regions": { "nyc": { "score": 0.5 } } }));
+        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        fleet.root.apply(&[])?;
+        assert_eq!(drift(&fleet)?, "");
+        let before = identities(&fleet)?;
+
+        fleet.machines["fra-1"].run(
+            "cd /tmp && echo [admission] >open.toml && causeway policy apply --yes open.toml && echo 'mode = \"plain\"' >map.toml && \
+             causeway derpmap apply map.toml && sed -i 's/Region 901/Mine/' /etc/causeway/causewayd.toml",
+        )?;
+        fleet.machines["nyc-1"]
+            .run("pkill -f 'here [s]upervise'; while pgrep -x causewayd; do sleep 0.1; done; rm /usr/bin/causeway*")?;
+        fleet.machines["sin-1"].run("causeway machine here remove")?;
+        let found = drift(&fleet)?;
+        for part in [
+            "fra-1: /etc/causeway/causewayd.toml was",
+            "nyc-1: its programs were",
+            "sin-1: its server is empty",
+            "policy was",
+            "DERP map were",
+        ] {
+            ensure!(found.contains(part), "expected {part:?}: {found}");
+        }
+
+        fleet.root.apply(&[REPAIR])?;
+        assert_eq!(drift(&fleet)?, "");
+        let is_same: Vec<bool> = identities(&fleet)?.iter().zip(&before).map(|(now, before)| now[0] == before[0]).collect();
+        assert_eq!(is_same, [true, true, false]);
+        ensure!(fleet.ask("fra-1", "node ls")?.as_array().map(Vec::len) == Some(3), "the old sin-1 was not evicted");
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        let (map, key) = (fleet.root.derp_map()?, NodePrivate::generate());
+        let (entry, trust) = (&map.regions[&RegionId(902)].nodes[0], Trust::system()?);
+        // It knows no other entry.
+        let client = log_in(entry, &trust, &key).await?;
+        let old = fleet.machines.remove("nyc-1").context("nyc-1")?;
+        fleet.provide("nyc-1")?;
+        expect_refusal(&fleet, "nyc-1 keeps serving")?;
+        drop(client);
+        is_connected(log_in(entry, &trust, &key).await?, &key).await?;
+        ensure!(fleet.installed()? == ["fra-1"]);
+
+        // The node would not repeat its test of the clients for a minute.
+        fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform apply")?;
+        ensure!(fleet.installed()? == ["fra-1", "nyc-1"] && old.run("test -e /etc/causeway").is_err());
+        ensure!(fleet.root.derp_map()?.regions[&RegionId(902)].nodes[0].ipv4 == fleet.machines["nyc-1"].address.to_string());
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make fleet-test"]
+async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
+    // The first release has no `fleets/ssh`.
+    for release in ["1405f52", "92525fd", "0515cf8", "a796730"] {
+        Site::run(LIMIT, async |site| {
+            let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+            fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
+            fleet.root.use_modules_of(Some(release))?;
+            fleet.root.apply(&[])?;
+            let (before, map) = (identities(&fleet)?, fleet.root.derp_map()?);
+            fleet.root.use_modules_of(None)?;
+            let said = fleet.root.apply(&[])?;
+            ensure!(
+                !said.contains("terraform_data.machine must be replaced") && !said.contains("terraform_data.machine will be"),
+                "{said}"
+            );
+            ensure!(identities(&fleet)? == before && fleet.root.derp_map()? == map, "a node has changed");
+            fleet.root.plan_is_empty(&[])?;
+            fleet.root.destroy(&[])?;
+            fleet.is_clean()
+        })
+        .context(release)?;
+    }
+    Ok(())
+}
