@@ -36,6 +36,11 @@ impl Document {
         self.networks_with(is_closed).is_empty()
     }
 
+    /// Without this section, each node has its own rules.
+    pub(crate) fn ensure_admission(&mut self) {
+        self.toml.entry("admission").or_insert_with(toml_edit::table);
+    }
+
     pub(crate) fn has_source(&self, source: &str) -> bool {
         !self.networks_with(|table| sources(table).contains(&source)).is_empty()
     }

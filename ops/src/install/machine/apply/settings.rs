@@ -49,6 +49,7 @@ async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Op
     let mut document = Document::of_revision(&current)?;
     let url = url_of(headscale)?;
     let unedited = document.bundle();
+    document.ensure_admission();
     if document.set_verify_url(&url, headscale.allow_http).is_none() {
         return Err(Failure::Usage(
             "headscale.url: the fleet's policy admits clients in another way: declare the whole policy in the variable `policy`"

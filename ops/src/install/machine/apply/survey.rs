@@ -13,10 +13,12 @@ use crate::install::machine::spec::Machine;
 use crate::install::machine::ssh::{Ssh, Tunnel};
 use crate::install::paths::{ADOPTED, BIRTH, CONFIG, DATA, ENROLLED_MESH_KEY, KEY_HISTORY, MESH_KEY};
 
-/// Prints the fields of [`Found`], each followed by a NUL.
+/// Prints the fields of [`Found`], each followed by a NUL. In doubt a node counts as running, because one that does not is
+/// upgraded or replaced without waiting for its turn.
 const SCRIPT: &str = r#"
 field() { "$@" 2>/dev/null || true; printf '\0'; }
 flag() { if "$@" >/dev/null 2>&1; then printf yes; fi; printf '\0'; }
+runs() { /usr/bin/causeway node ls; case $? in 4 | 126 | 127) false ;; esac; }
 key=$6
 [ ! -e "$7" ] || key=$7
 field /usr/bin/causewayd --version
@@ -27,7 +29,7 @@ field cat "$4"
 field cat "$key"
 flag test -e "$key.next"
 flag test -e "$5/identity/evicted"
-flag /usr/bin/causeway node get
+flag runs
 "#;
 
 /// The files of a server. A text is empty if its file is missing.
