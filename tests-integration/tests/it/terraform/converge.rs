@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
+use causeway_tests_integration::cluster::{DEADLINE, wait_for};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
@@ -135,7 +136,12 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         fleet.root.apply(&[])?;
         let (map, key) = (fleet.root.derp_map()?, NodePrivate::generate());
         let (entry, trust) = (&map.regions[&RegionId(902)].nodes[0], Trust::system()?);
-        // It knows no other entry.
+        // Nothing delivers this link's map, so the client knows no other entry.
+        let token = fleet.ask("fra-1", "token link")?;
+        let link = format!("exec causeway link '{}' --dir link >/dev/null 2>&1", token["token"].as_str().context("a token")?);
+        let _link = tokio::process::Command::from(fleet.root.shell_command(&link)?).kill_on_drop(true).spawn()?;
+        let knows_link = async || Ok(fleet.machines["nyc-1"].run("causeway status | grep -w alive").ok());
+        wait_for("the link's report", DEADLINE, knows_link).await?;
         let client = log_in(entry, &trust, &key).await?;
         let old = fleet.machines.remove("nyc-1").context("nyc-1")?;
         fleet.provide("nyc-1")?;
