@@ -62,13 +62,8 @@ pub(crate) async fn run(
         let checks = join_all(plan.steps.iter().map(|(server, step)| apply.check(server, *step))).await;
         plan.problems.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
     }
-    // Nothing may hold up a revocation, but a fleet that has not been adopted is not ours to change.
-    let ours: Vec<&Server<'_>> = if plan.problems.is_empty() {
-        plan.servers(&[Step::Keep, Step::Replace, Step::Adopt]).collect()
-    } else {
-        plan.servers(&[Step::Keep, Step::Replace]).collect()
-    };
-    let has_policy = apply.revoke(&ours).await?;
+    // No problem may hold up a revocation.
+    let has_policy = apply.revoke(&plan.policy_servers()).await?;
     try_join_all(plan.steps.iter().map(|(server, _)| authorize(server))).await?;
     let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else {
         let unchanged = if has_policy { "The policy is in force, but nothing else was changed." } else { "Nothing was changed." };

@@ -34,19 +34,21 @@ pub(super) struct Plan<'a> {
     pub(super) keys: Option<Keys>,
     /// Any of these stops the apply. Each has its remedy.
     pub(super) problems: Vec<String>,
+    is_one_fleet: bool,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(desired: &Desired, survey: &'a Survey<'a>, key: Option<&MeshKey>) -> Self {
-        let mut plan = Self { steps: Vec::new(), keys: None, problems: survey.unreachable.clone() };
+        let fleet_ids: BTreeSet<&str> = survey.servers.iter().filter_map(fleet_of).map(|fleet| &*fleet.fleet_id).collect();
+        let is_one_fleet = fleet_ids.len() <= 1;
+        let mut plan = Self { steps: Vec::new(), keys: None, problems: survey.unreachable.clone(), is_one_fleet };
         for server in &survey.servers {
             match step(desired, server, survey) {
                 Ok(step) => plan.steps.push((server, step)),
                 Err(problem) => plan.problems.push(format!("{}: {problem}", server.name())),
             }
         }
-        let fleet_ids: BTreeSet<&str> = survey.servers.iter().filter_map(fleet_of).map(|fleet| &*fleet.fleet_id).collect();
-        if fleet_ids.len() > 1 {
+        if !is_one_fleet {
             let members =
                 survey.servers.iter().filter_map(|server| Some(format!("{} in {}", server.name(), fleet_of(server)?.fleet_id)));
             let members = members.collect::<Vec<_>>().join(", ");
@@ -65,6 +67,18 @@ impl<'a> Plan<'a> {
             )),
         }
         plan
+    }
+
+    /// The running nodes through which the policy may be applied, even if the apply stops after that.
+    pub(super) fn policy_servers(&self) -> Vec<&'a Server<'a>> {
+        if self.problems.is_empty() {
+            self.servers(&[Step::Keep, Step::Replace, Step::Adopt]).collect()
+        } else if self.is_one_fleet {
+            // A fleet that has not been adopted is not ours to change.
+            self.servers(&[Step::Keep, Step::Replace]).collect()
+        } else {
+            Vec::new()
+        }
     }
 
     pub(super) fn servers(&self, steps: &[Step]) -> impl Iterator<Item = &'a Server<'a>> {
@@ -152,6 +166,7 @@ mod tests {
         ];
         let survey = Survey { servers, unreachable: Vec::new() };
         let plan = Plan::new(&desired, &survey, None);
+        assert_eq!(plan.policy_servers().is_empty(), !plan.is_one_fleet);
         plan.problems.first().cloned().map_or_else(|| Ok(plan.steps[0].1), Err)
     }
 
