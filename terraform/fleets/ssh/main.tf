@@ -78,17 +78,6 @@ module "operate" {
   wait          = var.wait
   watch         = var.watch
 
+  checks_removal       = true
   external_dns_records = local.dns_records
-}
-
-# Goes first, and only with the whole fleet. Later no node is left that could say whether a silent machine still runs one.
-resource "terraform_data" "removal_check" {
-  input      = { cli = var.cli.path, machines = "[${join(",", flatten([for region in module.region : values(region.ssh)[*].machine]))}]" }
-  depends_on = [module.operate]
-
-  provisioner "local-exec" {
-    when        = destroy
-    interpreter = [self.output.cli, "machine", "check-removal", "--machines"]
-    command     = self.output.machines
-  }
 }

@@ -50,10 +50,25 @@ resource "terraform_data" "link" {
   }
 }
 
+# Goes before the link and the nodes, and only with the whole fleet: later no node is left that could say whether a silent machine still
+# runs one. It is updated together with the places, also by an apply that then fails, so it checks the logins that they will use.
+resource "terraform_data" "removal_check" {
+  count      = var.checks_removal ? 1 : 0
+  input      = { cli = var.cli.path, machines = local.machines }
+  depends_on = [terraform_data.place, terraform_data.link]
+
+  provisioner "local-exec" {
+    when        = destroy
+    interpreter = [self.output.cli, "machine", "check-removal", "--machines"]
+    command     = self.output.machines
+    quiet       = true
+  }
+}
+
 resource "terraform_data" "converge" {
   count      = local.is_local ? 0 : 1
   input      = { cli = var.cli.path, machines = local.machines }
-  depends_on = [terraform_data.place, terraform_data.link, terraform_data.external_dns]
+  depends_on = [terraform_data.place, terraform_data.link, terraform_data.removal_check, terraform_data.external_dns]
 
   # A plan shows what differs here. Files appear as digests, and without their paths, which differ between checkouts.
   triggers_replace = {

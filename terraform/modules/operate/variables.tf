@@ -137,6 +137,12 @@ variable "release" {
   default     = null
 }
 
+variable "checks_removal" {
+  description = "Whether a destroy first checks that it can remove every node. Set it for machines that outlive the fleet."
+  type        = bool
+  default     = false
+}
+
 variable "external_dns_records" {
   description = "DNS records that the operator must publish before the fleet can become healthy. They are printed before the wait."
   type        = map(object({ name = string, type = string, ttl = number, values = list(string) }))

@@ -87,12 +87,20 @@ pub(crate) const fn advertised(address: IpAddr) -> Key<String> {
 }
 
 /// A key whose value is a `T`.
-#[derive(Clone, Copy)]
 pub(crate) struct Key<T> {
     /// With its sections, as `--set` takes it.
     pub(crate) name: &'static str,
     value: PhantomData<T>,
 }
+
+// Deriving these would require them of `T`.
+impl<T> Clone for Key<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Key<T> {}
 
 impl<T> Key<T> {
     pub(crate) const fn new(name: &'static str) -> Self {

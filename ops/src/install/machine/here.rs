@@ -1,5 +1,6 @@
 //! This machine, as `causeway machine` wants it from elsewhere. Every step may be killed and repeated.
 
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use causeway_secret_file::input;
 use super::spec::Wanted;
 use super::voucher::Voucher;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file};
+use crate::install::config::{Config, key};
 use crate::install::host::service::{Service, succeed};
 use crate::install::host::{Host, StartError};
 use crate::install::link::files::has_link;
@@ -78,19 +80,35 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     {
         plan.write_mesh_key(&next_key_file, key);
     }
+    let has_moved = wanted.config.as_deref().is_some_and(has_moved);
     if let Some(config) = &wanted.config {
         plan.write(SEEDS, serde_json::to_string(&wanted.seeds)?, 0o600);
         plan.write_checked(CONFIG, config, 0o600, PROGRAM.into());
     }
+    let wait = Duration::from_millis(wanted.wait_ms);
     if Path::new(NONCE).exists() && !is_enrolled() {
         plan.apply()?;
         // It does not serve until it has the mesh key.
         service.restart().await?;
+    } else if has_moved {
+        // It is out of service anyway, and may reach no leader that could give it a turn.
+        plan.apply()?;
+        explain(Host::system(service).restart(wait).await, service, wait).await?;
     } else {
-        let wait = Duration::from_millis(wanted.wait_ms);
         explain(Host::system(service).install(&plan, wait, || {}).await, service, wait).await?;
     }
     Ok(Path::new(&next_key_file).exists())
+}
+
+/// Whether this machine has lost an address that its node advertises, and has the one that `config` puts in its place.
+fn has_moved(config: &str) -> bool {
+    let (Ok(old), Ok(new)) = (input::read_string(CONFIG).unwrap_or_default().parse::<Config>(), config.parse::<Config>()) else {
+        return false;
+    };
+    [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().any(|key| {
+        let is_here = |config: &Config| Some(UdpSocket::bind((config.get(key)?.parse::<IpAddr>().ok()?, 0)).is_ok());
+        is_here(&old) == Some(false) && is_here(&new) == Some(true)
+    })
 }
 
 /// Starts the node anew, with the programs there are.

@@ -78,9 +78,9 @@ pub(super) async fn ensure_release(ssh: &Ssh<'_>, name: &str, release: Option<&R
         && !rollout::runs(&ssh.installed().await?, &release.version)
     {
         note(&format!("{name}: installing release {}", release.version));
-        ssh.install(release).await?;
-        staging::discard(ssh).await;
+        return staging::install(ssh, release).await;
     }
+    staging::discard(ssh).await;
     Ok(())
 }
 

@@ -14,15 +14,22 @@ const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null
 /// A shell reports a missing loader with the code of a missing program.
 const VERSION: &str = r#""$1/causewayd" --version || exit 1"#;
 const CHECK: &str = r#"[ ! -e "$2" ] || "$1/causewayd" --config "$2" --check"#;
-/// Reads the configuration from standard input. It lies beside the real one, because paths in it may be relative.
+/// Reads the configuration from standard input, and puts it beside the real one, because paths in it may be relative. Unless `$3` is
+/// `true`, stand-ins replace the node's data and the files that its installation writes.
 const CHECK_CANDIDATE: &str = r#"
-[ -x "$1/causewayd" ] || exit 0
 umask 077
-candidate=$(mktemp "$2.XXXXXX")
-trap 'rm -f "$candidate"' EXIT
+dir=$(mktemp -d)
+candidate=$(mktemp "$2.XXXXXX" 2>/dev/null || echo "$dir/causewayd.toml")
+trap 'rm -rf "$dir" "$candidate"' EXIT
 cat >"$candidate"
-"$1/causewayd" --config "$candidate" --check
+if [ "$3" != true ]; then
+    printf '%064d\n' 1 >"$dir/mesh.key"
+    echo '[]' >"$dir/seeds.json"
+    sed -i -E "s,\"(/etc/causeway(/mesh.key|/seeds.json)|/var/lib/causeway)\",\"$dir\\2\"," "$candidate"
+fi
+[ ! -x "$1/causewayd" ] || "$1/causewayd" --config "$candidate" --check
 "#;
+const INSTALL_STAGED: &str = r#"sh -c "$3" sh /usr/bin "$2" release <"$1/release"; rm -rf "$1""#;
 /// A package normally restarts the service by itself.
 const ACTIVATE: &str = r#"
 process() { systemctl show --property=InvocationID --value causeway 2>/dev/null || true; }
@@ -53,15 +60,17 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
         .map_err(|failure| explain(failure, &format!("release {version} was not installed, because it would not start")))
 }
 
-/// Checks that the node would start with `config`: under `release`, which this stages, or else under the installed one.
-pub(super) async fn check_config(ssh: &Ssh<'_>, release: Option<&Release>, config: &str) -> Result<(), Failure> {
-    let mut programs = "/usr/bin";
-    if let Some(release) = release {
-        stage(ssh, release).await?;
-        programs = DIR;
-    }
-    let checked = ssh.script_reading(CHECK_CANDIDATE, &[programs, CONFIG], config).await;
+/// Checks that a node would start with `config`, under the staged release or else the installed one.
+pub(super) async fn check_config(ssh: &Ssh<'_>, is_staged: bool, has_data: bool, config: &str) -> Result<(), Failure> {
+    let programs = if is_staged { DIR } else { "/usr/bin" };
+    let checked = ssh.script_reading(CHECK_CANDIDATE, &[programs, CONFIG, &has_data.to_string()], config).await;
     checked.map(drop).map_err(|failure| explain(failure, "a node would not start with the declared configuration and release"))
+}
+
+/// Installs the release. A package restarts a running node at once.
+pub(super) async fn install(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+    stage(ssh, release).await?;
+    ssh.script(INSTALL_STAGED, &[DIR, &release.sha256, INSTALL]).await.map(drop)
 }
 
 /// Installs the release, and restarts the node once.

@@ -78,14 +78,24 @@ async fn any_checkout_changes_routes_and_revokes_but_restores_no_retired_key() -
         fleet.root.shell("mv new.key mesh.key")?;
         fleet.root.set("config", &json!({ "limits": { "no_such_limit": 1 } }));
         expect_refusal(&fleet, "no_such_limit")?;
+        fleet.root.set("config", &json!({}));
+        let mut wrong = hosts.clone();
+        wrong["fra-1"]["ipv4"] = json!("10.90.199.2");
+        fleet.root.set("hosts", &wrong);
+        expect_refusal(&fleet, "but not at the new address 10.90.199.2")?;
+        // The state keeps the settings of a refused apply.
+        wrong["nyc-1"]["user"] = json!("no-such-user");
+        fleet.root.set("hosts", &wrong);
+        expect_refusal(&fleet, "SSH connection")?;
+        fleet.root.set("hosts", &hosts);
+        ensure!(fleet.root.destroy(&[]).is_err());
         ensure!(identities(&fleet)? == before && fleet.mesh_keys("fra-1")? == key);
 
-        fleet.root.set("config", &json!({}));
         let (entry, trust, thief) = (&map.regions[&RegionId(901)].nodes[0], Trust::system()?, NodePrivate::generate());
         is_connected(log_in(entry, &trust, &thief).await?, &thief).await?;
         fleet.machines.get_mut("nyc-1").context("nyc-1")?.kill()?;
         std::fs::write(fleet.root.path().join("deny"), thief.public().to_text())?;
-        expect_refusal(&fleet, "The policy is in force, but nothing else was changed")?;
+        expect_refusal(&fleet, "The policy is in force, but no node was changed")?;
         let admitted = async { is_connected(log_in(entry, &trust, &thief).await?, &thief).await };
         ensure!(admitted.await.is_err(), "a dead server has held up the revocation");
         Ok(())
@@ -145,7 +155,14 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         let client = log_in(entry, &trust, &key).await?;
         let old = fleet.machines.remove("nyc-1").context("nyc-1")?;
         fleet.provide("nyc-1")?;
-        expect_refusal(&fleet, "nyc-1 keeps serving")?;
+        let mut web_server = None;
+        fleet.machines["nyc-1"].host.run(async || {
+            web_server = Some(std::net::TcpListener::bind("0.0.0.0:80")?);
+            Ok(())
+        })?;
+        expect_refusal(&fleet, "another program on its server has the port 80/tcp")?;
+        drop(web_server);
+        expect_refusal(&fleet, "nyc-1 serves again")?;
         drop(client);
         is_connected(log_in(entry, &trust, &key).await?, &key).await?;
         ensure!(fleet.installed()? == ["fra-1"]);

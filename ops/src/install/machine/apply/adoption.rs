@@ -39,8 +39,7 @@ pub(super) fn check(config: &str, wanted: &NodeWanted) -> anyhow::Result<()> {
         }
     }
     for (key, default) in [(key::DATA_DIR, DATA), (key::MESH_KEY_FILE, MESH_KEY)] {
-        let name = key.name;
-        ensure!(own.get(key) == Some(PathBuf::from(default)), "its `{name}` is not {default}");
+        ensure!(own.get(key) == Some(PathBuf::from(default)), "its `{}` is not {default}", key.name);
     }
     Ok(())
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
 use futures::future::{join_all, try_join_all};
+use tokio::time::{Instant, sleep};
 
+use super::checks::check;
 use super::desired::Desired;
-use super::installer::{Installer, TURN_WAIT, authorize, config_of};
+use super::installer::{Installer, TURN_WAIT, authorize};
 use super::key_history::Keys;
 use super::link::{self, Installed};
 use super::plan::{Plan, Step, fleet_of, runs_elsewhere};
@@ -35,6 +36,11 @@ use crate::operate::rollout::{self, RolloutArgs};
 const UPGRADE_WAIT: Duration = Duration::from_mins(10);
 /// How long a server that is being removed may be unreachable before it counts as gone.
 const GONE_AFTER: Duration = Duration::from_secs(30);
+/// How long a fleet may take to regain its quorum after a server has died.
+const ELECTION_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time, a wait for health says what it is waiting for.
+const QUIET_WAIT: Duration = Duration::from_secs(10);
 /// The fleet gives votes to further nodes until it has this many voters.
 const AUTOMATIC_VOTERS_MAX: usize = 3;
 
@@ -50,7 +56,7 @@ pub(crate) async fn run(
     let mut survey = Survey::take(desired).await;
     if survey.servers.iter().any(|server| runs_elsewhere(server, &survey).is_some()) {
         // Its server may have been reinstalled a moment ago.
-        tokio::time::sleep(SILENCE_WAIT).await;
+        sleep(SILENCE_WAIT).await;
         survey = Survey::take(desired).await;
     }
     let mut plan = Plan::new(desired, &survey, key.as_ref());
@@ -59,16 +65,12 @@ pub(crate) async fn run(
 
     plan.problems.extend(apply.link_obstacle(&survey).await);
     if plan.problems.is_empty() {
-        let checks = join_all(plan.steps.iter().map(|(server, step)| apply.check(server, *step))).await;
+        let checks = join_all(plan.steps.iter().map(|(server, step)| check(desired, server, *step))).await;
         plan.problems.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
     }
-    // No problem may hold up a revocation.
-    let has_policy = apply.revoke(&plan.policy_servers()).await?;
     try_join_all(plan.steps.iter().map(|(server, _)| authorize(server))).await?;
-    let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else {
-        let unchanged = if has_policy { "The policy is in force, but nothing else was changed." } else { "Nothing was changed." };
-        return Err(anyhow!("{}\n{unchanged}", plan.problems.join("\n")).into());
-    };
+    let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else { return Err(apply.stop(&plan).await) };
+    let has_policy = apply.try_policy(&plan.policy_servers()).await?;
     apply.converge(&plan, keys, has_policy, output).await?;
     Ok(previous::clear()?)
 }
@@ -92,29 +94,40 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         }
     }
 
-    /// Checks that the declared release runs on a node's server, and accepts its configuration and its data.
-    async fn check(&self, server: &Server<'_>, step: Step) -> Result<(), Failure> {
-        if step == Step::Install {
-            return Ok(());
+    /// Applies the policy if one of these servers is a voter with a quorum. Returns whether it is in force.
+    async fn try_policy(&self, servers: &[&Server<'_>]) -> Result<bool, Failure> {
+        let mut nodes = Vec::new();
+        for node in servers.iter().filter_map(|server| server.asked()) {
+            let fleet = node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?;
+            if fleet.quorum && policy::check_releases(&fleet).is_ok() {
+                nodes.push(node);
+            }
         }
-        let is_missing = |version: &str| !rollout::runs(server.release(), version) || server.found.release.is_empty();
-        let release = self.desired.release.as_ref().filter(|release| is_missing(&release.version));
-        if let Some(release) = release {
-            note(&format!("{}: copying and checking release {}", server.name(), release.version));
-        }
-        let config = config_of(server, step, true).with_context(|| server.name().to_owned())?;
-        staging::check_config(&Ssh::to(&server.route).await?, release, &config).await
-    }
-
-    /// Applies the policy if these servers can. Returns whether it is in force.
-    async fn revoke(&self, servers: &[&Server<'_>]) -> Result<bool, Failure> {
-        let can_decide =
-            |server: &&&Server<'_>| fleet_of(server).is_some_and(|fleet| fleet.quorum && policy::check_releases(fleet).is_ok());
-        let nodes: Vec<Asked> = servers.iter().filter(can_decide).filter_map(|server| server.asked()).collect();
         if !self.desired.has_policy() || members::voter(&nodes).await.is_err() {
             return Ok(false);
         }
         self.apply_policy(&nodes).await.map(|()| true)
+    }
+
+    /// Ends an apply that has problems. None of them may hold up a revocation, nor may an election that a dead server has caused.
+    async fn stop(&self, plan: &Plan<'_>) -> Failure {
+        let servers = plan.policy_servers();
+        let deadline = Instant::now() + ELECTION_WAIT;
+        let outcome = loop {
+            if !self.desired.has_policy() || servers.iter().all(|server| fleet_of(server).is_none()) {
+                break "Nothing was changed.".to_owned();
+            }
+            match self.try_policy(&servers).await {
+                Ok(true) => break "The policy is in force, but no node was changed.".to_owned(),
+                Ok(false) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Ok(false) => {
+                    break "The policy was NOT applied, because no voter with a quorum was reached. No node was changed."
+                        .to_owned();
+                }
+                Err(failure) => break format!("The policy was NOT applied: {failure}\nNo node was changed."),
+            }
+        };
+        anyhow!("{}\n{outcome}", plan.problems.join("\n")).into()
     }
 
     async fn apply_policy(&self, nodes: &[Asked]) -> Result<(), Failure> {
@@ -146,8 +159,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         plan.servers(&[Step::Install]).for_each(|server| self.note_moved(server));
         if keys.is_split {
             self.rotate().await?;
-        } else if plan.steps.iter().any(|(server, _)| fleet_of(server).is_some_and(has_dead_member)) {
-            // A node that is down keeps the others from taking their turn to restart.
+        } else if plan.has_lost_member() {
+            // Until it is evicted, it keeps the others from taking their turn to restart.
             self.settle_members().await?;
         }
         installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
@@ -212,8 +225,9 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
             return members::provision(&fleet.asked, &present, &fleet, request, true).await;
         };
         let voting: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
+        let all_heard = cluster.nodes.iter().all(|summary| summary.heard);
         // The fleet would only give these votes back.
-        if voting.is_superset(&present.voters) && voting.len() <= AUTOMATIC_VOTERS_MAX && !has_dead_member(&cluster) {
+        if voting.is_superset(&present.voters) && voting.len() <= AUTOMATIC_VOTERS_MAX && all_heard {
             present.voters = voting;
         }
         members::update(&fleet.asked, &present, &fleet, *wait).await
@@ -250,7 +264,10 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         {
             formation::set_derp_map(&fleet.asked, wanted.to_message(), desired.wait).await?;
         }
-        formation::wait_healthy(&fleet.asked, desired.wait).await?;
+        if let Err(unhealthy) = formation::wait_healthy(&fleet.asked, QUIET_WAIT.min(desired.wait)).await {
+            note(&format!("{unhealthy}\nwaiting for up to {} s", desired.wait.as_secs()));
+            formation::wait_healthy(&fleet.asked, desired.wait).await?;
+        }
         let Some(headscale) = &desired.headscale else { return Ok(()) };
         if let Some(machine) = &headscale.machine {
             return link::install(desired, headscale, machine, &mut operator).await;
@@ -260,8 +277,4 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         }
         Ok(())
     }
-}
-
-fn has_dead_member(fleet: &v1::ClusterStatus) -> bool {
-    fleet.nodes.iter().any(|summary| !summary.heard)
 }

@@ -76,7 +76,13 @@ impl<'a> Installer<'a> {
         ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;
         ensure_release(&ssh, &machine.name, self.desired.release.as_ref()).await?;
         let wanted = self.wanted(server, Step::Install, true, self.desired.wait)?;
-        ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await?;
+        if let Err(failure) = ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await {
+            // The next apply may name another server, and this one would keep the mesh key and a service that retries.
+            if let Err(why) = ssh.causeway(&["machine", "here", "remove"]).await {
+                note(&format!("warning: the failed node is still installed: {why}"));
+            }
+            return Err(failure);
+        }
         ssh.write(KEY_HISTORY, &self.history).await
     }
 

@@ -163,6 +163,8 @@ pub(super) async fn install(
     // `obstacle` has checked that an earlier link may be replaced.
     arguments.push("--replace");
     match ssh.script_reading(INSTALL, &arguments, &token.token).await {
+        // A rerun would repeat its whole summary.
+        Ok(said) if installed.is_managed => said.lines().filter(|line| line.to_lowercase().contains("warning")).for_each(note),
         Ok(said) => note(said.trim_end()),
         Err(failure) => {
             // Otherwise every failed attempt would leave a token.

@@ -81,6 +81,17 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Whether the fleet has a member whose server was removed or reinstalled.
+    pub(super) fn has_lost_member(&self) -> bool {
+        let remaining: Vec<&str> =
+            self.servers(&[Step::Keep, Step::Adopt, Step::Start, Step::Replace]).map(Server::name).collect();
+        let members = self.steps.iter().filter_map(|(server, _)| fleet_of(server)).flat_map(|fleet| &fleet.nodes);
+        members
+            .filter(|summary| !summary.heard)
+            .filter_map(|summary| summary.node.as_ref())
+            .any(|record| !remaining.contains(&&*record.name))
+    }
+
     pub(super) fn servers(&self, steps: &[Step]) -> impl Iterator<Item = &'a Server<'a>> {
         self.steps.iter().filter(|(_, step)| steps.contains(step)).map(|(server, _)| *server)
     }

@@ -19,6 +19,11 @@ const SCRIPT: &str = r#"
 field() { "$@" 2>/dev/null || true; printf '\0'; }
 flag() { if "$@" >/dev/null 2>&1; then printf yes; fi; printf '\0'; }
 runs() { /usr/bin/causeway node ls; case $? in 4 | 126 | 127) false ;; esac; }
+taken() {
+    for comm in $(grep -lsx causewayd /proc/[0-9]*/comm); do ls -l "${comm%comm}fd" || true; done | sed -n 's/.*socket:\[\(.*\)\]$/own \1/p'
+    for table in tcp tcp6 udp udp6; do sed "s/^/${table%6} /" /proc/net/$table || true; done
+}
+ports() { taken | awk '$1 == "own" { own[$2] } ($1 $5 == "tcp0A" || $1 $5 == "udp07") && !($11 in own) { sub(/.*:/, "", $3); print $1 ":" $3 }'; }
 key=$6
 [ ! -e "$7" ] || key=$7
 field /usr/bin/causewayd --version
@@ -30,6 +35,7 @@ field cat "$key"
 flag test -e "$key.next"
 flag test -e "$5/identity/evicted"
 flag runs
+field ports
 "#;
 
 /// The files of a server. A text is empty if its file is missing.
@@ -47,12 +53,14 @@ pub(crate) struct Found {
     pub(super) is_evicted: bool,
     /// Its node answers on the operator socket.
     pub(super) is_running: bool,
+    /// The ports on which other programs listen, such as `443/tcp`.
+    pub(super) taken_ports: Vec<String>,
 }
 
 impl Found {
     pub(crate) fn parse(output: &str) -> Option<Self> {
         let fields: Vec<&str> = output.split_terminator('\0').collect();
-        let [release, birth, config, adopted, key_history, key, has_next_key, is_evicted, is_running] = fields[..] else {
+        let [release, birth, config, adopted, key_history, key, has_next_key, is_evicted, is_running, ports] = fields[..] else {
             return None;
         };
         Some(Self {
@@ -65,6 +73,7 @@ impl Found {
             has_next_key: !has_next_key.is_empty(),
             is_evicted: !is_evicted.is_empty(),
             is_running: !is_running.is_empty(),
+            taken_ports: ports.lines().filter_map(port).collect(),
         })
     }
 
@@ -76,6 +85,12 @@ impl Found {
     pub(super) fn owner(&self) -> Option<&str> {
         self.birth.split_whitespace().next()
     }
+}
+
+/// Reads `tcp:01BB` as `443/tcp`.
+fn port(line: &str) -> Option<String> {
+    let (protocol, number) = line.split_once(':')?;
+    Some(format!("{}/{protocol}", u16::from_str_radix(number, 16).ok()?))
 }
 
 /// A declared node, and the server on which it is now.
@@ -134,7 +149,8 @@ async fn locate(desired: &DesiredNode) -> Result<Server<'_>, Failure> {
         && found.owner() == Some(desired.name())
     {
         server.route = route;
-        server.found = found;
+        // The node will need its ports on the new server.
+        server.found = Found { taken_ports: server.found.taken_ports, ..found };
     }
     if server.found.is_running {
         let tunnel = Ssh::to(&server.route).await?.operator().await?;
@@ -163,11 +179,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_configuration_arrives_unchanged_or_not_at_all(config in "(?s).{0,40}") {
-            let found = Found::parse(&format!("causewayd 0.5.0\n\0fra-1 2\n\0{config}\0\0a\nb\n\0\0\0\0yes\0"));
+            let found = Found::parse(&format!("causewayd 0.5.0\n\0fra-1 2\n\0{config}\0\0a\nb\n\0\0\0\0yes\0tcp:01BB\n\0"));
             prop_assert_eq!(found.is_none(), config.contains('\0'));
             if let Some(found) = found {
                 prop_assert_eq!((found.owner(), &*found.release, &found.config), (Some("fra-1"), "0.5.0", &config));
-                prop_assert!(found.is_running && !found.is_evicted && found.key_history == ["a", "b"]);
+                prop_assert!(found.is_running && !found.is_evicted && found.key_history == ["a", "b"] && found.taken_ports == ["443/tcp"]);
             }
         }
     }
