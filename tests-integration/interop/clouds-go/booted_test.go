@@ -149,13 +149,19 @@ func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
 	w.apply()
 	whole(3)
 
-	t.Log("another release, mesh key and title, on the same machines")
+	t.Log("another release, mesh key, title and SSH key, on the same machines")
 	w.changes()
 	version := shell(t, `cat "$1/next.version"`, machines.packages)
 	w.vars["release"] = object{"version": version, "source": machines.packages + "/next.deb", "sha256": digest("next.deb")}
 	write(t, w.root+"/mesh.key", next)
 	w.region("nbg")["title"] = "Nuremberg"
+	colleague := shell(t, `ssh-keygen -q -t ed25519 -N "" -f "$1"; cat "$1.pub"`, w.key+"-colleague")
+	w.vars["birth"].(object)["ssh_keys"] = []string{w.publicKey, colleague}
 	w.apply()
+	there("ash-1", "grep -F '"+colleague+"' .ssh/authorized_keys")
+	w.vars["birth"].(object)["ssh_keys"] = []string{w.publicKey}
+	w.apply()
+	there("ash-1", "! grep -F '"+colleague+"' .ssh/authorized_keys")
 	if changes := w.changes(); len(changes) > 0 || !strings.Contains(w.terraform("output", "-raw", "derp_map_json"), "Nuremberg") {
 		t.Errorf("the title is not in the map, or the cloud was asked for %v", changes)
 	}

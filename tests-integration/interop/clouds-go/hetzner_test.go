@@ -102,6 +102,15 @@ func TestARaisedGenerationReplacesOneMachineWhichKeepsItsAddresses(t *testing.T)
 	if !w.fleet.hasSaid("make room nbg-2") {
 		t.Errorf("nbg-2 did not leave: %v", w.fleet.said)
 	}
+
+	// The manual's step before a change of keys.
+	w.changes()
+	w.terraform("apply", "-auto-approve", "-input=false", `-replace=module.region["nbg"].module.node["nbg-2"].terraform_data.first_keys`)
+	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC4 colleague"}
+	w.apply()
+	if changes := w.changes(); len(changes) > 0 {
+		t.Errorf("other keys have asked the cloud for %v", changes)
+	}
 }
 
 // The modules let each machine wait for its own node to leave, and for no other machine. The guard refuses what would change that.

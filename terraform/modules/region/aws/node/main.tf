@@ -37,11 +37,12 @@ locals {
 module "boot" {
   source = "../../../node-boot"
 
-  name    = var.name
-  node    = var.node
-  births  = var.births
-  machine = { type = var.settings.instance_type, image = var.settings.image, arch = var.settings.arch }
-  nonce   = local.nonce
+  name       = var.name
+  node       = var.node
+  births     = var.births
+  machine    = { type = var.settings.instance_type, image = var.settings.image, arch = var.settings.arch }
+  nonce      = local.nonce
+  first_keys = terraform_data.first_keys.input
 }
 
 module "commands" {
@@ -57,9 +58,14 @@ module "commands" {
   cli       = var.cli
 }
 
-# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
-resource "terraform_data" "first_boot" {
-  input = module.boot.identity
+# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
+# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
+resource "terraform_data" "first_keys" {
+  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+
+  lifecycle {
+    ignore_changes = [input]
+  }
 }
 
 resource "aws_instance" "machine" {
@@ -85,10 +91,9 @@ resource "aws_instance" "machine" {
     encrypted = true
   }
 
-  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
+  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
   lifecycle {
-    ignore_changes       = [instance_type, ami, user_data, key_name]
-    replace_triggered_by = [terraform_data.first_boot]
+    ignore_changes = [ami, key_name]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.

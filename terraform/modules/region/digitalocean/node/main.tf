@@ -14,16 +14,22 @@ resource "terraform_data" "seed" {
 module "boot" {
   source = "../../../node-boot"
 
-  name    = var.name
-  node    = var.node
-  births  = var.births
-  machine = { type = var.settings.size, image = var.settings.image, former_image = "debian-12-x64" }
-  nonce   = local.nonce
+  name       = var.name
+  node       = var.node
+  births     = var.births
+  machine    = { type = var.settings.size, image = var.settings.image, former_image = "debian-12-x64" }
+  nonce      = local.nonce
+  first_keys = terraform_data.first_keys.input
 }
 
-# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
-resource "terraform_data" "first_boot" {
-  input = module.boot.identity
+# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
+# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
+resource "terraform_data" "first_keys" {
+  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+
+  lifecycle {
+    ignore_changes = [input]
+  }
 }
 
 resource "digitalocean_droplet" "machine" {
@@ -37,10 +43,9 @@ resource "digitalocean_droplet" "machine" {
   tags              = [var.tag]
   graceful_shutdown = true
 
-  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
+  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
   lifecycle {
-    ignore_changes       = [size, image, user_data, ssh_keys]
-    replace_triggered_by = [terraform_data.first_boot]
+    ignore_changes = [image, ssh_keys]
   }
 }
 

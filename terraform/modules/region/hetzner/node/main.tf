@@ -58,7 +58,8 @@ module "boot" {
     former_type  = var.region.location == "ash" ? "cpx11" : "cx23"
     former_image = "debian-12"
   }
-  nonce = local.nonce
+  nonce      = local.nonce
+  first_keys = terraform_data.first_keys.input
 }
 
 module "commands" {
@@ -74,9 +75,14 @@ module "commands" {
   cli       = var.cli
 }
 
-# A change of this replaces the machine. The first-boot data cannot, because it also has the SSH keys.
-resource "terraform_data" "first_boot" {
-  input = module.boot.identity
+# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
+# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
+resource "terraform_data" "first_keys" {
+  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+
+  lifecycle {
+    ignore_changes = [input]
+  }
 }
 
 resource "hcloud_server" "machine" {
@@ -95,10 +101,9 @@ resource "hcloud_server" "machine" {
     ipv6 = hcloud_primary_ip.v6.id
   }
 
-  # A new default or SSH key applies only to a new machine. A change of the type or image replaces it through `first_boot`.
+  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
   lifecycle {
-    ignore_changes       = [server_type, image, user_data, ssh_keys]
-    replace_triggered_by = [terraform_data.first_boot]
+    ignore_changes = [server_type, image, ssh_keys]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.
