@@ -162,6 +162,9 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         })?;
         expect_refusal(&fleet, "another program on its server has the port 80/tcp")?;
         drop(web_server);
+        fleet.machines["nyc-1"].host.ip("rule add ipproto tcp sport 7443 blackhole")?;
+        expect_refusal(&fleet, "open 7443/tcp between them")?;
+        fleet.machines["nyc-1"].host.ip("rule del ipproto tcp sport 7443 blackhole")?;
         expect_refusal(&fleet, "nyc-1 serves again")?;
         drop(client);
         is_connected(log_in(entry, &trust, &key).await?, &key).await?;
@@ -171,7 +174,13 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform apply")?;
         ensure!(fleet.installed()? == ["fra-1", "nyc-1"] && old.run("test -e /etc/causeway").is_err());
         ensure!(fleet.root.derp_map()?.regions[&RegionId(902)].nodes[0].ipv4 == fleet.machines["nyc-1"].address.to_string());
-        Ok(())
+
+        fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
+        fleet.root.apply(&[])?;
+        let mut only = region(901, 1, 1);
+        only["births"] = json!({ "fra-1": { "generation": 2 } });
+        fleet.root.set("regions", &json!({ "fra": only }));
+        expect_refusal(&fleet, "fra-1 is the only node")
     })
 }
 

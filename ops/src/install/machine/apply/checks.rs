@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::desired::Desired;
 use super::installer::config_of;
 use super::plan::Step;
-use super::survey::Server;
+use super::survey::{Server, Survey};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
@@ -19,10 +19,15 @@ use crate::install::machine::staging;
 use crate::operate::rollout;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Prints `dropped` if a TCP connection to `$1`, port `$2`, times out or has no route. A refusal shows that the path is open.
+const DIAL: &str = r#"
+said=$(LC_ALL=C timeout 4 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$2" 2>&1) && exit
+case $?:$said in 127:* | *refused*) ;; *) echo dropped ;; esac
+"#;
 
 /// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
 /// configuration.
-pub(super) async fn check(desired: &Desired, server: &Server<'_>, step: Step) -> Result<(), Failure> {
+pub(super) async fn check(desired: &Desired, survey: &Survey<'_>, server: &Server<'_>, step: Step) -> Result<(), Failure> {
     let name = server.name();
     let text = config_of(server, step, true).with_context(|| name.to_owned())?;
     let wanted: Config = text.parse().context("the declared configuration")?;
@@ -45,6 +50,9 @@ pub(super) async fn check(desired: &Desired, server: &Server<'_>, step: Step) ->
         note(&format!("{name}: copying and checking release {}", release.version));
     }
     let ssh = Ssh::to(&server.desired.machine).await?;
+    if is_moving && let Some(other) = survey.servers.iter().find(|other| other.name() != name && other.cluster.is_some()) {
+        check_mesh(&ssh, &wanted, other).await.with_context(|| name.to_owned())?;
+    }
     if let Some(release) = release {
         let version = staging::stage(&ssh, release).await?;
         if !rollout::runs(&version, &release.version) {
@@ -64,6 +72,25 @@ fn ports(config: &Config) -> Vec<String> {
         .filter(|(address, _)| address.ip().is_unspecified())
         .map(|(address, protocol)| format!("{}/{protocol}", address.port()))
         .collect()
+}
+
+/// A node that has left cannot return, so the mesh port must be open both ways between its new server and `other`.
+async fn check_mesh(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> anyhow::Result<()> {
+    let of_other: Config = config_of(other, Step::Keep, true)?.parse()?;
+    for (from, to) in [(ssh, &of_other), (&Ssh::to(&other.route).await?, wanted)] {
+        let address = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().find_map(|key| to.get(key)?.parse::<IpAddr>().ok());
+        let (Some(address), Some(listen), None) = (address, to.get(key::MESH_LISTEN), to.get(key::ADVERTISE_MESH)) else {
+            continue;
+        };
+        let port = listen.port().to_string();
+        let is_open = from.script(DIAL, &[&address.to_string(), &port]).await?.is_empty();
+        ensure!(
+            is_open,
+            "its new server and that of {} do not reach each other at {address}: open {port}/tcp between them",
+            other.name()
+        );
+    }
+    Ok(())
 }
 
 /// As in `init`, an address that works is not exchanged for one that does not.

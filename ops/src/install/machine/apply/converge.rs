@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, a wait for health says what it is waiting for.
 const QUIET_WAIT: Duration = Duration::from_secs(10);
 /// The fleet gives votes to further nodes until it has this many voters.
-const AUTOMATIC_VOTERS_MAX: usize = 3;
+const AUTOMATIC_VOTERS: usize = 3;
 
 /// `submit` applies a policy file through the given node, as `policy apply --yes` does.
 pub(crate) async fn run(
@@ -65,7 +65,7 @@ pub(crate) async fn run(
 
     plan.problems.extend(apply.link_obstacle(&survey).await);
     if plan.problems.is_empty() {
-        let checks = join_all(plan.steps.iter().map(|(server, step)| check(desired, server, *step))).await;
+        let checks = join_all(plan.steps.iter().map(|(server, step)| check(desired, &survey, server, *step))).await;
         plan.problems.extend(checks.into_iter().filter_map(|checked| Some(checked.err()?.to_string())));
     }
     try_join_all(plan.steps.iter().map(|(server, _)| authorize(server))).await?;
@@ -225,12 +225,21 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
             return members::provision(&fleet.asked, &present, &fleet, request, true).await;
         };
         let voting: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
-        let all_heard = cluster.nodes.iter().all(|summary| summary.heard);
         // The fleet would only give these votes back.
-        if voting.is_superset(&present.voters) && voting.len() <= AUTOMATIC_VOTERS_MAX && all_heard {
+        let is_automatic = voting.len() == AUTOMATIC_VOTERS && voting.is_superset(&present.voters);
+        if is_automatic && voting.is_subset(&present.present) {
             present.voters = voting;
         }
-        members::update(&fleet.asked, &present, &fleet, *wait).await
+        let Err(failure) = members::update(&fleet.asked, &present, &fleet, *wait).await else { return Ok(()) };
+        for node in fleet.asked.chunks(1) {
+            if members::formed(node).await.is_none() {
+                let name = &node[0].name;
+                return Err(
+                    anyhow!("{name} has not joined the fleet: check that the mesh port is open between the servers").into()
+                );
+            }
+        }
+        Err(failure)
     }
 
     async fn upgrade(&self, output: &mut Output<'_>) -> Result<(), Failure> {

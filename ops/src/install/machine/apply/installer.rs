@@ -1,17 +1,18 @@
 //! Carries out a step on one server.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::time::Duration;
 
 use causeway_proto::key::MeshKey;
 use causeway_proto::time::whole_ms;
 use futures::future::try_join_all;
 
-use super::adoption;
 use super::desired::Desired;
 use super::key_history::{self, Keys};
 use super::plan::{Plan, Step, fleet_of};
 use super::survey::Server;
+use super::{adoption, previous};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::machine::remote::{birth, ensure_release};
@@ -71,6 +72,8 @@ impl<'a> Installer<'a> {
         if server.route != *machine {
             Ssh::to(&server.route).await?.causeway(&["machine", "here", "remove"]).await?;
         }
+        // Terraform does not hand on the routes of an apply that fails.
+        previous::save(slice::from_ref(machine))?;
         note(&format!("{}: installing a new node", machine.name));
         let ssh = Ssh::to(machine).await?;
         ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;

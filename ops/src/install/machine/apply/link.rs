@@ -8,6 +8,7 @@ use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::networks::GetNamesDigestRequest;
 use causeway_rpc::wire::tokens::token_change::Action;
+use futures::future::join_all;
 use semver::Version;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +16,7 @@ use super::desired::{Desired, Headscale};
 use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
 use crate::client::api::Operator;
-use crate::client::connection::DEFAULT_TIMEOUT;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::client::token::LINK_TOKEN_VARIABLE;
 use crate::install::machine::fleet::Fleet;
 use crate::install::machine::remote::ensure_release;
@@ -28,6 +29,8 @@ use crate::operate::{members, rollout, tokens};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a link whose map is served may take to report failover, before that counts as lasting.
 const FAILOVER_WAIT: Duration = Duration::from_secs(10);
+/// Enough for a restart of Headscale, and for a second one that corrects the order of its entries.
+const RESTART_WAIT: Duration = Duration::from_secs(10);
 /// The first release whose link keeps the server's programs when its node is removed, and has every choice of `public_relays`.
 const RELEASE_MIN: (u64, u64) = (0, 5);
 
@@ -51,7 +54,7 @@ shift 2
 install -d -m 700 "$dir"
 echo "$fleet" >"$dir/terraform"
 said=$(/usr/bin/causeway link - --manage "$@" 2>&1) || { echo "$said" >&2; exit 1; }
-echo "$said"
+echo "$said" | sed 's/^causeway: //'
 "#;
 
 /// The published map stays, because Headscale does not start without a file that it lists.
@@ -153,7 +156,12 @@ pub(super) async fn install(
     }
     let token = match installed.valid_token(operator).await? {
         Some(token) => token,
-        None => tokens::create_link(operator, DEFAULT_NETWORK).await?,
+        None => {
+            for earlier in operator.tokens().await?.tokens.iter().filter(|token| token.network == DEFAULT_NETWORK) {
+                note(&format!("warning: if the link with the token {0} is gone, run `causeway token revoke {0}`", earlier.id));
+            }
+            tokens::create_link(operator, DEFAULT_NETWORK).await?
+        }
     };
     let mut arguments = vec![LINK_SETTINGS, &desired.name];
     if let Some(choice) = headscale.public_relays.as_deref().or((!installed.is_managed).then_some("drop")) {
@@ -162,7 +170,13 @@ pub(super) async fn install(
     arguments.extend(headscale.link_arguments.iter().map(String::as_str).filter(|argument| *argument != "--replace"));
     // `obstacle` has checked that an earlier link may be replaced.
     arguments.push("--replace");
-    match ssh.script_reading(INSTALL, &arguments, &token.token).await {
+    let mut outcome = ssh.script_reading(INSTALL, &arguments, &token.token).await;
+    if outcome.is_err() && installed.is_managed {
+        // `link` gives up if the running manager restarts Headscale meanwhile, as for the map that this apply has changed.
+        sleep(RESTART_WAIT).await;
+        outcome = ssh.script_reading(INSTALL, &arguments, &token.token).await;
+    }
+    match outcome {
         // A rerun would repeat its whole summary.
         Ok(said) if installed.is_managed => said.lines().filter(|line| line.to_lowercase().contains("warning")).for_each(note),
         Ok(said) => note(said.trim_end()),
@@ -228,7 +242,8 @@ pub(crate) async fn remove(fleet: &str, machine: &Machine, nodes: &[Machine]) ->
 }
 
 async fn revoke(id: &str, nodes: &[Machine]) -> Result<(), Failure> {
-    let fleet = Fleet::reach(nodes).await?;
-    let mut operator = members::voter(&fleet.asked).await?.open(DEFAULT_TIMEOUT).await?;
+    let reached = join_all(nodes.chunks(1).map(Fleet::reach)).await;
+    let asked: Vec<Asked> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
+    let mut operator = members::voter(&asked).await?.open(DEFAULT_TIMEOUT).await?;
     Ok(operator.change_tokens(Action::Revoke(id.to_owned())).await.map(drop)?)
 }

@@ -11,7 +11,7 @@ use super::key_history::Keys;
 use super::survey::{Server, Survey};
 use crate::install::machine::remote::birth;
 use crate::install::paths::MESH_KEY;
-use crate::operate::members;
+use crate::operate::{leave, members};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
@@ -54,9 +54,23 @@ impl<'a> Plan<'a> {
             let members = members.collect::<Vec<_>>().join(", ");
             plan.problems.push(format!("the nodes are in different fleets ({members}): merge them with `causeway join` first"));
         }
+        // A server that has a problem may still have its node.
+        if plan.problems.is_empty() {
+            plan.problems.extend(plan.lost_quorum());
+        }
         let new: Vec<&str> = plan.servers(&[Step::Install, Step::Replace]).map(Server::name).collect();
         if !new.is_empty() && survey.servers.iter().filter_map(fleet_of).any(members::is_closed) {
             plan.problems.push(members::kept_out(&new.join(", ")).to_string());
+        }
+        if let [(server, Step::Replace)] = plan.steps[..]
+            && fleet_of(server).is_some_and(is_linked_and_alone)
+            && !leave::is_teardown()
+        {
+            plan.problems.push(format!(
+                "{} is the only node, so its clients would have no relay while it is replaced. Add a second node first, or accept \
+                 the outage and a new fleet ID with CAUSEWAY_TEARDOWN=1",
+                server.name()
+            ));
         }
         let found: Vec<_> = plan.steps.iter().map(|(server, _)| &server.found).collect();
         match Keys::compare(&found, key) {
@@ -83,13 +97,33 @@ impl<'a> Plan<'a> {
 
     /// Whether the fleet has a member whose server was removed or reinstalled.
     pub(super) fn has_lost_member(&self) -> bool {
-        let remaining: Vec<&str> =
-            self.servers(&[Step::Keep, Step::Adopt, Step::Start, Step::Replace]).map(Server::name).collect();
-        let members = self.steps.iter().filter_map(|(server, _)| fleet_of(server)).flat_map(|fleet| &fleet.nodes);
-        members
-            .filter(|summary| !summary.heard)
-            .filter_map(|summary| summary.node.as_ref())
-            .any(|record| !remaining.contains(&&*record.name))
+        let mut members = self.steps.iter().filter_map(|(server, _)| fleet_of(server)).flat_map(|fleet| &fleet.nodes);
+        members.any(|member| self.is_lost(member))
+    }
+
+    fn is_lost(&self, member: &v1::NodeSummary) -> bool {
+        let is_its = |server: &Server<'_>| member.node.as_ref().is_some_and(|record| record.name == server.name());
+        !member.heard && !self.servers(&[Step::Keep, Step::Adopt, Step::Start, Step::Replace]).any(is_its)
+    }
+
+    /// New nodes cannot join a fleet whose majority of voters is gone for good.
+    fn lost_quorum(&self) -> Option<String> {
+        let (server, fleet) = self.steps.iter().find_map(|(server, _)| Some((server, fleet_of(server)?)))?;
+        let votes = |member: &&v1::NodeSummary| member.node.as_ref().is_some_and(|record| fleet.voters.contains(&record.node_id));
+        let lost: Vec<&str> = fleet
+            .nodes
+            .iter()
+            .filter(votes)
+            .filter(|member| self.is_lost(member))
+            .filter_map(|member| Some(&*member.node.as_ref()?.name))
+            .collect();
+        (!lost.is_empty() && 2 * lost.len() >= fleet.voters.len()).then(|| {
+            format!(
+                "the fleet has no quorum without the voters that are gone ({}): run `causeway raft recover` on {}, and apply again",
+                lost.join(", "),
+                server.name()
+            )
+        })
     }
 
     pub(super) fn servers(&self, steps: &[Step]) -> impl Iterator<Item = &'a Server<'a>> {
@@ -99,6 +133,10 @@ impl<'a> Plan<'a> {
 
 pub(super) fn fleet_of<'a>(server: &'a Server<'_>) -> Option<&'a v1::ClusterStatus> {
     server.cluster.as_ref().filter(|cluster| !cluster.fleet_id.is_empty())
+}
+
+fn is_linked_and_alone(fleet: &v1::ClusterStatus) -> bool {
+    fleet.nodes.len() == 1 && fleet.health.as_ref().is_some_and(|health| !health.map_links.is_empty())
 }
 
 /// The record of a running node that has the name of the empty `server`.
@@ -179,6 +217,36 @@ mod tests {
         let plan = Plan::new(&desired, &survey, None);
         assert_eq!(plan.policy_servers().is_empty(), !plan.is_one_fleet);
         plan.problems.first().cloned().map_or_else(|| Ok(plan.steps[0].1), Err)
+    }
+
+    #[test]
+    fn a_reinstalled_server_gets_no_node_if_its_vote_was_the_majority() {
+        let desired = desired();
+        for (voter, is_refused) in [(1, true), (2, false)] {
+            let member = |node_id, name: &str| v1::NodeSummary {
+                node: Some(v1::NodeRecord { node_id, name: name.to_owned(), ..Default::default() }),
+                heard: name == "b-1",
+                ..Default::default()
+            };
+            let cluster = v1::ClusterStatus {
+                nodes: vec![member(1, "a-1"), member(2, "b-1")],
+                voters: vec![voter],
+                ..fleet("one", "").expect("some")
+            };
+            let other = Found { birth: "b-1 2".into(), is_running: true, ..Found::default() };
+            let servers = desired.nodes.iter().zip([(Found::default(), None), (other, Some(cluster))]);
+            let servers = servers.map(|(desired, (found, cluster))| Server {
+                desired,
+                route: desired.machine.clone(),
+                found,
+                cluster,
+                tunnel: None,
+            });
+            let survey = Survey { servers: servers.collect(), unreachable: Vec::new() };
+            let plan = Plan::new(&desired, &survey, None);
+            assert!(plan.has_lost_member());
+            assert_eq!(plan.problems.concat().contains("(a-1): run `causeway raft recover` on b-1"), is_refused);
+        }
     }
 
     #[test]
