@@ -106,6 +106,12 @@ fn install_test_of_terraform_adopting_a_fleet() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_terraform_with_acme() -> anyhow::Result<()> {
+    suite("package/tests/journey-terraform", &["acme"])
+}
+
+#[test]
 fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
     suite("package/tests/docker", &["derper"])
 }
