@@ -174,7 +174,9 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     }
 
     let admission = admission(evidence);
-    let has_own_fault = findings.iter().any(|finding| is_failure(finding) && finding.code.subject() == Subject::Node);
+    // A node that no other reaches is lost to the fleet, even if only its mesh is blocked.
+    let is_own = |code: Code| code.subject() == Subject::Node || (code == Code::LinkDown && evidence.reach == Reach::Down);
+    let has_own_fault = findings.iter().any(|finding| is_failure(finding) && is_own(finding.code));
     let state = if has_own_fault || (admission < Service::Usable && evidence.reach > Reach::Down) {
         v1::Verdict::Failing
     } else if findings.iter().any(|finding| finding.severity == Severity::Maintenance) {
