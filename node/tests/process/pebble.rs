@@ -138,13 +138,15 @@ impl Pebble {
     /// Closes an account for good, as its owner.
     pub(crate) async fn close_account(&self, kept: &serde_json::Value) {
         let tls = Trust::ca_file(self.ca_file()).unwrap().client_config();
-        let close = async || {
-            let credentials = serde_json::from_value(kept["credentials"].clone()).unwrap();
-            let account = Account::builder_with_http(Box::new(Https(Arc::clone(&tls)))).from_credentials(credentials);
-            account.await.unwrap().deactivate().await
-        };
-        // It refuses one good nonce in five, which the library tries again, but not for ever.
-        while close().await.is_err() {}
+        let credentials = serde_json::from_value(kept["credentials"].clone()).unwrap();
+        let account = Account::builder_with_http(Box::new(Https(tls))).from_credentials(credentials).await.unwrap();
+        // It refuses one good nonce in five. The library retries only a few times, and `deactivate` then ignores the refusal.
+        loop {
+            drop(account.clone().deactivate().await);
+            if account.update_contacts(&[]).await.is_err_and(|error| error.to_string().contains("deactivated")) {
+                return;
+            }
+        }
     }
 
     /// Ends the directory; the rest stays.
