@@ -96,6 +96,9 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
 
     /// Applies the policy if one of these servers is a voter with a quorum. Returns whether it is in force.
     async fn try_policy(&self, servers: &[&Server<'_>]) -> Result<bool, Failure> {
+        if !self.desired.has_policy() {
+            return Ok(false);
+        }
         let mut nodes = Vec::new();
         for node in servers.iter().filter_map(|server| server.asked()) {
             let fleet = node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?;
@@ -103,7 +106,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
                 nodes.push(node);
             }
         }
-        if !self.desired.has_policy() || members::voter(&nodes).await.is_err() {
+        if members::voter(&nodes).await.is_err() {
             return Ok(false);
         }
         self.apply_policy(&nodes).await.map(|()| true)
