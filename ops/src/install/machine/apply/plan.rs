@@ -106,7 +106,7 @@ impl<'a> Plan<'a> {
         !member.heard && !self.servers(&[Step::Keep, Step::Adopt, Step::Start, Step::Replace]).any(is_its)
     }
 
-    /// New nodes cannot join a fleet whose majority of voters is gone for good.
+    /// New nodes cannot join a fleet whose majority of voters is permanently lost.
     fn lost_quorum(&self) -> Option<String> {
         let (server, fleet) = self.steps.iter().find_map(|(server, _)| Some((server, fleet_of(server)?)))?;
         let votes = |member: &&v1::NodeSummary| member.node.as_ref().is_some_and(|record| fleet.voters.contains(&record.node_id));
