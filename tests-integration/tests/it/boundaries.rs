@@ -99,4 +99,8 @@ fn terraform_modules_agree_on_the_types_they_share() {
     assert_eq!(fields_of("modules/plan", "regions"), region);
     assert_eq!(fields_of("modules/region/local", "region"), region);
     assert_eq!(fields_of("modules/operate", "machines"), fields_of("modules/plan", "machines"));
+    let headscale = fields_of("modules/operate", "headscale");
+    for module in ["fleets/aws", "fleets/digitalocean", "fleets/hetzner", "fleets/hetzner-aws", "fleets/ssh"] {
+        assert_eq!(fields_of(module, "headscale"), headscale, "{module}");
+    }
 }
