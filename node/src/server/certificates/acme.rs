@@ -276,7 +276,11 @@ impl AcmeClient {
             }
         }
         challenges.gate().settled().await;
-        with_fresh_nonce!(challenge.set_ready()).map_err(|error| self.refused(error))
+        with_fresh_nonce!(challenge.set_ready()).map_err(|error| match error {
+            // A server that validates at once reports a failed challenge in this response.
+            instant_acme::Error::Api(problem) => self.failed(domain, error::text_of(&problem)),
+            error => self.refused(error),
+        })
     }
 
     /// Which challenge failed, in the directory's words.
