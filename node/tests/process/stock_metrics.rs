@@ -131,8 +131,9 @@ async fn exported() -> String {
     let node = home.start(&[]).await;
     drop(client(&node, false).await);
     get_nothing(&node.ready.listeners.derp).await;
-    node.until_metric("causeway_derp_connections_ended_total", |ended| ended == 1.0).await;
-    node.until_metric("causeway_ingress_refused_connections_total", |refused| refused == 1.0).await;
+    // Another test's client may still be dialling a port that this node has now.
+    node.until_metric("causeway_derp_connections_ended_total", |ended| ended >= 1.0).await;
+    node.until_metric("causeway_ingress_refused_connections_total", |refused| refused >= 1.0).await;
     let exported = node.metrics().await;
     node.stop().await;
     exported

@@ -13,7 +13,7 @@ use causeway_proto::id::RegionId;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_test_support::fixture;
 use causeway_tests_integration::client::SETTLE;
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -206,29 +206,26 @@ async fn a_lost_region_costs_a_cross_listed_fleet_no_packet_but_those_in_flight(
     ensure!(nodes() == at("c-1@902", "c-1@902", "a-1"), "{:?}", nodes());
     talk_calmly(&mut flows).await?;
 
-    // One node of a region that is away for a while edits no region. When it is back, nobody returns by himself; a newcomer is reached.
+    // A node that is away for a while changes no region. When it is back, its clients return to it.
     wait_fenced(&cluster, "a-1", "b-1").await?;
     ensure!(map_of(&cluster, "a-1").await? == *map, "the map has changed");
     cluster.start_node("b-1").await?;
     cluster.wait_healthy("a-1", HEALED).await?;
-    let late = Resident::start(&cluster, &map, B).await?;
-    ensure!(late.node() == "b-1" && bob.node() == "c-1@902", "{} {}", late.node(), bob.node());
+    wait_for("the clients' return", DEADLINE, async || Ok((nodes() == at("b-1", "b-1", "a-1")).then_some(()))).await?;
     cluster.wait_agreed().await?;
-    let mut more = [Flow::new(&late, &bob), Flow::new(&bob, &late)];
-    talk_calmly(&mut more).await?;
-
-    // A node that ends in good order asks its clients to come back a little later, but there is another to go to.
-    let stopped = talk_through(&mut flows, [&alice, &bob], cluster.stop("c-1")).await?;
-    ensure!(nodes() == at("b-1", "b-1", "a-1"), "{:?}", nodes());
     talk_calmly(&mut flows).await?;
-    talk_calmly(&mut more).await?;
-    for flow in flows.iter().chain(&more) {
+
+    // A node that stops gracefully asks its clients to come back a little later, but there is another to go to.
+    let stopped = talk_through(&mut flows, [&alice, &bob], cluster.stop("b-1")).await?;
+    ensure!(nodes() == at("c-1@902", "c-1@902", "a-1"), "{:?}", nodes());
+    talk_calmly(&mut flows).await?;
+    for flow in &flows {
         let lost = count_lost(&flow.sent, &flow.received(), &[killed, stopped])?;
         println!("{} -> {}: {lost} of {} lost", flow.from.key, flow.to.key, flow.sent.len());
     }
-    drop((flows, more));
-    drop((alice, bob, carol, late));
-    cluster.finish(&["a-1", "b-1"], &Expected::default()).await.context("after the loss")
+    drop(flows);
+    drop((alice, bob, carol));
+    cluster.finish(&["a-1", "c-1"], &Expected::default()).await.context("after the loss")
 }
 
 /// Without that second node in the map they would have none until they look for another region.
