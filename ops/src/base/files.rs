@@ -55,6 +55,13 @@ fn check_removed(path: &Path, removed: io::Result<()>) -> anyhow::Result<()> {
     }
 }
 
+/// The directory for small temporary files. A read-only container can write only to its shared memory.
+#[cfg(target_os = "linux")]
+pub(crate) fn scratch_dir() -> std::path::PathBuf {
+    let usual = std::env::temp_dir();
+    if rustix::fs::access(&usual, rustix::fs::Access::WRITE_OK).is_ok() { usual } else { "/dev/shm".into() }
+}
+
 /// An exclusive lock on a file, held until dropped; the kernel frees it when the process dies.
 #[derive(Debug)]
 pub struct FileLock(#[expect(dead_code, reason = "held for its lock")] fs::File);

@@ -56,13 +56,39 @@ pub(crate) fn stop_requested() -> io::Result<impl Future<Output = Stop> + Send> 
 
 /// A token that the first signal cancels. Its task lives as long as the process.
 pub(crate) fn interrupted() -> anyhow::Result<CancellationToken> {
-    let (token, stop) = (CancellationToken::new(), stop_requested()?);
+    Ok(cancelled_by(stop_requested()?))
+}
+
+/// As [`interrupted`], for a process that passes SIGHUP on to a service.
+#[cfg(target_os = "linux")]
+pub(crate) fn terminated() -> anyhow::Result<CancellationToken> {
+    use futures::StreamExt;
+    use rustix::process::Signal;
+
+    Ok(cancelled_by(receive(&[Signal::INT, Signal::TERM])?.into_future()))
+}
+
+/// Installs handlers for `signals`, and yields each one that arrives.
+#[cfg(target_os = "linux")]
+pub(crate) fn receive(
+    signals: &[rustix::process::Signal],
+) -> anyhow::Result<futures::stream::BoxStream<'static, rustix::process::Signal>> {
+    let mut streams = Vec::new();
+    for &signal in signals {
+        let mut handler = tokio::signal::unix::signal(signal.as_raw().into())?;
+        streams.push(futures::stream::poll_fn(move |context| handler.poll_recv(context).map(|_| Some(signal))));
+    }
+    Ok(Box::pin(futures::stream::select_all(streams)))
+}
+
+fn cancelled_by(stop: impl Future + Send + 'static) -> CancellationToken {
+    let token = CancellationToken::new();
     let cancel = token.clone();
     TaskTracker::new().spawn(async move {
         stop.await;
         cancel.cancel();
     });
-    Ok(token)
+    token
 }
 
 /// A handler would override `nohup`. Only Linux says whether that is in effect, so elsewhere the signal keeps its disposition.

@@ -30,6 +30,11 @@ pub(crate) fn read_at_most(file: &Path, limit: usize) -> io::Result<String> {
     text_of(&input::read(file, limit)?)
 }
 
+/// As [`read_at_most`], with `-` for standard input.
+pub(crate) fn read_file_or_stdin(file: &Path, limit: usize) -> io::Result<String> {
+    if file == "-" { read_stdin(limit) } else { read_at_most(file, limit) }
+}
+
 /// Reads standard input, and refuses more than `length_max` bytes.
 ///
 /// # Errors

@@ -30,6 +30,7 @@ mod usage;
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -106,6 +107,14 @@ pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
             help::check_ssh(&matches).and(lengths::check(&command, &matches)).and_then(|()| T::from_arg_matches(&matches))
         })
         .unwrap_or_else(|error| end(&error))
+}
+
+/// The console answers only requests for a loopback host.
+fn parse_console_address(text: &str) -> Result<IpAddr, &'static str> {
+    match text.parse::<IpAddr>() {
+        Ok(address) if address.is_loopback() || address.is_unspecified() => Ok(address),
+        _ => Err("expected 0.0.0.0 or a loopback address; to see another server's console, use --ssh"),
+    }
 }
 
 /// Writes a man page for each command.
@@ -349,6 +358,9 @@ pub(crate) enum Command {
         /// Port to listen on [default: any free port].
         #[arg(long, value_name = "N", value_parser = number::<u16>(0..=u16::MAX))]
         port: Option<u16>,
+        /// Address to listen on. In a container, pass 0.0.0.0, and publish the port only on the host's loopback: there is no TLS.
+        #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = parse_console_address)]
+        bind: IpAddr,
     },
     /// Show live health, traffic, nodes and the busiest clients.
     ///

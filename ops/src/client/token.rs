@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -22,6 +23,9 @@ use crate::base::text;
 
 /// Holds the link token of `causeway derpmap sync`.
 pub(crate) const LINK_TOKEN_VARIABLE: &str = "CAUSEWAY_LINK_TOKEN";
+/// Set for a link in Headscale's container, which shares its server with the other containers there.
+pub(crate) const IN_CONTAINER_VARIABLE: &str = "CAUSEWAY_LINK_IN_CONTAINER";
+const INPUT_LEN_MAX: usize = 4 * TICKET_LEN_MAX;
 /// How long a relay may take before the next one is dialled too.
 const HEAD_START: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -49,15 +53,16 @@ impl Refusal for Unanswered {
 }
 
 impl TokenClient {
-    /// Parses a token, or reads it from standard input for `-`.
+    /// Parses a token, or reads it: `@FILE` from that file, and `-` from standard input.
     pub(crate) fn new(kind: Kind, typed: &str) -> Result<Self, Failure> {
-        let input = (typed == "-").then(|| text::read_stdin(4 * TICKET_LEN_MAX)).transpose();
-        let input = input.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
-        let ticket = Ticket::parse(kind, input.as_deref().unwrap_or(typed).trim().trim_matches(['\'', '"']));
-        Ok(Self {
-            ticket: ticket.map_err(|error| Failure::Usage(format!("invalid token: {error}")))?,
-            learned: watch::Sender::default(),
-        })
+        let ticket = if let Some(file) = typed.strip_prefix('@') {
+            read_file(kind, Path::new(file))?
+        } else if typed == "-" {
+            parse(kind, &text::read_stdin(INPUT_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)?
+        } else {
+            parse(kind, typed)?
+        };
+        Ok(Self { ticket, learned: watch::Sender::default() })
     }
 
     pub(crate) fn learn(&self, map: &DerpMap) {
@@ -86,7 +91,7 @@ impl TokenClient {
     }
 
     pub(crate) async fn get_map(&self, report: Option<MapReport>) -> Result<Answer, Failure> {
-        self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: Host::local() })).await
+        self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: local_host() })).await
     }
 
     /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.
@@ -145,6 +150,23 @@ impl TokenClient {
         ));
         Err(Unanswered { failure, not_applied: (is_known && is_not_applied).then_some(failures) })
     }
+}
+
+pub(crate) fn read_file(kind: Kind, file: &Path) -> Result<Ticket, Failure> {
+    let text = text::read_at_most(file, INPUT_LEN_MAX).map_err(|error| Failure::Usage(error.to_string()));
+    text.and_then(|text| parse(kind, &text)).map_err(|failure| failure.in_input(file.display()))
+}
+
+fn parse(kind: Kind, text: &str) -> Result<Ticket, Failure> {
+    Ticket::parse(kind, text.trim().trim_matches(['\'', '"'])).map_err(|error| Failure::Usage(format!("invalid token: {error}")))
+}
+
+fn local_host() -> Option<Host> {
+    let mut host = Host::local()?;
+    if std::env::var_os(IN_CONTAINER_VARIABLE).is_some() {
+        host.namespace = 0;
+    }
+    Some(host)
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -15,7 +15,13 @@ use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
 use crate::base::output::note;
 
+/// That of a node which replaces a derper.
+pub(super) const REGION_ID: u64 = 900;
+
 pub(crate) type Variables = BTreeMap<String, String>;
+
+/// In the data directory: the configuration that the variables result in.
+pub(super) const GENERATED_DIR: &str = "container";
 
 /// Returns the configuration file: the mounted one, or one that is generated in the data directory.
 pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<PathBuf, Failure> {
@@ -34,13 +40,13 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
             );
         }
         return Err(Failure::Usage(format!(
-            "the node has no host name: set DERP_DOMAIN for a standalone node, set CAUSEWAYD_ADVERTISE_HOST_NAME and the other \
+            "the node has no host name: pass `init` or `join` as the command, set DERP_DOMAIN for a standalone node, set CAUSEWAYD_ADVERTISE_HOST_NAME and the other \
              required keys, or mount {CONFIG}"
         )));
     }
     let data_dir = PathBuf::from(variables.get("CAUSEWAYD_DATA_DIR").map_or(DATA, String::as_str));
-    let out = data_dir.join("container");
-    make_private_dir(&out).map_err(|error| unprivileged(&format!("the data directory must be a writable volume: {error:#}")))?;
+    let out = data_dir.join(GENERATED_DIR);
+    create_in_volume(&out)?;
     let mut plan = Plan::new(Writing::Update);
     let mut add = |path: PathBuf, text: String| {
         // Kubernetes adds group access to the files of a volume.
@@ -82,15 +88,23 @@ fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &
     let flags = Flags::of_container(arguments, variables.clone());
     let flags = flags.map_err(|why| Failure::Usage(if arguments.is_empty() { image::with_variable(why) } else { why }))?;
     // The name follows the host name at first, and must stay if that changes.
-    let name = input::read_string(data_dir.join("identity/name")).ok().map(|name| name.trim().to_owned());
-    let name = name.filter(|name| !name.is_empty());
-    let options = Options { name, region_id: 900, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
+    let name = stored_name(&data_dir);
+    let options = Options { name, region_id: REGION_ID, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
     let imported = convert::try_convert(&flags, &|name| variables.get(name).cloned(), &options)
         .map_err(|error| if error.is_denied { unprivileged(&error.message) } else { Failure::Usage(error.message) })?;
     for difference in imported.notes.iter().filter(|note| note.fate == Fate::Differs && note.subject != "-c") {
         note(&format!("{}: {}", difference.subject, difference.text));
     }
     Ok(imported)
+}
+
+pub(super) fn stored_name(data_dir: &Path) -> Option<String> {
+    let name = input::read_string(data_dir.join("identity/name")).ok()?;
+    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+}
+
+pub(super) fn create_in_volume(dir: &Path) -> Result<(), Failure> {
+    make_private_dir(dir).map_err(|error| unprivileged(&format!("the data directory must be a writable volume: {error:#}")))
 }
 
 fn unprivileged(why: &str) -> Failure {

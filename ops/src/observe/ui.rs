@@ -16,7 +16,7 @@ use self::guard::Token;
 use crate::base::failure::Failure;
 use crate::client::monitor::FleetClient;
 
-/// A console that listens on a loopback port.
+/// A console that browsers reach on a loopback port.
 pub(crate) struct Console {
     client: FleetClient,
     listener: TcpListener,
@@ -25,12 +25,15 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    /// Listens on `port`, or on any free port if it is 0.
-    pub(crate) async fn bind(client: FleetClient, port: u16) -> Result<Self, Failure> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+    /// Port 0 stands for any free one.
+    pub(crate) async fn bind(client: FleetClient, address: SocketAddr) -> Result<Self, Failure> {
+        let listener = TcpListener::bind(address)
             .await
-            .with_context(|| format!("failed to listen on 127.0.0.1:{port} (choose another --port, or 0 for any free one)"))?;
-        let address = listener.local_addr().context("failed to read the console's address")?;
+            .with_context(|| format!("failed to listen on {address} (choose another --port, or 0 for any free one)"))?;
+        let mut address = listener.local_addr().context("failed to read the console's address")?;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
         Ok(Self { client, listener, address, token: Token::generate() })
     }
 

@@ -105,6 +105,11 @@ impl Backup {
             return Keys::from_file(key_file);
         }
         let Some(encrypted) = &self.mesh_keys else { return Ok(Keys::default()) };
+        if file == "-" && given.passphrase_file.as_deref() == Some(file) {
+            return Err(Failure::Usage(
+                "--passphrase-file: standard input has the backup, so pass one of them as a file".to_owned(),
+            ));
+        }
         let keys = Keys::decrypt(encrypted, passphrase::read(given.passphrase_file.as_deref())?);
         keys.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
     }
@@ -119,7 +124,7 @@ pub(crate) struct Contents {
     /// Include the mesh key under a passphrase, so that `causeway init --restore` needs no other file.
     #[arg(long, conflicts_with = "settings_only")]
     with_key: bool,
-    /// Read the passphrase from the first line of this file [default: ask twice].
+    /// Read the passphrase from the first line of this file, or of standard input for `-` [default: ask twice].
     #[arg(long, value_name = "FILE", requires = "with_key")]
     passphrase_file: Option<PathBuf>,
     /// Take the mesh key from this file; needed with --endpoint, signed changes, or a node before 0.4.0.
@@ -133,7 +138,7 @@ pub(crate) struct KeyArgs {
     /// The key that sealed the backup: the mesh key of that time, or a standalone node's standalone.key.
     #[arg(long, value_name = "FILE")]
     mesh_key_file: Option<PathBuf>,
-    /// Use the key in a backup from --with-key, whose passphrase is the first line of this file.
+    /// Use the key in a backup from --with-key, whose passphrase is the first line of this file, or of standard input for `-`.
     #[arg(long, value_name = "FILE", conflicts_with = "mesh_key_file")]
     passphrase_file: Option<PathBuf>,
 }
@@ -168,7 +173,8 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     }
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
-    let earlier = earlier_backup(file, &status.fleet_id)?;
+    let is_stdout = file == "-";
+    let earlier = if is_stdout { None } else { earlier_backup(file, &status.fleet_id)? };
     let Export { mut sealed, left_out, keys, key_file } = if settings_only {
         Export::default()
     } else {
@@ -212,11 +218,12 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     let header = format!(
         "# Written by `causeway cluster backup` at {now} UTC, for `causeway init --restore` or `cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."
     );
-    write_atomically(
-        file,
-        &format!("{FIRST_LINE}\n{header}\n{warning}{text}{LAST_LINE}\n"),
-        if with_key { 0o600 } else { 0o644 },
-    )?;
+    let text = format!("{FIRST_LINE}\n{header}\n{warning}{text}{LAST_LINE}\n");
+    if is_stdout {
+        output.raw(text.as_bytes()).map_err(|error| Failure::from(error).even_if_output_is_closed())?;
+    } else {
+        write_atomically(file, &text, if with_key { 0o600 } else { 0o644 })?;
+    }
     if !confirmed {
         note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
     }
@@ -235,6 +242,9 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
         note(&format!("restoring a lost server also needs {key}: keep a copy elsewhere, or take the backup with --with-key"));
     }
     note(&format!("not included: {NEVER_INCLUDED}"));
+    if is_stdout {
+        return Ok(());
+    }
     Ok(output.one(&Saved { file, confirmed, left_out: &left_out, with_key }, || format!("{}\n", file.display()))?)
 }
 
@@ -308,7 +318,7 @@ async fn catch_up(operator: &mut Operator) -> bool {
 
 pub(crate) fn read(file: &Path) -> Result<Backup, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let text = text::read_at_most(file, text::WITH_POLICY_LEN_MAX)
+    let text = text::read_file_or_stdin(file, text::WITH_POLICY_LEN_MAX)
         .map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
     Backup::parse(&text).map_err(wrong)
 }

@@ -47,8 +47,7 @@ pub(crate) async fn create_link(operator: &mut Operator, network: &str) -> Resul
 
 async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Created, Failure> {
     let secret: [u8; SECRET_LEN] = rand::random();
-    let fleet = CertDigest::of(operator.cluster_status().await?.fleet_id.as_bytes());
-    let ticket = Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?;
+    let ticket = ticket(operator, kind, secret).await?;
     if ticket.address().places().iter().all(|relay| web::is_loopback(relay.host())) {
         note(
             "warning: the token works only on this machine: set `advertise.host_name`, or a container's DERP_HOST, to a public address",
@@ -58,6 +57,12 @@ async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Cre
     let id = token_id(&hash);
     operator.change_tokens(Action::Create(Token { id: id.clone(), secret_hash: hash.to_vec().into(), ..token })).await?;
     Ok(Created { id, token: ticket.expose_text() })
+}
+
+/// A token with this secret, and the fleet's current addresses.
+pub(crate) async fn ticket(operator: &mut Operator, kind: Kind, secret: [u8; SECRET_LEN]) -> Result<Ticket, Failure> {
+    let fleet = CertDigest::of(operator.cluster_status().await?.fleet_id.as_bytes());
+    Ok(Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?)
 }
 
 /// A shell would expand the brackets of an IPv6 address.

@@ -59,6 +59,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("causeway --ca", "--endpoint 127.0.0.1:1 --cert user.pem --key user-key.pem status"),
     ("init --cert-file", "127.0.0.1 --open --key-file user-key.pem --dir node --dry-run"),
     ("init --key-file", "127.0.0.1 --open --cert-file user.pem --dir node --dry-run"),
+    ("init --link-token-file", "127.0.0.1 --open --dir node --dry-run"),
     ("init --restore", "--dir node --dry-run"),
     ("init --mesh-key-file", "--restore backup.toml --dir node --dry-run"),
     ("init --passphrase-file", "--restore backup.toml --dir node --dry-run"),

@@ -3,6 +3,7 @@
 mod addresses;
 mod blocked_prober;
 mod change;
+mod container;
 mod leave;
 mod link_reports;
 mod managed;

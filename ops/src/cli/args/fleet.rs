@@ -72,7 +72,7 @@ pub(crate) enum ClusterCommand {
     /// The file contains the DERP map settings, the join policy and the operator CA. The policy, invitations, relay keys,
     /// self-signed certificates and the nodes' configuration are in it too, sealed with the mesh key.
     Backup {
-        /// File to write; replaced if it exists.
+        /// File to write, or `-` for standard output; replaced if it exists.
         file: PathBuf,
         #[command(flatten)]
         contents: Contents,
@@ -82,7 +82,7 @@ pub(crate) enum ClusterCommand {
     /// Connect to a voter. A fleet that already has an operator CA keeps it. A backup that requires signed changes needs
     /// --cert and --key. A node whose keys differ from those in the backup gets them back, and restarts.
     Restore {
-        /// File from `causeway cluster backup`.
+        /// File from `causeway cluster backup`, or `-` for standard input.
         file: PathBuf,
         #[command(flatten)]
         selection: Selection,

@@ -9,6 +9,8 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::base::values::{OwnPort, number, parse_duration, parse_own_port, parse_set};
+#[cfg(target_os = "linux")]
+use crate::install::setup::{container::Container, installation::Location};
 use crate::operate::backup::KeyArgs;
 use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 
@@ -43,6 +45,9 @@ pub(crate) struct InitArgs {
     /// Accept an http URL in --headscale, although anyone on the path could then admit clients.
     #[arg(long, requires = "headscale")]
     pub(crate) allow_http: bool,
+    /// In a container: keep a token for `causeway link` in this file, on a volume that Headscale's container has too.
+    #[arg(long, value_name = "FILE", conflicts_with = "restore")]
+    pub(crate) link_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     /// Rebuild a lost server from this file of `causeway cluster backup`, when no node of its fleet is left.
@@ -60,6 +65,10 @@ pub(crate) struct InitArgs {
 
 #[cfg(target_os = "linux")]
 impl InitArgs {
+    pub(crate) const fn has_admission(&self) -> bool {
+        self.headscale.is_some() || self.tailscale || self.open
+    }
+
     /// Empty only with --restore.
     pub(crate) fn host(&self) -> &str {
         self.host.as_deref().unwrap_or_default()
@@ -74,7 +83,7 @@ impl InitArgs {
 /// On a member, it shows what the arguments would change, and applies that once you confirm it. The token may then be expired.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// A token from `causeway token join`, or `-` to read it from standard input.
+    /// A token from `causeway token join`; @FILE reads it from a file, and `-` from standard input.
     pub(crate) token: String,
     /// The DNS name or IP address at which clients reach this server [default: its address, as the fleet sees it].
     #[arg(value_parser = parse_host)]
@@ -143,6 +152,21 @@ pub(crate) struct NodeArgs {
     /// Print the configuration, or the difference from the installed one, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Set if this is the command of a container.
+    #[cfg(target_os = "linux")]
+    #[arg(skip)]
+    pub(crate) container: Option<Container>,
+}
+
+#[cfg(target_os = "linux")]
+impl NodeArgs {
+    pub(crate) fn location(&self) -> Location<'_> {
+        match (&self.dir, &self.container) {
+            (Some(dir), _) => Location::Dir(dir),
+            (None, Some(container)) => Location::Volume(&container.volume),
+            (None, None) => Location::System,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

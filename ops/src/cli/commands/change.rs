@@ -35,7 +35,9 @@ impl Rerun<'_> {
         output: &mut Output<'_>,
     ) -> Result<bool, Failure> {
         let Self { args, node, .. } = self;
-        let may_change = node.is_confirmed || args.dry_run || prompt::is_interactive();
+        // A container gets here only after its command was edited.
+        let is_confirmed = node.is_confirmed || args.container.is_some();
+        let may_change = is_confirmed || args.dry_run || prompt::is_interactive();
         if !may_change || !installation.is_changeable() {
             return Ok(false);
         }
@@ -43,7 +45,7 @@ impl Rerun<'_> {
         let request = self.request(&previous)?;
         let change = stop.run_until_cancelled(Change::plan(&request, installation)).await.context("interrupted")??;
         let is_same_command = self.line.is_none_or(|line| line == previous && self.admission.is_some());
-        if change.diff.is_empty() && is_same_command && (args.dry_run || !node.is_confirmed) {
+        if change.diff.is_empty() && is_same_command && (args.dry_run || !is_confirmed) {
             return Ok(false);
         }
         let preview = preview(&change);
@@ -63,7 +65,7 @@ impl Rerun<'_> {
         } else {
             "Apply it?"
         };
-        if !node.is_confirmed && !stop.run_until_cancelled(prompt::confirm(question)).await.context("interrupted")?? {
+        if !is_confirmed && !stop.run_until_cancelled(prompt::confirm(question)).await.context("interrupted")?? {
             // The command that installed the node still starts and checks it.
             return if is_same_command { Ok(false) } else { Err(anyhow!("nothing was changed").into()) };
         }

@@ -1,6 +1,7 @@
 //! `causeway init`.
 
 use anyhow::anyhow;
+use tokio_util::sync::CancellationToken;
 
 use super::change::Rerun;
 use super::setup::{options, print_dry_run, print_proxy_block};
@@ -11,36 +12,60 @@ use crate::base::signals::interrupted;
 use crate::base::values::OwnPort;
 use crate::cli::args::InitArgs;
 use crate::install::config::{Config, key};
+use crate::install::setup::container::Role;
 use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
-use crate::install::setup::{embedded_relay, own_port};
+use crate::install::setup::{adoption, embedded_relay, own_port};
 use crate::operate::tokens::{self, JOIN_USES};
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    let admission = admission(args);
-    let mut request = Request { node: options(args.host(), &args.node), admission, wait: args.node.wait };
-    let has_admission = args.headscale.is_some() || args.tailscale || args.open;
+    let container = args.node.container.as_ref();
+    let link_token_file = args.link_token_file.as_deref();
+    if let Some(file) = link_token_file.filter(|_| container.is_none()) {
+        let file = quote::path(file);
+        return Err(Failure::Usage(format!("--link-token-file is for a container's command: run `causeway token link >{file}`")));
+    }
+    let node = options(args.host(), &args.node);
+    let mut request = Request { node, admission: admission(args), wait: args.node.wait, is_in_container: container.is_some() };
     // As a dry run, so that this mistake creates no directory.
-    if !has_admission && Installation::open(args.node.dir.as_deref(), true).is_ok_and(|found| found.existing.is_none()) {
+    if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(
             "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
         ));
     }
-    let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
+    if let Some(container) = container.filter(|_| !args.node.dry_run) {
+        let role = Role::Init { link_token_file };
+        return container
+            .run(role, async |installation, stop| Box::pin(set_up(args, request, installation, stop, output)).await)
+            .await;
+    }
+    let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
     if installation.existing.is_none() && !args.node.dry_run {
         own_port::offer(&mut request.node).await?;
     }
-    let origin = origin(args);
     let stop = interrupted()?;
+    set_up(args, request, &mut installation, &stop, output).await?;
+    installation.finish(&stop).await
+}
+
+async fn set_up(
+    args: &InitArgs,
+    mut request: Request,
+    installation: &mut Installation,
+    stop: &CancellationToken,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let has_admission = args.has_admission();
+    let origin = origin(args);
     let rerun = Rerun {
         args: &args.node,
         node: &request.node,
         admission: has_admission.then_some(&request.admission),
         line: Some(&origin),
     };
-    if Box::pin(rerun.change(&mut installation, &stop, output)).await? {
-        return installation.finish(&stop).await;
+    if Box::pin(rerun.change(installation, stop, output)).await? {
+        return Ok(());
     }
     if !has_admission {
         return Err(Failure::Usage(if installation.is_changeable() {
@@ -67,11 +92,12 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
         if args.node.dry_run {
             return print_dry_run(&config.to_string(), output);
         }
-        let resumed = stop.run_until_cancelled(request.resume(&mut installation)).await;
+        let resumed = stop.run_until_cancelled(request.resume(installation)).await;
         if let Some(started) = installation.tolerate(resumed)? {
             output.event(&started, || next_steps(&started, args, &config))?;
         }
     } else {
+        adoption::prepare(installation, &mut request.node);
         let config = request.configure().await?;
         let text = installation.render(config.clone(), &args.node.set, &origin)?;
         embedded_relay::check_site(None, &config, args.host()).await?;
@@ -80,10 +106,10 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
         if args.node.dry_run {
             return print_dry_run(&text, output);
         }
-        let started = request.install(&text, &mut installation, &stop).await?;
+        let started = request.install(&text, installation, stop).await?;
         output.event(&started, || next_steps(&started, args, &config))?;
     }
-    installation.finish(&stop).await
+    Ok(())
 }
 
 /// The options that decide the result. A rerun is recognised by this text, also across releases, so no part is normalised.

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use causeway_proto::tunnel::ticket::Kind;
+use tokio_util::sync::CancellationToken;
 
 use super::change::Rerun;
 use super::setup::{options, print_dry_run, print_proxy_block};
@@ -12,26 +13,48 @@ use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::connection::Settings;
 use crate::client::token::TokenClient;
+use crate::install::setup::container::Role;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
 use crate::install::setup::options::PublicPorts;
 use crate::install::setup::{embedded_relay, own_port, proxy};
 
 pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut request = Request {
+    if let Some(container) = args.node.container.as_ref().filter(|_| !args.node.dry_run) {
+        let set_up = async |installation: &mut Installation, stop: &CancellationToken| {
+            Box::pin(set_up(args, request(args, settings)?, installation, stop, output)).await
+        };
+        return container.run(Role::Join { token: &args.token }, set_up).await;
+    }
+    let mut request = request(args, settings)?;
+    let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
+    if installation.existing.is_none() && !args.node.dry_run {
+        own_port::offer(&mut request.node).await?;
+    }
+    let stop = interrupted()?;
+    set_up(args, request, &mut installation, &stop, output).await?;
+    installation.finish(&stop).await
+}
+
+fn request(args: &JoinArgs, settings: &Settings) -> Result<Request, Failure> {
+    Ok(Request {
         fleet: TokenClient::new(Kind::Join, &args.token)?,
         node: options(args.host.as_deref().unwrap_or_default(), &args.node),
         accepts_loss: args.accept_loss,
         is_dry_run: args.node.dry_run,
         timeout: settings.timeout,
-    };
-    let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
-    if installation.existing.is_none() && !args.node.dry_run {
-        own_port::offer(&mut request.node).await?;
-    }
-    let stop = interrupted()?;
+    })
+}
+
+async fn set_up(
+    args: &JoinArgs,
+    request: Request,
+    installation: &mut Installation,
+    stop: &CancellationToken,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let mut next_steps = Vec::new();
-    let candidate = stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")??;
+    let candidate = stop.run_until_cancelled(Candidate::new(&request, installation)).await.context("interrupted")??;
     let is_new = candidate.is_some();
     match candidate {
         Some(mut candidate) => {
@@ -45,20 +68,20 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
                 let opened = proxy::await_port(&request.node.host, PublicPorts::of(&candidate.config).derp, args.node.wait);
                 stop.run_until_cancelled(opened).await.context("interrupted")?;
             }
-            let text = stop.run_until_cancelled(candidate.check(&mut installation)).await.context("interrupted")??;
+            let text = stop.run_until_cancelled(candidate.check(installation)).await.context("interrupted")??;
             if args.node.dry_run {
                 return print_dry_run(&text, output);
             }
             next_steps.clone_from(&candidate.next_steps);
-            candidate.join(&mut installation, &stop).await?;
+            candidate.join(installation, stop).await?;
         }
         None => {
             let rerun = Rerun { args: &args.node, node: &request.node, admission: None, line: None };
-            if Box::pin(rerun.change(&mut installation, &stop, output)).await? {
-                return installation.finish(&stop).await;
+            if Box::pin(rerun.change(installation, stop, output)).await? {
+                return Ok(());
             }
             if args.node.dry_run {
-                return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output);
+                return print_dry_run(&installation.existing.clone().unwrap_or_default().to_string(), output);
             }
             let hint = if installation.is_changeable() && !prompt::is_interactive() {
                 "; with --yes, other arguments change it"
@@ -68,12 +91,12 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
             note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
         }
     }
-    let relay = stop.run_until_cancelled(join::verify(&mut installation, is_new, args.node.wait)).await;
+    let relay = stop.run_until_cancelled(join::verify(installation, is_new, args.node.wait)).await;
     if let Some(relay) = installation.tolerate(relay)? {
         let next = describe_next_steps(&next_steps);
         output.event(&relay, || format!("{relay}\n\n{next}"))?;
     }
-    installation.finish(&stop).await
+    Ok(())
 }
 
 fn describe_next_steps(steps: &[String]) -> String {

@@ -64,6 +64,8 @@ use crate::tunnels::{self, transfer};
 /// # Errors
 /// See [`Failure`].
 pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut dyn Write) -> Result<(), Failure> {
+    #[cfg(target_os = "linux")]
+    let Cli { global, command } = container::unwrap(Cli { global, command });
     let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
     let output = &mut Output::new(settings.format, out);
     match (command, &global.ssh) {
@@ -83,10 +85,10 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         #[cfg(target_os = "linux")]
         Command::Init(args) => match &args.restore {
             Some(file) => Box::pin(restore::run(file, &args, &settings, output)).await,
-            None => init::run(&args, output).await,
+            None => Box::pin(init::run(&args, output)).await,
         },
         #[cfg(target_os = "linux")]
-        Command::Join(args) => join::run(&args, &settings, output).await,
+        Command::Join(args) => Box::pin(join::run(&args, &settings, output)).await,
         #[cfg(target_os = "linux")]
         Command::Link(args) => crate::install::link::service::run(&args, output).await,
         #[cfg(not(target_os = "linux"))]
@@ -148,7 +150,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Usage(args) => usage::run(&args, &settings, output).await,
         Command::Policy(command) => policy::run(command, &settings, output).await,
         Command::Budget => usage::run_budget(&settings, output).await,
-        Command::Ui { port } => ui::run(port, &settings, output).await,
+        Command::Ui { port, bind } => ui::run((bind, port.unwrap_or(0)).into(), &settings, output).await,
         Command::Top { once } => top::run(once, &settings, output).await,
         Command::Events(args) => events::run(&args, &settings, output).await,
         Command::Client(InspectCommand::Refusals { limit }) => refusals::list(limit, &settings, output).await,

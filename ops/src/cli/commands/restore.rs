@@ -21,13 +21,13 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
         key: &args.key,
         name: args.restored_node.as_deref(),
         node: options(args.host(), &args.node),
-        admission: (args.headscale.is_some() || args.tailscale || args.open).then(|| admission(args)),
+        admission: args.has_admission().then(|| admission(args)),
         ignores_survivors: args.force,
         wait: args.node.wait,
         settings,
     };
     let backup = backup::read(file)?;
-    let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
+    let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
     if request.is_done(&backup, &installation)? {
         note("this server is restored already, and keeps its current settings");
         if args.node.dry_run {
@@ -55,6 +55,11 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
     let stop = interrupted()?;
     let restored = rebuild.install(&text, &mut installation, &stop).await?;
     output.event(&restored, || next_steps(&restored, &config))?;
+    if let Some(container) = &args.node.container {
+        container.record(None)?;
+        installation.stop().await?;
+        note("the volume is restored: now start the container with its usual command");
+    }
     installation.finish(&stop).await
 }
 

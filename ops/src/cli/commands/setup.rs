@@ -1,5 +1,7 @@
 //! What `causeway init` and `causeway join` share.
 
+use causeway_rpc::wire::tokens::Host;
+
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::quote;
@@ -29,6 +31,7 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
         certificate,
         set: args.set.clone(),
         is_confirmed: args.yes,
+        is_bridged: args.container.is_some() && Host::local().is_some_and(|host| host.namespace != 0),
     }
 }
 
@@ -47,7 +50,13 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
         None if proxy.is_some() => note(&format!("{} To get one, add --own-port 8443.", own_port::REASON)),
         None => {}
     }
-    let upstream = config.get(key::DERP_PLAIN_HTTP_LISTEN).map(|address| address.to_string()).unwrap_or_default();
+    let upstream = match config.get(key::DERP_PLAIN_HTTP_LISTEN) {
+        Some(address) if address.ip().is_unspecified() => format!("RELAY:{}", address.port()),
+        address => address.map(|address| address.to_string()).unwrap_or_default(),
+    };
+    if proxy.is_some() && upstream.starts_with("RELAY") {
+        note("below, replace RELAY with the name under which the proxy reaches the relay, such as that of its container");
+    }
     match proxy {
         None => {}
         Some(Proxy::Caddy) => note(&format!(

@@ -29,7 +29,7 @@ struct Verdict {
 /// [`Failure::Usage`] if the file is no plan; exit code 6 if the plan is refused.
 pub(crate) fn run(command: TerraformCommand, output: &mut Output<'_>) -> Result<(), Failure> {
     let TerraformCommand::Guard { file, allow } = command;
-    let read = if file.as_os_str() == "-" { text::read_stdin(PLAN_LEN_MAX) } else { text::read_at_most(&file, PLAN_LEN_MAX) };
+    let read = text::read_file_or_stdin(&file, PLAN_LEN_MAX);
     let named = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", file.display()));
     let plan = Plan::read(&read.map_err(|error| named(&error))?).map_err(|error| named(&error))?;
     let (allowed, refused): (Vec<Reason>, Vec<Reason>) =

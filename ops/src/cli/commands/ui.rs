@@ -1,5 +1,7 @@
 //! `causeway ui`.
 
+use std::net::SocketAddr;
+
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
@@ -7,8 +9,8 @@ use crate::client::connection::Settings;
 use crate::client::monitor::FleetClient;
 use crate::observe::ui::Console;
 
-pub(super) async fn run(port: Option<u16>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let console = Console::bind(FleetClient::connect(settings).await?, port.unwrap_or(0)).await?;
+pub(super) async fn run(address: SocketAddr, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let console = Console::bind(FleetClient::connect(settings).await?, address).await?;
     let (stop, url) = (interrupted()?, console.url());
     output.event(&serde_json::json!({ "url": url }), || url.clone())?;
     note("serving the console; press Ctrl-C to stop");

@@ -12,12 +12,14 @@ use tokio::process::{Child, Command};
 use super::leash;
 use super::process::Identity;
 use super::programs::causewayd;
-use crate::base::files::FileLock;
+use crate::base::files::{FileLock, scratch_dir};
 use crate::base::text;
 use crate::publish::headscale::local::is_same_file;
 
 pub(crate) struct Foreground {
     config: PathBuf,
+    /// It logs only warnings, which leaves the next steps on the screen.
+    is_quiet: bool,
     started: Option<Started>,
 }
 
@@ -37,12 +39,18 @@ pub(crate) fn find(pid: u32, config: &Path) -> Option<Identity> {
 }
 
 impl Foreground {
-    pub(crate) const fn new(config: PathBuf) -> Self {
-        Self { config, started: None }
+    pub(crate) const fn new(config: PathBuf, is_quiet: bool) -> Self {
+        Self { config, is_quiet, started: None }
     }
 
     pub(crate) fn runs(&self) -> bool {
         self.started.as_ref().is_some_and(|started| started.process.is_alive())
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(started) = &self.started {
+            let _was_running = started.process.signal(signal);
+        }
     }
 
     pub(crate) fn child(&mut self) -> Option<&mut Child> {
@@ -51,13 +59,12 @@ impl Foreground {
 
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         self.stop().await?;
-        let dir = tempfile::tempdir()?;
+        let dir = tempfile::tempdir_in(scratch_dir())?;
         let leash = dir.path().join("leash");
         let held = leash::hold(&leash)?;
         let mut command = Command::new(causewayd()?);
         command.arg("--config").arg(&self.config).arg("--leash").arg(&leash).stdin(Stdio::null()).process_group(0);
-        if !text::read(&self.config)?.contains("filter") && std::env::var_os("CAUSEWAYD_LOG_FILTER").is_none() {
-            // Its log would bury the next steps.
+        if self.is_quiet && !text::read(&self.config)?.contains("filter") && std::env::var_os("CAUSEWAYD_LOG_FILTER").is_none() {
             command.env("CAUSEWAYD_LOG_FILTER", "warn");
         }
         let child = command.spawn().context("failed to run causewayd")?;
@@ -67,8 +74,8 @@ impl Foreground {
     }
 
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        self.signal(Signal::TERM);
         if let Some(mut started) = self.started.take() {
-            let _was_running = started.process.signal(Signal::TERM);
             started.child.wait().await?;
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::path::Path;
 use causeway_proto::key::MeshKey;
 
 use crate::base::failure::Failure;
+use crate::base::files::scratch_dir;
 use crate::install::config::Config;
 use crate::install::daemon::{self, Rejected};
 use crate::install::host::programs::causewayd;
@@ -34,7 +35,7 @@ pub(super) fn apply_overrides(config: &mut Config, fields: &[String]) -> Result<
 
 /// Checks a configuration whose mesh key does not exist yet.
 pub(super) fn check(config: &str, has_left: bool) -> Result<(), Failure> {
-    let dir = tempfile::tempdir().map_err(|error| Failure::Usage(error.to_string()))?;
+    let dir = tempfile::tempdir_in(scratch_dir()).map_err(|error| Failure::Usage(error.to_string()))?;
     let file = dir.path().join("causewayd.toml");
     let key_file = dir.path().join("mesh.key");
     let mut plan = Plan::default();

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use causeway_proto::network::DEFAULT_NETWORK;
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
@@ -12,9 +14,10 @@ use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
 use super::snapshot::Snapshot;
-use super::verify::{Relay, Run, await_fleet, verify};
+use super::verify::{RETRY_PAUSE, Relay, Run, await_fleet, verify};
 use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
+use crate::base::output::News;
 use crate::client::api::Operator;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
@@ -30,6 +33,8 @@ pub(crate) struct Request {
     pub(crate) admission: Admission,
     /// Time for the relay to pass its checks.
     pub(crate) wait: Duration,
+    /// It starts together with Headscale, and its output goes to a log.
+    pub(crate) is_in_container: bool,
 }
 
 /// Whom the first policy admits.
@@ -44,7 +49,7 @@ pub(crate) enum Admission {
 pub(crate) struct Started {
     #[serde(flatten)]
     pub(crate) relay: Relay,
-    /// Absent if an earlier run has created them.
+    /// Absent if an earlier run has created them, and in a container.
     pub(crate) link_token: Option<String>,
     pub(crate) join_token: Option<String>,
 }
@@ -78,11 +83,17 @@ impl Request {
         installation: &mut Installation,
         stop: &CancellationToken,
     ) -> Result<Started, Failure> {
-        let plan = installation.plan_new_member(config, &[MeshKey::generate().expose_hex()]);
-        let snapshot = Snapshot::take(installation).await?;
+        let is_adopted = installation.adopted_key.is_some();
+        let mesh_key = installation.adopted_key.take().unwrap_or_else(MeshKey::generate);
+        let plan = installation.plan_new_member(config, &[mesh_key.expose_hex()]);
+        // A member of a fleet must not forget its votes or its log.
+        let snapshot = if is_adopted { None } else { Some(Snapshot::take(installation).await?) };
         let install = async { self.complete(&mut installation.install(&plan).await?).await };
         let started = stop.run_until_cancelled(install).await;
-        snapshot.settle(installation, started).await
+        match snapshot {
+            Some(snapshot) => snapshot.settle(installation, started).await,
+            None => started.context("interrupted")?,
+        }
     }
 
     /// Does whatever an earlier run has left undone.
@@ -96,15 +107,28 @@ impl Request {
             let relay = verify(operator, Run::Unchanged, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
-        if let Err(failure) = apply_first(operator, self.admission.policy()?).await {
-            return Err(self.admission.explain(failure).await);
-        }
+        self.apply_policy(operator).await?;
         let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
         let relay = verify(operator, run, self.wait).await?;
+        if self.is_in_container {
+            return Ok(Started { relay, link_token: None, join_token: None });
+        }
         let link = tokens::create_link(operator, DEFAULT_NETWORK).await?;
         let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
         let join = tokens::create_join(operator, ttl, JOIN_USES).await?;
         Ok(Started { relay, link_token: Some(link.token), join_token: Some(join.token) })
+    }
+
+    async fn apply_policy(&self, operator: &mut Operator) -> Result<(), Failure> {
+        let (started, mut news) = (Instant::now(), News::default());
+        while let Err(failure) = apply_first(operator, self.admission.policy()?).await {
+            if !self.is_in_container || matches!(failure, Failure::Usage(_)) || started.elapsed() >= self.wait {
+                return Err(self.admission.explain(failure).await);
+            }
+            news.tell(format!("waiting: {failure}"));
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use causeway_proto::key::MeshKey;
 use rustix::process::geteuid;
 use tokio_util::sync::CancellationToken;
 
@@ -17,17 +18,30 @@ use crate::base::{quote, text};
 use crate::client::api::Operator;
 use crate::client::connection::DEFAULT_SOCKET;
 use crate::install::config::{Config, key};
+use crate::install::container::create_in_volume;
 use crate::install::host::foreground::{self, Foreground};
 use crate::install::host::service::{Service, succeed};
 use crate::install::host::{self, Host, Runner, StartError, eviction};
 use crate::install::paths::{CONFIG, DATA, PROGRAM};
 use crate::install::plan::Plan;
 
+const FILE_NAME: &str = "causewayd.toml";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Starts the line that records which command wrote a configuration.
 const ORIGIN: &str = "# Written by: ";
 const HINT: &str = "# Every key is explained in /usr/share/doc/causeway/examples/causewayd.toml.\n\n";
+
+/// In a container's volume: the configuration and the mesh key.
+pub(super) const VOLUME_DIR: &str = "setup";
+
+#[derive(Clone, Copy)]
+pub(crate) enum Location<'a> {
+    System,
+    Dir(&'a Path),
+    /// A container's volume. It is the data directory, so the operator socket has its usual path.
+    Volume(&'a Path),
+}
 
 pub(crate) struct Installation {
     pub(crate) file: PathBuf,
@@ -39,28 +53,49 @@ pub(crate) struct Installation {
     pub(super) has_own_key: bool,
     /// The fleet has evicted the node, which has not learned of that yet.
     pub(super) is_evicted: bool,
+    pub(super) is_in_volume: bool,
+    /// The mesh key of a node that is in the data directory already, and that gets its first configuration file.
+    pub(super) adopted_key: Option<MeshKey>,
     /// Keeps out a second command.
     lock: Option<File>,
 }
 
 impl Installation {
-    /// The installation in `dir`, or else the system's. A dry run creates nothing.
-    pub(crate) fn open(dir: Option<&Path>, is_dry_run: bool) -> Result<Self, Failure> {
-        let (file, data_dir) = match dir.map(std::path::absolute).transpose().context("--dir")? {
-            Some(dir) => (dir.join("causewayd.toml"), dir.join("data")),
-            None if geteuid().is_root() || is_dry_run => (CONFIG.into(), DATA.into()),
-            None => {
+    /// A dry run creates nothing.
+    pub(crate) fn open(location: Location<'_>, is_dry_run: bool) -> Result<Self, Failure> {
+        let (file, data_dir) = match location {
+            Location::Dir(dir) => {
+                let dir = std::path::absolute(dir).context("--dir")?;
+                (dir.join(FILE_NAME), dir.join("data"))
+            }
+            Location::Volume(volume) => {
+                if !is_dry_run {
+                    create_in_volume(&volume.join(VOLUME_DIR))?;
+                }
+                (volume.join(VOLUME_DIR).join(FILE_NAME), volume.to_owned())
+            }
+            Location::System if !Path::new(CONFIG).exists() && Path::new(DATA).join(VOLUME_DIR).join(FILE_NAME).exists() => {
+                return Err(Failure::Usage(
+                    "this node follows its container's command: edit that, and recreate the container".to_owned(),
+                ));
+            }
+            Location::System if geteuid().is_root() || is_dry_run => (CONFIG.into(), DATA.into()),
+            Location::System => {
                 return Err(Failure::Usage("installing the service needs root: use sudo, or try it out with --dir".to_owned()));
             }
         };
-        let has_systemd = dir.is_none() && Service::here() == Service::Systemd;
+        let is_in_volume = matches!(location, Location::Volume(_));
+        let has_systemd = matches!(location, Location::System) && Service::here() == Service::Systemd;
         if has_systemd && !Path::new(PROGRAM).exists() {
             return Err(Failure::Usage(format!("the service needs {PROGRAM}: install the package, or try it out with --dir")));
         }
         let lock = if is_dry_run { None } else { Some(lock(&file.with_file_name(""))?) };
         let existing = read_config(&file).with_context(|| file.display().to_string())?;
-        let runner =
-            if has_systemd { Runner::System(Service::Systemd) } else { Runner::Foreground(Foreground::new(file.clone())) };
+        let runner = if has_systemd {
+            Runner::System(Service::Systemd)
+        } else {
+            Runner::Foreground(Foreground::new(file.clone(), !is_in_volume))
+        };
         let mut this = Self {
             file,
             data_dir,
@@ -68,6 +103,8 @@ impl Installation {
             host: Host { runner, socket: PathBuf::new() },
             has_own_key: false,
             is_evicted: false,
+            is_in_volume,
+            adopted_key: None,
             lock,
         };
         this.locate(&this.existing.clone().unwrap_or_default());
@@ -115,7 +152,7 @@ impl Installation {
         let other_key = (!self.has_own_key).then_some(key_file);
         let remains =
             other_key.into_iter().chain([self.data_dir.join("identity")]).find(|path| self.existing.is_none() && path.exists());
-        if let Some(path) = remains {
+        if let Some(path) = remains.filter(|_| self.adopted_key.is_none()) {
             return Err(anyhow!(
                 "{} belongs to an earlier node: restore {}, or {}",
                 path.display(),
@@ -134,6 +171,9 @@ impl Installation {
 
     /// Advice on how to start over.
     pub(crate) fn removal(&self) -> String {
+        if self.is_in_volume {
+            return "give the container a new volume, and keep the old one: it may have the only copy of a fleet's mesh key and state".to_owned();
+        }
         let [key_file, _] = self.key_files();
         let stop = if self.has_systemd() { "run `systemctl stop causeway`" } else { "stop the node" };
         format!(
@@ -221,7 +261,7 @@ impl Installation {
         bail!("the node does not start")
     }
 
-    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         self.host.stop().await?;
         ensure!(self.host.operator().await.is_none(), "the node runs outside systemd: stop it first");
         Ok(())
@@ -243,10 +283,11 @@ impl Installation {
     }
 
     /// Reports a failure of a node that stays installed. In the foreground it is a warning, because exiting would stop the node.
+    /// A container handles it itself.
     pub(crate) fn tolerate<T>(&self, result: Option<Result<T, Failure>>) -> Result<Option<T>, Failure> {
         let runs_here = matches!(&self.host.runner, Runner::Foreground(node) if node.runs());
         match result.unwrap_or_else(|| Err(anyhow!("interrupted").into())) {
-            Err(failure) if runs_here => {
+            Err(failure) if runs_here && !self.is_in_volume => {
                 note(&format!("warning: {failure}"));
                 Ok(None)
             }

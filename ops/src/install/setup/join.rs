@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::change::listener;
 use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
@@ -20,6 +21,7 @@ use super::verify::{self, Relay, Run, await_fleet};
 use super::{addresses, hairpin, own_port, regions, replace};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
+use crate::base::values::OwnPort;
 use crate::client::token::TokenClient;
 use crate::install::config::{Config, key};
 
@@ -199,10 +201,13 @@ async fn is_member(request: &Request, installation: &mut Installation, config: &
 }
 
 fn check_options(node: &Options, installation: &Installation, config: &Config) -> Result<(), Failure> {
-    let sets_listener = node.port.is_some() || node.own_port.is_some() || node.certificate != Certificate::Automatic;
+    let changes_listener = node.port.is_some_and(|port| port != PublicPorts::of(config).derp)
+        || node.own_port.is_some_and(|port| port != own_port::of(config).map_or(OwnPort::None, OwnPort::At))
+        || ![Certificate::Automatic, listener::source(config)].contains(&node.certificate);
+    let changes_dns = node.has_dynamic_dns && config.get(key::PROBER_CHECK_ADDRESSES) != Some(false);
     let changes_host = !node.host.is_empty() && config.get(key::ADVERTISE_HOST_NAME).as_ref() != Some(&node.host);
     let changes_name = node.name.is_some() && config.get(key::NAME) != node.name;
-    if sets_listener || node.has_dynamic_dns || changes_host || changes_name {
+    if changes_listener || changes_dns || changes_host || changes_name {
         return Err(Failure::Usage(format!(
             "the installed node keeps its name, address and certificate, so pass only --region, --region-id or --set. To start over, {}",
             installation.removal()

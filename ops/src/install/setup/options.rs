@@ -22,6 +22,8 @@ const MESH_PORT: u16 = 7443;
 const PLAIN_PORT: u16 = 3340;
 /// Headscale and Prometheus have the node's default, 9090, and may be installed later.
 const METRICS_PORT: u16 = 19090;
+/// A container's network can get another subnet whenever it is created.
+const CONTAINER_NETWORKS: [&str; 5] = ["127.0.0.1/32", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 pub(super) const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 pub(super) const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -43,6 +45,8 @@ pub(crate) struct Options {
     pub(crate) set: Vec<String>,
     /// An existing node may be changed or replaced without a question.
     pub(crate) is_confirmed: bool,
+    /// It runs in a container with a network of its own, whose loopback a proxy cannot reach.
+    pub(crate) is_bridged: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -133,8 +137,9 @@ impl Options {
         }
         config.explain(key::ADVERTISE_DERP_PORT, self.port.unwrap_or(DERP_PORT_DEFAULT), "the proxy's port");
         config.explain(key::DERP_LISTEN, (LOOPBACK, 0), "unused");
-        config.explain(key::DERP_PLAIN_HTTP_LISTEN, (LOOPBACK, ports.claim_from(Tcp, PLAIN_PORT)?), "for the proxy");
-        config.set(key::HTTP_TRUSTED_PROXIES, ["127.0.0.1/32".to_owned()]);
+        let (address, proxies) = if self.is_bridged { (ANY, &CONTAINER_NETWORKS[..]) } else { (LOOPBACK, &["127.0.0.1/32"][..]) };
+        config.explain(key::DERP_PLAIN_HTTP_LISTEN, (address, ports.claim_from(Tcp, PLAIN_PORT)?), "for the proxy");
+        config.set(key::HTTP_TRUSTED_PROXIES, proxies.iter().map(|network| (*network).to_owned()).collect::<Vec<_>>());
         Ok(())
     }
 

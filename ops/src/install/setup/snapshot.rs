@@ -1,17 +1,16 @@
 //! Puts an installation back as it was, when `init` or `join` fails.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context, anyhow, ensure};
 use rustix::process::geteuid;
 
 use super::advice;
-use super::installation::Installation;
+use super::installation::{Installation, VOLUME_DIR};
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file};
-use crate::install::host::service::succeed;
 use crate::install::plan::Plan;
 
 /// The copy of the data directory, inside it.
@@ -27,7 +26,28 @@ pub(crate) struct Snapshot {
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| !path.ends_with(COPY) && !path.ends_with(ACME)).collect()
+    paths.filter(|path| ![COPY, ACME, VOLUME_DIR, "lost+found"].iter().any(|name| path.ends_with(name))).collect()
+}
+
+/// As `cp -a`, which a container lacks. It follows no link, and leaves out sockets.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = from.symlink_metadata()?;
+    if metadata.is_dir() {
+        fs::create_dir(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
+        fs::set_permissions(to, metadata.permissions())?;
+    } else if metadata.is_file() {
+        fs::copy(from, to)?;
+        fs::File::open(to)?.set_modified(metadata.modified()?)?;
+    } else if metadata.is_symlink() {
+        symlink(from.read_link()?, to)?;
+    } else {
+        return Ok(());
+    }
+    if geteuid().is_root() { lchown(to, Some(metadata.uid()), Some(metadata.gid())) } else { Ok(()) }
 }
 
 /// The node owns its data directory, and with a link there could make root move or create files anywhere. It must be stopped.
@@ -47,7 +67,7 @@ impl Snapshot {
         installation.stop().await?;
         let files = installation.key_files().into_iter().chain([installation.file.clone()]);
         let this = Self { files: Plan::restoring(files), copy: installation.data_dir.join(COPY) };
-        if let Err(error) = this.copy_from(&installation.data_dir).await {
+        if let Err(error) = this.copy_from(&installation.data_dir) {
             this.discard()?;
             resume(installation).await?;
             return Err(error);
@@ -55,13 +75,14 @@ impl Snapshot {
         Ok(this)
     }
 
-    async fn copy_from(&self, data_dir: &Path) -> anyhow::Result<()> {
+    fn copy_from(&self, data_dir: &Path) -> anyhow::Result<()> {
         // A node that rejoins gets a file there.
         check_no_foreign_link(&data_dir.join("identity"))?;
         remove_dir(&self.copy)?;
         for entry in entries(data_dir) {
             make_private_dir(&self.copy)?;
-            succeed("cp", &["-a", "--", &entry.to_string_lossy(), &self.copy.to_string_lossy()]).await?;
+            let copied = copy_tree(&entry, &self.copy.join(entry.strip_prefix(data_dir)?));
+            copied.with_context(|| format!("failed to copy {}", entry.display()))?;
         }
         Ok(())
     }

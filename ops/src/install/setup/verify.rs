@@ -19,7 +19,7 @@ use crate::observe::doctor::{self, Doctor, Target, explain, is_unreachable};
 
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The findings of a start clear within this time, so they are not worth a line.
 const QUIET_TIME: Duration = Duration::from_secs(4);
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use age::secrecy::{ExposeSecret, SecretString};
 use anyhow::{Context, bail};
+use causeway_secret_file::input;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use zeroize::Zeroizing;
@@ -52,7 +53,7 @@ pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
 /// The first line, and whether any other has text.
 fn read_file(file: &Path) -> Result<(SecretString, bool), Failure> {
     let wrong = |why: &str| Failure::Usage(format!("--passphrase-file {}: {why}", file.display()));
-    let text = Zeroizing::new(text::read(file).map_err(|error| wrong(&error.to_string()))?);
+    let text = Zeroizing::new(text::read_file_or_stdin(file, input::SMALL).map_err(|error| wrong(&error.to_string()))?);
     let mut lines = text.lines();
     match lines.next() {
         None | Some("") => Err(wrong("expected the passphrase on the first line")),

@@ -246,7 +246,7 @@ impl Tour<'_, '_> {
     async fn serve_console(&mut self) -> Result<(), Failure> {
         let target = Target::Socket(self.ready.operator_socket.clone());
         let traffic = Traffic::connect(self.ready, &open(&target, DEFAULT_TIMEOUT).await?).await?;
-        let console = Console::bind(FleetClient::connect_to(target, DEFAULT_TIMEOUT).await?, 0).await?;
+        let console = Console::bind(FleetClient::connect_to(target, DEFAULT_TIMEOUT).await?, ([127, 0, 0, 1], 0).into()).await?;
         self.say(&format!("\nConsole   {}\n\nPress Ctrl-C to stop the demo and remove the fleet.", console.url()))?;
         tokio::select! {
             served = console.serve() => served,

@@ -4,6 +4,13 @@
 # Any login shell must accept this as an argument, so it is sent as one line: end each command with a semicolon, keep comments on
 # lines of their own, and use no exclamation mark.
 PATH=$PATH:/usr/bin;
+# Without a node of its own, the server may have a single one in a container. Its socket is then below that process's root.
+if [ -z "$3$CAUSEWAY_SOCKET" ]; then
+    [ -e /etc/causeway/causewayd.toml ] || [ -e "$2" ] || {
+        set -- "$1" "$2" $(grep -lsx causewayd /proc/[0-9]*/comm);
+        if [ $# = 3 ] && grep -qs " ${2%/*} " "${3%comm}mountinfo"; then set -- "$1" "$2" "${3%comm}root$2"; else set -- "$1" "$2"; fi;
+    };
+fi;
 if causeway machine here connect --help </dev/null >/dev/null 2>&1; then
     set -- "$(command -v causeway)" machine here connect ${3:+"--socket=$3"};
 # Release 0.3.0 lacks that command, and so does the host of a container. Every Debian and Ubuntu has Perl.

@@ -23,7 +23,7 @@ use crate::install::setup::proxy::is_proxied;
 /// The unit hides these directories from the service.
 const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-fn source(config: &Config) -> Certificate {
+pub(crate) fn source(config: &Config) -> Certificate {
     match (config.get(key::TLS_CERT_FILE), config.get(key::TLS_KEY_FILE)) {
         _ if is_proxied(config) => Certificate::Proxy,
         (Some(cert_file), Some(key_file)) => Certificate::Files { cert_file, key_file },

@@ -1,0 +1,187 @@
+//! `init` and `join` as the command of a container, which runs at each start.
+//!
+//! A command is applied once. After that it only starts the node, which therefore needs no token, DNS, fleet or Headscale.
+
+use std::future::pending;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use causeway_proto::tunnel::ticket::{Kind, secret_hash, token_id};
+use causeway_secret_file::input;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use rustix::process::{Signal, geteuid};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio_util::sync::CancellationToken;
+
+use super::installation::{Installation, Location, VOLUME_DIR};
+use super::link_token;
+use crate::base::failure::Failure;
+use crate::base::files::write_atomically;
+use crate::base::output::note;
+use crate::base::signals;
+use crate::client::token::TokenClient;
+use crate::install::host::{Runner, eviction};
+use crate::install::paths::{CONFIG, DATA};
+
+const RECORD_FILE: &str = "command.json";
+const RECORD_VERSION: u32 = 1;
+
+#[derive(Debug)]
+pub(crate) struct Container {
+    pub(crate) volume: PathBuf,
+    /// The digest of its command, which may contain secrets.
+    command: String,
+}
+
+pub(crate) enum Role<'a> {
+    Init {
+        link_token_file: Option<&'a Path>,
+    },
+    /// The token is as typed.
+    Join {
+        token: &'a str,
+    },
+}
+
+impl Role<'_> {
+    /// `None` for a token that cannot be read, which a member does not need.
+    fn token_id(&self) -> Option<String> {
+        match self {
+            // Standard input can be read only once.
+            Self::Init { .. } | Self::Join { token: "-" } => None,
+            Self::Join { token } => Some(token_id(&secret_hash(TokenClient::new(Kind::Join, token).ok()?.ticket.secret()))),
+        }
+    }
+}
+
+/// What was applied last.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    command: String,
+    token_id: Option<String>,
+}
+
+impl Container {
+    /// `None` if root has mounted the configuration's usual directory. The commands then act as on a server.
+    pub(crate) fn with_command(words: &[String]) -> Option<Self> {
+        if geteuid().is_root() && Path::new(CONFIG).with_file_name("").exists() {
+            return None;
+        }
+        let volume = std::env::var_os("CAUSEWAYD_DATA_DIR").map_or_else(|| DATA.into(), PathBuf::from);
+        Some(Self { volume, command: data_encoding::HEXLOWER.encode(&Sha256::digest(words.join("\0"))) })
+    }
+
+    /// Calls `set_up` if the command is new, and runs the node until the container is stopped.
+    pub(crate) async fn run(
+        &self,
+        role: Role<'_>,
+        set_up: impl AsyncFnOnce(&mut Installation, &CancellationToken) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let stop = signals::terminated()?;
+        let hangups = signals::receive(&[Signal::HUP])?;
+        let mut installation = Installation::open(Location::Volume(&self.volume), false)?;
+        // Kubernetes adds group access to the files of a volume.
+        installation.key_files().iter().for_each(|file| causeway_secret_file::restrict(file));
+        let mut outcome = self.apply(&role, &mut installation, async |installation| set_up(installation, &stop).await).await;
+        if outcome.is_ok() {
+            outcome = stop.run_until_cancelled(self.serve(&role, &mut installation, hangups)).await.unwrap_or(Ok(()));
+        }
+        installation.stop().await?;
+        outcome
+    }
+
+    /// Fails unless there is a node to run.
+    async fn apply(
+        &self,
+        role: &Role<'_>,
+        installation: &mut Installation,
+        set_up: impl AsyncFnOnce(&mut Installation) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let last = self.last().filter(|_| installation.existing.is_some());
+        let token_id = role.token_id();
+        if let Some(last) = &last {
+            let has_new_token = token_id.is_some() && token_id != last.token_id;
+            // With its old token, a restart would undo `causeway node leave`.
+            if !has_new_token && (last.command == self.command || self.has_left()) {
+                return Ok(());
+            }
+            // A change can fail halfway, and the previous command must then be applied again too.
+            drop(self.write(String::new(), last.token_id.clone()));
+        }
+        let Err(failure) = set_up(installation).await else { return Ok(self.record(token_id)?) };
+        // An unfinished `init` may have left a node that admits nobody.
+        let is_complete = last.is_some() || matches!(role, Role::Join { .. });
+        if !is_complete || !installation.file.exists() || self.has_left() {
+            return Err(failure);
+        }
+        note(&format!(
+            "warning: {failure}\nThe node runs with the settings that it has, and the next start tries this command again."
+        ));
+        Ok(())
+    }
+
+    async fn serve(
+        &self,
+        role: &Role<'_>,
+        installation: &mut Installation,
+        hangups: BoxStream<'_, Signal>,
+    ) -> Result<(), Failure> {
+        let socket = installation.host.socket.clone();
+        let share_token = async {
+            if let Role::Init { link_token_file: Some(file) } = role {
+                link_token::share(file, &socket).await;
+            }
+            pending().await
+        };
+        let ended = match installation.start().await.map(drop) {
+            Ok(()) => tokio::select! { ended = await_exit(installation, hangups) => ended, never = share_token => never },
+            failed => failed,
+        };
+        if !self.has_left() {
+            return Ok(ended?);
+        }
+        self.record(role.token_id().or_else(|| self.last()?.token_id))?;
+        // After an exit, the engine would restart the container again and again.
+        note("this node has left its fleet, and stays stopped: remove the container, or give it `join` with a new token");
+        pending().await
+    }
+
+    fn has_left(&self) -> bool {
+        eviction::check_may_start(&self.volume).is_err()
+    }
+
+    fn record_file(&self) -> PathBuf {
+        self.volume.join(VOLUME_DIR).join(RECORD_FILE)
+    }
+
+    fn last(&self) -> Option<Record> {
+        let record: Record = serde_json::from_slice(&input::read(self.record_file(), input::SMALL).ok()?).ok()?;
+        (record.version == RECORD_VERSION).then_some(record)
+    }
+
+    /// Notes that the command has been applied.
+    pub(crate) fn record(&self, token_id: Option<String>) -> anyhow::Result<()> {
+        self.write(self.command.clone(), token_id)
+    }
+
+    fn write(&self, command: String, token_id: Option<String>) -> anyhow::Result<()> {
+        let record = Record { version: RECORD_VERSION, command, token_id };
+        write_atomically(&self.record_file(), &serde_json::to_string(&record)?, 0o600)
+    }
+}
+
+/// Passes on `signals` meanwhile. Any exit is an error, because nobody has asked for it.
+async fn await_exit(installation: &mut Installation, mut signals: BoxStream<'_, Signal>) -> anyhow::Result<()> {
+    while let Runner::Foreground(node) = &mut installation.host.runner
+        && let Some(child) = node.child()
+    {
+        tokio::select! {
+            ended = child.wait() => return Err(anyhow!("the node has exited ({})", ended.context("causewayd")?)),
+            Some(signal) = signals.next() => node.signal(signal),
+        }
+    }
+    Err(anyhow!("another container runs the node of this volume"))
+}
