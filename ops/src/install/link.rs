@@ -5,6 +5,8 @@ mod account;
 #[cfg(target_os = "linux")]
 mod choices;
 #[cfg(target_os = "linux")]
+mod confinement;
+#[cfg(target_os = "linux")]
 pub(crate) mod files;
 #[cfg(target_os = "linux")]
 mod managed;
@@ -19,8 +21,11 @@ pub(crate) mod service;
 #[cfg(target_os = "linux")]
 mod summary;
 #[cfg(target_os = "linux")]
+mod supervisor;
+#[cfg(target_os = "linux")]
 mod units;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, ValueEnum};
@@ -33,24 +38,26 @@ use clap::{ArgGroup, Args, ValueEnum};
 /// With --manage, it also edits the `derp` settings of Headscale, restarts it whenever the map changes, and verifies what it
 /// serves. Failover between regions needs that.
 ///
+/// In Headscale's container, put its command after `--`. The link then runs and manages Headscale itself, and edits no file.
+///
 /// The service also pushes the names of Headscale's machines to the fleet, with the key in HEADSCALE_API_KEY or a new one from
 /// `headscale apikeys create`. That key stays on this machine.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("management").conflicts_with("tailscale"))]
+#[command(group = ArgGroup::new("management").multiple(true).conflicts_with("tailscale"))]
 pub(crate) struct LinkArgs {
-    /// A token from `causeway token link`, or `-` to read it from standard input [default: that of this machine's link].
+    /// A token from `causeway token link`; @FILE reads it from a file, and `-` from standard input [default: that of this machine's link].
     pub(crate) token: Option<String>,
     /// Edit Headscale's `derp` settings, and restart it whenever the map changes.
     #[arg(long, group = "management")]
     pub(crate) manage: bool,
     /// Undo --manage; later edits to Headscale's configuration stay.
-    #[arg(long, group = "management", conflicts_with_all = ["names", "replace", "restart_command", "check_command", "headscale_config"])]
+    #[arg(long, group = "management", conflicts_with_all = ["manage", "names", "replace", "restart_command", "check_command", "headscale_config"])]
     pub(crate) unmanage: bool,
     /// What happens to Tailscale's public relays; failover needs `fallback` or `drop` [default: ask on a terminal, or else keep].
     #[arg(long, value_name = "CHOICE", requires = "management")]
     pub(crate) public_relays: Option<PublicRelays>,
     /// Whether Headscale is restarted for a relay that goes silent or fails [default: allow].
-    #[arg(long, value_name = "CHOICE", requires = "manage", conflicts_with = "unmanage")]
+    #[arg(long, value_name = "CHOICE", requires = "management", conflicts_with = "unmanage")]
     pub(crate) fault_restarts: Option<FaultRestarts>,
     /// A shell command that restarts Headscale and returns [default, or if empty: systemctl restart headscale].
     #[arg(long, value_name = "CMD", requires = "management")]
@@ -91,6 +98,10 @@ pub(crate) struct LinkArgs {
     /// Run Headscale's manager with these settings, as its service does.
     #[arg(long, value_name = "FILE", hide = true, conflicts_with_all = ["token", "management", "dry_run"])]
     pub(crate) run_manager: Option<PathBuf>,
+    /// Headscale's command, such as `headscale serve`. It gets this command's signals, and decides its exit code.
+    #[arg(last = true, value_name = "COMMAND", group = "management", requires = "token")]
+    #[arg(conflicts_with_all = ["unmanage", "restart_command", "check_command", "replace", "dry_run"])]
+    pub(crate) command: Vec<OsString>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -31,7 +31,14 @@ causeway join $TOKEN --region nyc
 # With a DNS name, behind a reverse proxy
 causeway join $TOKEN sin.example.com --proxy caddy --own-port 8443"
         }
-        "link" => "causeway link $TOKEN --manage --public-relays drop",
+        "link" => {
+            r"
+# On Headscale's server
+causeway link $TOKEN --manage --public-relays drop
+
+# As the entry point of Headscale's container
+causeway link @/run/secrets/token --public-relays drop -- headscale serve"
+        }
         "token join" => "causeway token join --uses 1 --ttl 10m",
         "upgrade" => "causeway upgrade --ssh root@fra causeway_amd64.deb causeway_arm64.deb",
         "cluster init" => {

@@ -7,10 +7,10 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::Answer;
 
-use super::LinkArgs;
 use super::files::{Dirs, Files};
 use super::publisher::Publisher;
 use super::units::Units;
+use super::{FaultRestarts, LinkArgs};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::connection::DEFAULT_TIMEOUT;
@@ -19,7 +19,7 @@ use crate::publish::headscale::api::{Api, KEY_VARIABLE};
 use crate::publish::headscale::local::{Config, create_api_key};
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager::settings::Settings;
-use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE};
+use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE};
 
 /// Only `link` reads it.
 const NO_NAMES_VARIABLE: &str = "CAUSEWAY_LINK_NO_NAMES";
@@ -117,11 +117,23 @@ impl Link {
             return Ok(());
         }
         let mut failure = anyhow!("Headscale's configuration is not on this machine").into();
+        let mut unanswered = None;
         for url in [self.publisher.names.clone(), self.running_headscale().await.url()].into_iter().flatten() {
             match self.use_names(&url).await {
                 Ok(()) => return Ok(()),
-                Err(why) => failure = why,
+                Err(why @ Failure::Usage(_)) => failure = why,
+                Err(why) => {
+                    failure = why;
+                    unanswered = Some(url);
+                }
             }
+        }
+        if unanswered.is_some() && self.publisher.get(KEY_VARIABLE).is_some() {
+            note(&format!(
+                "warning: clients have no names yet: {failure}. The link keeps trying; --names URL sets another address"
+            ));
+            self.publisher.names = self.publisher.names.take().or(unanswered);
+            return Ok(());
         }
         note(&format!("warning: clients will have no names: {failure}. Rerun with --names URL and {KEY_VARIABLE}"));
         Ok(())
@@ -130,7 +142,7 @@ impl Link {
     /// Stores the URL once Headscale has accepted the key.
     async fn use_names(&mut self, url: &str) -> Result<(), Failure> {
         if self.publisher.get(KEY_VARIABLE).is_none() {
-            let key = create_api_key(self.publisher.get(CONFIG_VARIABLE)).await?;
+            let key = create_api_key("headscale".as_ref(), self.publisher.get(CONFIG_VARIABLE)).await?;
             self.publisher.set(KEY_VARIABLE, key);
             note("created a Headscale API key for reading the machines' names; it stays on this machine");
         }
@@ -141,7 +153,7 @@ impl Link {
     }
 }
 
-fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<()> {
+pub(super) fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<()> {
     let credentials = if publisher.is_tailscale { "TAILSCALE_" } else { KEY_VARIABLE };
     let is_passed_on = |name: &str| name.starts_with(credentials) || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE"].contains(&name);
     let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -153,6 +165,11 @@ fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<(
     }
     if let Some(url) = &args.headscale_metrics {
         publisher.set(METRICS_VARIABLE, url);
+    }
+    match args.fault_restarts {
+        Some(FaultRestarts::Allow) => publisher.unset(NO_FAULT_RESTARTS_VARIABLE),
+        Some(FaultRestarts::Forbid) => publisher.set(NO_FAULT_RESTARTS_VARIABLE, true),
+        None => {}
     }
     if args.no_names {
         publisher.names = None;
@@ -168,7 +185,9 @@ fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
     let problem = match &links[..] {
         [only] => return TokenClient::new(Kind::Link, Publisher::read(only).get(LINK_TOKEN_VARIABLE).unwrap_or_default()),
         [] if args.unmanage => "no link on this machine manages Headscale".to_owned(),
-        [] => "this machine has no link yet: pass a TOKEN from `causeway token link`".to_owned(),
+        [] => "this machine has no link yet: pass a TOKEN from `causeway token link`. In Headscale's container, edit the \
+               container's command instead"
+            .to_owned(),
         [one, ..] => {
             format!("this machine has several links: pass the TOKEN of one, such as that in {}", one.variables.display())
         }

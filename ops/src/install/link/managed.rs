@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::account::Account;
 use super::choices::Link;
 use super::publisher::{exec, outcome};
-use super::{FaultRestarts, LinkArgs, PublicRelays, public_relays, summary, units};
+use super::{LinkArgs, PublicRelays, public_relays, summary, units};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
@@ -21,8 +21,7 @@ use crate::publish::headscale::manager::switch::{Edit, remove_files};
 use crate::publish::headscale::manager::{Manager, link_file};
 use crate::publish::public_regions::fleet_part;
 use crate::publish::sync::{
-    CONFIG_VARIABLE, DROPPED_REGIONS_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE,
-    PUBLIC_MAP_VARIABLE,
+    CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE,
 };
 
 const UNMANAGE_PAUSE: &str = "warning: a client whose home region leaves the map has no relayed traffic until it has chosen \
@@ -42,7 +41,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let mut settings = choose_settings(&link, args, &headscale)?;
     let choice = public_relays::choose(&link, args, &headscale).await?;
     settings.drops_public_relays = choice != PublicRelays::Keep;
-    if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && link.units.is_none()) {
+    if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && !token.starts_with('@') && link.units.is_none()) {
         return Err(exec(&mut without_token(token, args, choice)?));
     }
     let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
@@ -51,12 +50,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
         edit.show();
         edit.warn(&settings);
         dropped = edit.dropped_regions(&settings).await;
-        public_relays::store(choice, &settings, &mut link);
-    }
-    match args.fault_restarts {
-        Some(FaultRestarts::Allow) => link.publisher.unset(NO_FAULT_RESTARTS_VARIABLE),
-        Some(FaultRestarts::Forbid) => link.publisher.set(NO_FAULT_RESTARTS_VARIABLE, true),
-        None => {}
+        public_relays::store(choice, &settings, &mut link.publisher);
     }
     link.publisher.set(CONFIG_VARIABLE, settings.config.display());
     if args.dry_run {
@@ -116,7 +110,7 @@ async fn publish(link: &Link, dropped: &[RegionId]) -> Result<Option<Failure>, F
         return link.publish(&link.publisher).await;
     }
     let mut publisher = link.publisher.clone();
-    publisher.set(DROPPED_REGIONS_VARIABLE, dropped.iter().map(RegionId::to_string).collect::<Vec<_>>().join(","));
+    publisher.keep_regions(dropped);
     let Some(failure) = link.publish(&publisher).await? else { return Ok(None) };
     let is_written = link_file::read(&link.files.map).is_ok_and(|map| dropped.iter().any(|id| map.regions.contains_key(id)));
     if is_written { Ok(Some(failure)) } else { Err(failure) }

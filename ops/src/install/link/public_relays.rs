@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::choices::Link;
+use super::publisher::Publisher;
 use super::{LinkArgs, PublicRelays};
 use crate::base::prompt;
 use crate::publish::headscale::local::{Config, is_public_map};
@@ -46,11 +47,11 @@ pub(super) async fn choose(link: &Link, args: &LinkArgs, headscale: &Config) -> 
 }
 
 /// Call it once `settings` has the URLs that the edit removes.
-pub(super) fn store(choice: PublicRelays, settings: &Settings, link: &mut Link) {
+pub(super) fn store(choice: PublicRelays, settings: &Settings, publisher: &mut Publisher) {
     if choice == PublicRelays::Fallback {
-        link.publisher.set(PUBLIC_MAP_VARIABLE, settings.removed_public_map().unwrap_or(DEFAULT_PUBLIC_MAP));
+        publisher.set(PUBLIC_MAP_VARIABLE, settings.removed_public_map().unwrap_or(DEFAULT_PUBLIC_MAP));
     } else {
-        link.publisher.unset(PUBLIC_MAP_VARIABLE);
+        publisher.unset(PUBLIC_MAP_VARIABLE);
     }
 }
 

@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, anyhow};
+use causeway_proto::id::RegionId;
 use causeway_secret_file::input;
 
 use super::account::Account;
 use super::files::Files;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
+use crate::publish::sync::DROPPED_REGIONS_VARIABLE;
 
 const OPTIONS_VARIABLE: &str = "OPTIONS";
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Publisher {
     pub(super) is_tailscale: bool,
     /// Headscale's URL.
@@ -29,20 +31,17 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
+    pub(super) fn new(map_file: PathBuf) -> Self {
+        Self { map_file, ..Self::default() }
+    }
+
     /// Empty for a new link.
     pub(super) fn read(files: &Files) -> Self {
         let words = shlex::split(&input::read_string(&files.variables).unwrap_or_default()).unwrap_or_default();
         let pairs = words.iter().filter_map(|word| word.split_once('='));
         let mut variables: BTreeMap<_, _> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let options = variables.remove(OPTIONS_VARIABLE).unwrap_or_default();
-        let mut publisher = Self {
-            is_tailscale: options.starts_with("--tailscale"),
-            names: None,
-            account: None,
-            map_file: files.map.clone(),
-            other_options: Vec::new(),
-            variables,
-        };
+        let mut publisher = Self { is_tailscale: options.starts_with("--tailscale"), variables, ..Self::new(files.map.clone()) };
         for option in options.strip_prefix(&publisher.destination()).unwrap_or_default().split_whitespace() {
             match option.strip_prefix("--names=") {
                 Some(url) => publisher.names = Some(url.to_owned()),
@@ -73,6 +72,13 @@ impl Publisher {
 
     pub(super) fn unset(&mut self, name: &str) {
         self.variables.remove(name);
+    }
+
+    /// Keeps these IDs in the map, because Headscale loses their regions.
+    pub(super) fn keep_regions(&mut self, dropped: &[RegionId]) {
+        if !dropped.is_empty() {
+            self.set(DROPPED_REGIONS_VARIABLE, dropped.iter().map(RegionId::to_string).collect::<Vec<_>>().join(","));
+        }
     }
 
     /// Drops the options of the other kind of control server.

@@ -3,13 +3,16 @@
 use super::account::Account;
 use super::choices::Link;
 use super::publisher::exec;
-use super::{LinkArgs, managed, summary, units};
+use super::{LinkArgs, managed, summary, supervisor, units};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 
 pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(settings_file) = &args.run_manager {
         return managed::run_manager(settings_file).await;
+    }
+    if let Some((program, arguments)) = args.command.split_first() {
+        return Box::pin(supervisor::run(args, program, arguments)).await;
     }
     let mut link = Link::choose(args).await?;
     if args.unmanage {

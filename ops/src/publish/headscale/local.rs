@@ -1,5 +1,6 @@
 //! The Headscale server on this machine.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -59,6 +60,13 @@ impl Config {
         if let Some(Ok(page)) = url.as_ref().map(DebugPage::new) {
             self.running = page.settings().await;
         }
+        self
+    }
+
+    /// Adds the variables that a child of this process inherits.
+    pub(crate) fn with_own_variables(mut self) -> Self {
+        self.running.add_variables(|name| std::env::var(name).ok());
+        self.working_dir = std::env::current_dir().ok();
         self
     }
 
@@ -141,6 +149,11 @@ impl Config {
             return Some(url.to_owned());
         }
         Some(format!("http://{}", self.address()?))
+    }
+
+    /// Whether its main listener has TLS, and not only a proxy in front of it.
+    pub(crate) fn has_tls(&self) -> bool {
+        ["tls_cert_path", "tls_letsencrypt_hostname"].iter().any(|key| self.text(key).is_some())
     }
 
     /// Where this machine reaches its main listener.
@@ -264,8 +277,9 @@ pub(super) fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
 }
 
 /// Creates an API key with Headscale's own CLI.
-pub(crate) async fn create_api_key(config: Option<&str>) -> anyhow::Result<String> {
-    let mut command = tokio::process::Command::new("headscale");
+pub(crate) async fn create_api_key(program: &OsStr, config: Option<&str>) -> anyhow::Result<String> {
+    let mut command = tokio::process::Command::new(program);
+    command.env("HEADSCALE_DISABLE_CHECK_UPDATES", "true").kill_on_drop(true);
     if let Some(config) = config {
         command.env("HEADSCALE_CONFIG", config);
     }

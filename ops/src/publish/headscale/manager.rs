@@ -1,7 +1,8 @@
 //! Delivers the link's map to Headscale: copies it, restarts Headscale, and verifies what is served.
 //!
-//! The manager runs as root, and never talks to the fleet. Its only input from there is the link's file.
+//! The manager runs as root or as Headscale's parent, and never talks to the fleet. Its only input from there is the link's file.
 
+pub(crate) mod child;
 mod config_edit;
 mod configtest;
 mod edits;
@@ -18,6 +19,7 @@ mod server;
 pub(crate) mod settings;
 mod shuffle;
 mod snapshot;
+pub(crate) mod supervision;
 pub(crate) mod switch;
 
 use std::fs::File;
@@ -93,7 +95,7 @@ pub(crate) struct Manager {
 
 impl Manager {
     pub(crate) fn open(settings: Settings) -> anyhow::Result<Self> {
-        let lock = Lock::take(&settings.config)?;
+        let lock = Lock::take(&settings.copy())?;
         // A lost state costs two restarts.
         let stored = input::read(&settings.state_file, STATE_LEN_MAX).unwrap_or_default();
         let state = match serde_json::from_slice::<State>(&stored) {
@@ -121,7 +123,7 @@ impl Manager {
         })
     }
 
-    /// Runs until `stop`. A restart that has begun is completed first.
+    /// Runs until `stop`, or until a Headscale that is its child has exited. A restart that has begun is completed first.
     pub(crate) async fn run(mut self, stop: &CancellationToken) {
         let status_file = self.settings.status_file.clone();
         let heartbeat = async {
@@ -131,13 +133,17 @@ impl Manager {
             }
         };
         let work = async {
-            while !stop.is_cancelled() {
+            let is_over = |settings: &Settings| stop.is_cancelled() || settings.has_child_exited();
+            while !is_over(&self.settings) {
                 let version = link_file::version(&self.settings.link_file);
                 self.step().await;
                 let next = Instant::now() + OBSERVATION_INTERVAL;
                 loop {
                     sleep(FILE_INTERVAL).await;
-                    if stop.is_cancelled() || Instant::now() >= next || link_file::version(&self.settings.link_file) != version {
+                    if is_over(&self.settings)
+                        || Instant::now() >= next
+                        || link_file::version(&self.settings.link_file) != version
+                    {
                         break;
                     }
                 }
@@ -159,7 +165,7 @@ impl Manager {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         loop {
             self.write_copy(&self.state.copied)?;
-            let config = Config::load(&self.settings.config)?;
+            let config = self.settings.load_config()?;
             let Some(run) = self.server.run(&config).await else { return self.handle_absence(&config).await };
             let config = self.server.inspect(config, run).await;
             let Some(needs_correction) = self.observe(&config, run).await else { return Ok(()) };
@@ -171,6 +177,10 @@ impl Manager {
             self.assess(&config, run);
             checked?;
             config_edit::check_paths(&config, &self.settings)?;
+            if self.settings.child.is_some() && !self.settings.link_file.exists() {
+                // The fleet has not answered yet.
+                return Ok(());
+            }
 
             let (wanted, conflict) = self.wanted()?;
             let reason = if wanted != self.state.delivered || self.state.is_uncertain {

@@ -6,12 +6,13 @@ use reqwest::Url;
 use serde_json::Value;
 
 /// Each setting that Causeway depends on, and its place in `/debug/config`.
-const SETTINGS: [(&str, &str); 25] = [
+const SETTINGS: [(&str, &str); 26] = [
     ("server_url", "/ServerURL"),
     ("listen_addr", "/Addr"),
     ("metrics_listen_addr", "/MetricsAddr"),
     ("grpc_listen_addr", "/GRPCAddr"),
     ("grpc_allow_insecure", "/GRPCAllowInsecure"),
+    ("unix_socket", "/UnixSocket"),
     ("tls_cert_path", "/TLS/CertPath"),
     ("tls_key_path", "/TLS/KeyPath"),
     ("tls_letsencrypt_hostname", "/TLS/LetsEncrypt/Hostname"),
@@ -66,7 +67,7 @@ impl Running {
     }
 
     /// Adds the variables of Headscale's process. It ignores empty ones.
-    pub(crate) fn add_variables<'a>(&mut self, variable: impl Fn(&str) -> Option<&'a str>) {
+    pub(crate) fn add_variables(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for (key, _) in SETTINGS {
             let value = variable(&variable_name(key)).filter(|value| !value.is_empty());
             self.variables.extend(value.map(|value| (key, value.into())));

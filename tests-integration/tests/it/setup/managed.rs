@@ -3,6 +3,7 @@
 mod effective;
 mod public_relays;
 mod restarts;
+mod supervised;
 
 use axum::http::StatusCode;
 use causeway_test_support::fixture;

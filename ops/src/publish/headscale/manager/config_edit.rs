@@ -9,8 +9,8 @@ use crate::publish::headscale::config_text::with_setting;
 use crate::publish::headscale::local::{Config, is_public_map, is_same_file};
 use crate::publish::headscale::running::variable_name;
 
-const URLS: &str = "derp.urls";
-const PATHS: &str = "derp.paths";
+pub(super) const URLS: &str = "derp.urls";
+pub(super) const PATHS: &str = "derp.paths";
 pub(super) const AUTO_UPDATE: &str = "derp.auto_update_enabled";
 pub(super) const KEYS: [&str; 3] = [URLS, PATHS, AUTO_UPDATE];
 

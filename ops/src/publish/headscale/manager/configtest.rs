@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::log::tail;
 use super::process::Process;
+use crate::base::files::scratch_dir;
 use crate::publish::headscale::output::fatal_error;
 
 /// Headscale waits up to 30 s for its OIDC issuer.
@@ -47,7 +48,7 @@ async fn run_subcommand(process: &Process, subcommand: &str, arguments: Vec<OsSt
         return Err(Error::CannotRun(anyhow!("it was not started with `headscale serve`")));
     }
     let program = process.program().map_err(Error::CannotRun)?;
-    let output = tempfile::tempfile().map_err(|error| Error::CannotRun(error.into()))?;
+    let output = tempfile::tempfile_in(scratch_dir()).map_err(|error| Error::CannotRun(error.into()))?;
     let their_output = output.try_clone().map_err(|error| Error::CannotRun(error.into()))?;
     let start = move |process: &Process| {
         let path = program.path.display();

@@ -62,11 +62,10 @@ fn check_state(config: &Config, settings: &Settings) -> anyhow::Result<()> {
 
 /// A listener outlives its address, but cannot be opened again without it.
 fn check_addresses(config: &Config) -> anyhow::Result<()> {
-    let has_tls = ["tls_cert_path", "tls_letsencrypt_hostname"].iter().any(|key| config.text(key).is_some());
     let listeners = [
         ("listen_addr", true),
         ("metrics_listen_addr", true),
-        ("grpc_listen_addr", has_tls || config.flag("grpc_allow_insecure") == Some(true)),
+        ("grpc_listen_addr", config.has_tls() || config.flag("grpc_allow_insecure") == Some(true)),
         ("derp.server.stun_listen_addr", config.flag("derp.server.enabled") == Some(true)),
     ];
     for (key, _) in listeners.into_iter().filter(|(_, is_open)| *is_open) {

@@ -30,6 +30,8 @@ pub(super) struct Process {
     variables: Vec<(OsString, OsString)>,
     /// `None` in a container.
     account: Option<Account>,
+    /// It has inherited the user, mounts and privileges of this process.
+    is_like_this: bool,
 }
 
 #[derive(Clone)]
@@ -42,12 +44,13 @@ struct Account {
 
 impl Process {
     /// The process that listens on Headscale's socket.
-    pub(super) fn of_socket(peer: &UCred) -> anyhow::Result<Self> {
+    pub(super) fn of_socket(peer: &UCred, is_child: bool) -> anyhow::Result<Self> {
         let pid = peer.pid().filter(|pid| *pid > 0).context("its process is in another PID namespace")?;
         let mut process = Self::read(&Path::new("/proc").join(pid.to_string()))?;
         if process.shares_namespace("pid") {
             process.account = Some(process.read_account(peer)?);
         }
+        process.is_like_this = is_child && peer.uid() == geteuid().as_raw();
         Ok(process)
     }
 
@@ -71,7 +74,7 @@ impl Process {
             Some((OsStr::from_bytes(name).to_owned(), OsStr::from_bytes(&value[1..]).to_owned()))
         };
         let variables = read("environ")?.iter().filter_map(split).collect();
-        Ok(Self { dir: dir.to_owned(), arguments: read("cmdline")?, variables, account: None })
+        Ok(Self { dir: dir.to_owned(), arguments: read("cmdline")?, variables, account: None, is_like_this: false })
     }
 
     /// The IDs are those of the socket, in case another process has taken over the process ID.
@@ -127,6 +130,10 @@ impl Process {
     }
 
     fn confine_thread(&self, account: &Account) -> io::Result<()> {
+        if self.is_like_this {
+            // A container does not permit the calls below.
+            return Ok(());
+        }
         #[expect(deprecated, reason = "only unsharing file descriptors is unsound")]
         thread::unshare(UnshareFlags::FS)?;
         let working_dir = open_dir(&self.entry("cwd"))?;

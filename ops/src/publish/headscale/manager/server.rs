@@ -121,11 +121,11 @@ impl Server {
         let process = if self.settings.is_in_container {
             Process::started_at(run.started - BOOT_ROUNDING).context("it runs in a container")
         } else {
-            async { Process::of_socket(&connect(config).await?.peer_cred()?) }.await
+            async { Process::of_socket(&connect(config).await?.peer_cred()?, self.settings.child.is_some()) }.await
         };
         let (mut settings, mut working_dir, mut release) = (Running::default(), None, None);
         if let Ok(process) = &process {
-            settings.add_variables(|name| process.variable(name));
+            settings.add_variables(|name| process.variable(name).map(str::to_owned));
             working_dir = process.uid().and_then(|_| process.entry("cwd").read_link().ok());
             release = configtest::version(process).await;
         }
@@ -169,7 +169,7 @@ impl Server {
     /// Fails if there is no way to restart Headscale, or if systemd is stopping it.
     pub(super) async fn check_restartable(&self) -> anyhow::Result<()> {
         ensure!(
-            self.settings.restart_command.is_some() || self.unit_state().await.as_deref() == Some("running"),
+            !self.settings.uses_systemd() || self.unit_state().await.as_deref() == Some("running"),
             "headscale.service is not running: start it, or pass --restart-command, such as 'docker restart headscale'"
         );
         Ok(())
@@ -179,6 +179,11 @@ impl Server {
     pub(super) async fn restart(&mut self, config: &Config) -> anyhow::Result<Run> {
         ensure!(self.unit_state().await.as_deref() != Some("dead"), "headscale.service was stopped: start it");
         let old = self.run(config).await;
+        if let Some(child) = self.settings.child.clone() {
+            let _starting = child.starting.lock().await;
+            child.restart().await?;
+            return self.await_successor(config, old).await;
+        }
         let mut command = Command::new("/bin/sh");
         command.args(["-c", self.settings.restart_command.as_deref().unwrap_or(SYSTEMD_RESTART)]);
         // Ctrl-C must reach neither the command, nor a Headscale that it starts.
@@ -188,7 +193,10 @@ impl Server {
         if !status.success() {
             return Err(self.with_own_error(format!("Headscale's restart command failed ({status})")).await);
         }
+        self.await_successor(config, old).await
+    }
 
+    async fn await_successor(&mut self, config: &Config, old: Option<Run>) -> anyhow::Result<Run> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut first_missing = None;
         while Instant::now() < deadline {
@@ -200,6 +208,7 @@ impl Server {
             }
             let has_exited = match self.unit_state().await {
                 Some(state) => matches!(state.as_str(), "auto-restart" | "failed" | "dead"),
+                None if self.settings.child.is_some() => self.settings.has_child_exited(),
                 None => self.lacks_process() && first_missing.get_or_insert_with(Instant::now).elapsed() >= SUPERVISOR_DELAY,
             };
             if has_exited {
@@ -250,7 +259,7 @@ impl Server {
         format!("Headscale is not running at {}: start it{hint}", socket(config).display())
     }
 
-    async fn is_ready(&mut self, config: &Config, run: Run) -> bool {
+    pub(super) async fn is_ready(&mut self, config: &Config, run: Run) -> bool {
         if self.settings.is_in_container || self.served(config).await.is_ok() {
             return true;
         }
@@ -262,7 +271,7 @@ impl Server {
         self.run(config).await == Some(run)
     }
 
-    /// The files that define the systemd unit and its variables. None with a restart command. Fails if a required one is missing.
+    /// The files that define the systemd unit and its variables. None without systemd. Fails if a required one is missing.
     pub(super) async fn unit_files(&self) -> anyhow::Result<Vec<PathBuf>> {
         let shown = self.unit_properties("FragmentPath,DropInPaths,EnvironmentFiles").await.unwrap_or_default();
         for required in shown.lines().filter_map(|line| line.strip_suffix(" (ignore_errors=no)")) {
@@ -283,9 +292,9 @@ impl Server {
         self.unit_properties("SubState").await
     }
 
-    /// `None` with a restart command.
+    /// `None` without systemd.
     async fn unit_properties(&self, names: &str) -> Option<String> {
-        if self.settings.restart_command.is_some() {
+        if !self.settings.uses_systemd() {
             return None;
         }
         let shown = Command::new("systemctl").args(["show", "--property", names, "--value", UNIT]).output().await.ok()?;

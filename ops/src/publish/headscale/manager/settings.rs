@@ -2,11 +2,13 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use causeway_secret_file::{atomic_file, input};
 use serde::{Deserialize, Serialize};
 
+use super::child::Child;
 use crate::publish::headscale::local::{CONFIG_DIR, Config};
 
 pub(crate) const VERSION: u32 = 1;
@@ -30,6 +32,12 @@ pub(crate) struct Settings {
     pub(crate) status_file: PathBuf,
     pub(crate) state_file: PathBuf,
     pub(crate) undo: Undo,
+    /// The directory of the copy, if not that of `config`.
+    #[serde(skip)]
+    pub(crate) copy_dir: Option<PathBuf>,
+    /// Headscale, if this process runs it.
+    #[serde(skip)]
+    pub(crate) child: Option<Arc<Child>>,
 }
 
 /// What the edit of Headscale's configuration has taken away.
@@ -58,7 +66,20 @@ impl Settings {
 
     /// The map that Headscale reads.
     pub(crate) fn copy(&self) -> PathBuf {
-        self.config.with_file_name(COPY_NAME)
+        self.copy_dir.as_ref().map_or_else(|| self.config.with_file_name(COPY_NAME), |dir| dir.join(COPY_NAME))
+    }
+
+    pub(super) fn load_config(&self) -> anyhow::Result<Config> {
+        let config = Config::load(&self.config)?;
+        Ok(if self.child.is_some() { config.with_own_variables() } else { config })
+    }
+
+    pub(super) fn uses_systemd(&self) -> bool {
+        self.restart_command.is_none() && self.child.is_none()
+    }
+
+    pub(super) fn has_child_exited(&self) -> bool {
+        self.child.as_ref().is_some_and(|child| child.exit_status().is_some())
     }
 
     /// How `derp.paths` names the copy.

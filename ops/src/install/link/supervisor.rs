@@ -1,0 +1,163 @@
+//! `causeway link TOKEN -- headscale serve`: runs Headscale, its manager and the link in one container.
+//!
+//! Headscale comes first: no failure of the link or of the fleet keeps it from running. This process never talks to the fleet.
+
+mod publishing;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::process::ExitStatusExt;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context;
+use causeway_secret_file::atomic_file;
+use futures::{FutureExt, StreamExt};
+use rustix::process::Signal;
+use tokio_util::sync::CancellationToken;
+
+use self::publishing::Publishing;
+use super::{LinkArgs, PublicRelays};
+use crate::base::failure::Failure;
+use crate::base::files::make_private_dir;
+use crate::base::output::note;
+use crate::base::signals;
+use crate::publish::headscale::local::Config;
+use crate::publish::headscale::manager::child::Child;
+use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::headscale::manager::{Manager, supervision};
+
+/// As a shell's, for a program that cannot be run, and for one that a signal has ended.
+const NOT_RUN: u8 = 127;
+const SIGNALLED: i32 = 128;
+
+struct Link<'a> {
+    config: Config,
+    manager: Manager,
+    publishing: Publishing<'a>,
+}
+
+pub(super) async fn run(args: &LinkArgs, program: &OsStr, arguments: &[OsString]) -> Result<(), Failure> {
+    let mut stops = signals::receive(&[Signal::TERM, Signal::INT, Signal::QUIT])?;
+    let others = signals::receive(&[Signal::HUP, Signal::USR1, Signal::USR2])?;
+    let (headscale, link) = prepare(args, program, arguments).await;
+    headscale.start().map_err(|error| Failure::Other { code: NOT_RUN, text: format!("{error:#}") })?;
+
+    let run_link = async {
+        match link {
+            Ok(Some(link)) => drop(AssertUnwindSafe(link.run(&headscale)).catch_unwind().await),
+            Ok(None) => {}
+            Err(error) => note(&format!("error: Headscale runs without the link, and gets no new maps: {error:#}")),
+        }
+    };
+    let run_to_exit = async {
+        // This also abandons a restart, so no new process starts after the signal.
+        tokio::select! {
+            Some(signal) = stops.next() => headscale.signal(signal),
+            () = run_link => {}
+        }
+        loop {
+            tokio::select! {
+                Some(signal) = stops.next() => headscale.signal(signal),
+                status = headscale.wait() => return status,
+            }
+        }
+    };
+    let forward = others.for_each(async |signal| {
+        let _serving = headscale.starting.lock().await;
+        headscale.signal(signal);
+    });
+    let status = tokio::select! {
+        status = run_to_exit => status?,
+        () = forward => headscale.wait().await?,
+    };
+    match status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or_default()) {
+        0 => Ok(()),
+        code => Err(Failure::Other { code: code.try_into().unwrap_or(1), text: String::new() }),
+    }
+}
+
+/// Returns Headscale's command in any case. There is no link for a command such as `headscale users list`.
+async fn prepare<'a>(
+    args: &'a LinkArgs,
+    program: &'a OsStr,
+    arguments: &[OsString],
+) -> (Arc<Child>, anyhow::Result<Option<Link<'a>>>) {
+    let child = |variables| Arc::new(Child::new(program.to_owned(), arguments.to_vec(), variables));
+    let mut headscale = child(Vec::new());
+    let link = async {
+        if !arguments.iter().any(|word| word == "serve") {
+            note("the link does not run, because the command has no argument `serve`");
+            return Ok(None);
+        }
+        let file = Config::read(args.headscale_config.as_deref().or_else(|| config_option(arguments))).file;
+        let config = Config::load(&std::path::absolute(file)?).context("--headscale-config")?.with_own_variables();
+        let mut settings = settings(args, &config)?;
+        let managed = child(supervision::variables(&config, &mut settings)?);
+        settings.child = Some(Arc::clone(&managed));
+        let manager = open(&settings).await;
+        // On a full disk, the last map is better than none.
+        if settings.copy().exists() {
+            headscale = managed;
+        }
+        let manager = manager?;
+        let publishing = Publishing::new(args, program, &config, settings, &manager.dropped_regions())?;
+        Ok(Some(Link { config, manager, publishing }))
+    }
+    .await;
+    (headscale, link)
+}
+
+fn settings(args: &LinkArgs, config: &Config) -> anyhow::Result<Settings> {
+    let dir = std::path::absolute(args.dir.clone().or_else(|| default_dir(config)).context("pass --dir, with a volume")?)?;
+    Ok(Settings {
+        config: config.file.clone(),
+        metrics_url: args.headscale_metrics.clone(),
+        drops_public_relays: args.public_relays.is_some_and(|choice| choice != PublicRelays::Keep),
+        // The process that talks to the fleet may write to the first of these directories, and read the second.
+        link_file: dir.join("link/map.yaml"),
+        status_file: dir.join("status/status.json"),
+        state_file: dir.join("state.json"),
+        copy_dir: Some(dir),
+        ..Settings::default()
+    })
+}
+
+/// Headscale's key is on a volume that it can write, or it would lose its clients with the container.
+fn default_dir(config: &Config) -> Option<PathBuf> {
+    Some(atomic_file::parent(&config.file).join(config.text("noise.private_key_path")?).with_file_name("causeway"))
+}
+
+async fn open(settings: &Settings) -> anyhow::Result<Manager> {
+    for file in [&settings.link_file, &settings.status_file] {
+        make_private_dir(atomic_file::parent(file)).context("pass --dir, with a writable volume")?;
+    }
+    let mut manager = Manager::open(settings.clone())?;
+    manager.prepare_start().await?;
+    Ok(manager)
+}
+
+/// The value of Headscale's `--config`.
+fn config_option(arguments: &[OsString]) -> Option<&Path> {
+    let separate = arguments.windows(2).find(|pair| pair[0] == "-c" || pair[0] == "--config").map(|pair| Path::new(&pair[1]));
+    let mut words = arguments.iter().filter_map(|word| word.to_str());
+    let joined = words.find_map(|word| ["--config=", "-c=", "-c"].iter().find_map(|flag| word.strip_prefix(flag)));
+    separate.or(joined.map(Path::new))
+}
+
+impl Link<'_> {
+    /// Returns when Headscale has exited, other than for a restart.
+    async fn run(mut self, headscale: &Child) {
+        let starting = headscale.starting.lock().await;
+        self.manager.await_start(&self.config).await;
+        drop(starting);
+        // The first map depends on the status that this writes.
+        self.manager.step().await;
+        let never = CancellationToken::new();
+        tokio::select! {
+            biased;
+            () = self.manager.run(&never) => {}
+            never = self.publishing.run() => match never {},
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Keeps the process that talks to the fleet running, with the current token and an API key.
+
+use std::convert::Infallible;
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use anyhow::bail;
+use causeway_proto::id::RegionId;
+use causeway_proto::tunnel::ticket::Kind;
+use causeway_secret_file::{atomic_file, input};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::base::files::write_atomically;
+use crate::base::output::News;
+use crate::client::token::{IN_CONTAINER_VARIABLE, LINK_TOKEN_VARIABLE, TokenClient};
+use crate::install::link::choices::set_variables;
+use crate::install::link::publisher::Publisher;
+use crate::install::link::{LinkArgs, PublicRelays, confinement, public_relays};
+use crate::publish::headscale::api::KEY_VARIABLE;
+use crate::publish::headscale::local::{Config, create_api_key};
+use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
+
+const KEY_FILE: &str = "api-key";
+/// Between two reads of the token's file.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
+const KEY_RETRY: Duration = Duration::from_secs(30);
+
+const UNCONFINED: &str = "warning: the process that talks to the fleet can read Headscale's keys and database, because Landlock is \
+    not available: it needs Linux 5.13 with that module, and an engine that permits it";
+
+pub(super) struct Publishing<'a> {
+    /// As typed.
+    token: &'a str,
+    /// Headscale's.
+    program: &'a OsStr,
+    settings: Settings,
+    publisher: Publisher,
+    /// Where the names come from, until there is a key for that.
+    pending_names: Option<String>,
+    next_key_attempt: Instant,
+    token_news: News,
+    key_news: News,
+    confinement_news: News,
+}
+
+impl<'a> Publishing<'a> {
+    pub(super) fn new(
+        args: &'a LinkArgs,
+        program: &'a OsStr,
+        config: &Config,
+        settings: Settings,
+        dropped: &[RegionId],
+    ) -> anyhow::Result<Self> {
+        let mut publisher = Publisher::new(settings.link_file.clone());
+        set_variables(&mut publisher, args)?;
+        public_relays::store(args.public_relays.unwrap_or(PublicRelays::Keep), &settings, &mut publisher);
+        publisher.keep_regions(dropped);
+        publisher.set(FAILOVER_VARIABLE, !args.no_failover);
+        publisher.set(MANAGER_VARIABLE, settings.status_file.display());
+        publisher.set(IN_CONTAINER_VARIABLE, true);
+        // Headscale's own listener works even while its proxy has no route to it.
+        let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
+        Ok(Self {
+            token: args.token.as_deref().unwrap_or_default(),
+            program,
+            settings,
+            publisher,
+            pending_names: args.names.clone().or(url).filter(|_| !args.no_names),
+            next_key_attempt: Instant::now(),
+            token_news: News::default(),
+            key_news: News::default(),
+            confinement_news: News::default(),
+        })
+    }
+
+    pub(super) async fn run(mut self) -> Infallible {
+        while !self.update_token() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let mut failures = News::default();
+        loop {
+            self.update_token();
+            self.update_names().await;
+            if let Err(error) = self.run_until_change().await {
+                failures.tell(format!("warning: {error:#}; starting it again"));
+                sleep(RESTART_PAUSE).await;
+            }
+        }
+    }
+
+    async fn run_until_change(&mut self) -> anyhow::Result<()> {
+        let [readable, writable] = [&self.settings.status_file, &self.settings.link_file].map(|file| atomic_file::parent(file));
+        let mut started = confinement::spawn(self.publisher.watch()?, readable, writable)?;
+        if !started.is_confined {
+            self.confinement_news.tell(UNCONFINED.to_owned());
+        }
+        loop {
+            if let Ok(status) = timeout(POLL_INTERVAL, started.child.wait()).await {
+                bail!("the link has exited ({})", status?);
+            }
+            if self.update_token() || self.update_names().await {
+                return Ok(started.child.kill().await?);
+            }
+        }
+    }
+
+    /// Returns whether there is a new token. The previous one stays while its file is missing or invalid.
+    fn update_token(&mut self) -> bool {
+        let current = self.publisher.get(LINK_TOKEN_VARIABLE);
+        if current.is_some() && !self.token.starts_with('@') {
+            return false;
+        }
+        match TokenClient::new(Kind::Link, self.token).map(|client| client.ticket.expose_text()) {
+            Ok(token) if current == Some(&token) => false,
+            Ok(token) => {
+                self.publisher.set(LINK_TOKEN_VARIABLE, token);
+                true
+            }
+            Err(failure) => {
+                self.token_news.tell(format!("waiting for the link's token: {failure}"));
+                false
+            }
+        }
+    }
+
+    /// Returns whether the names have just become available.
+    async fn update_names(&mut self) -> bool {
+        if self.pending_names.is_none() || Instant::now() < self.next_key_attempt {
+            return false;
+        }
+        if let Err(error) = self.provide_key().await {
+            self.key_news.tell(format!("warning: clients have no names yet: {error:#}; retrying, unless you set {KEY_VARIABLE}"));
+            self.next_key_attempt = Instant::now() + KEY_RETRY;
+            return false;
+        }
+        self.publisher.names = self.pending_names.take();
+        true
+    }
+
+    async fn provide_key(&mut self) -> anyhow::Result<()> {
+        if self.publisher.get(KEY_VARIABLE).is_some() {
+            return Ok(());
+        }
+        let file = self.settings.state_file.with_file_name(KEY_FILE);
+        if let Some(key) = input::read_string(&file).ok().filter(|key| !key.trim().is_empty()) {
+            self.publisher.set(KEY_VARIABLE, key);
+            return Ok(());
+        }
+        let key = create_api_key(self.program, self.settings.config.to_str()).await?;
+        self.publisher.set(KEY_VARIABLE, &key);
+        write_atomically(&file, &key, 0o600)
+    }
+}

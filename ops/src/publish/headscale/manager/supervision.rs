@@ -1,0 +1,97 @@
+//! Puts a Headscale that this process starts under the manager's control. Variables take the place of the edit to its file.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use causeway_proto::derpmap::{DerpMap, Region};
+use causeway_proto::id::RegionId;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use tokio::time::{sleep, timeout};
+
+use super::config_edit::{AUTO_UPDATE, PATHS, URLS};
+use super::settings::Settings;
+use super::{FILE_INTERVAL, Manager, prerequisites};
+use crate::base::web;
+use crate::publish::headscale::local::{Config, is_public_map};
+use crate::publish::headscale::running::variable_name;
+use crate::publish::public_regions::is_public_id;
+
+/// Headscale's first start waits this long for Tailscale's map.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const PLACEHOLDER_ID: RegionId = RegionId(65_534);
+
+/// The variables with which Headscale serves the manager's copy. Also records in `settings` which URLs they remove.
+pub(crate) fn variables(config: &Config, settings: &mut Settings) -> anyhow::Result<Vec<(String, String)>> {
+    prerequisites::check_clients_return(config)?;
+    let mut paths = config.list(PATHS);
+    paths.push(settings.copy().display().to_string());
+    for path in &paths {
+        ensure!(!path.contains(char::is_whitespace), "{} cannot hold `{path}`: use a path without spaces", variable_name(PATHS));
+    }
+    let mut urls = config.list(URLS);
+    settings.undo.urls = urls.extract_if(.., |url| settings.drops_public_relays && is_public_map(url)).collect();
+    // Headscale ignores an empty variable, but reads a space as an empty list.
+    let mut values = vec![(PATHS, paths.join(" ")), (URLS, urls.join(" ") + " ")];
+    // The map at a URL would go stale without updates.
+    if urls.is_empty() {
+        values.push((AUTO_UPDATE, "false".to_owned()));
+    }
+    Ok(values.into_iter().map(|(key, value)| (variable_name(key), value)).collect())
+}
+
+impl Manager {
+    /// Writes the map that Headscale starts with: the last good one, or else the public relays that it has had so far.
+    pub(crate) async fn prepare_start(&mut self) -> anyhow::Result<()> {
+        if self.state.copied.regions.is_empty() {
+            self.state.copied = self.public_map().await.unwrap_or_else(placeholder);
+            self.state.delivered = self.state.copied.clone();
+        }
+        self.state.is_restarting = false;
+        self.state.is_uncertain = false;
+        self.status.problem = None;
+        self.write_copy(&self.state.copied)
+    }
+
+    async fn public_map(&self) -> Option<DerpMap> {
+        let fetch = web::fetch(self.settings.removed_public_map()?.parse().ok()?, DERP_MAP_LEN_MAX);
+        let regions = DerpMap::from_json(&timeout(FETCH_TIMEOUT, fetch).await.ok()?.ok()?).ok()?.regions;
+        (!regions.is_empty()).then(|| DerpMap { regions, ..DerpMap::default() })
+    }
+
+    /// The public regions that clients may have as their home, and that the link's map must keep. Call it before the first step.
+    pub(crate) fn dropped_regions(&self) -> Vec<RegionId> {
+        let mut ids = Vec::new();
+        if self.settings.drops_public_relays {
+            let public = self.status.other_regions.iter().filter(|other| is_public_map(&other.source));
+            ids.extend(public.map(|other| other.region.region_id));
+        }
+        if !self.settings.link_file.exists() {
+            ids.extend(self.state.delivered.regions.keys().filter(|id| is_public_id(**id)));
+        }
+        ids
+    }
+
+    /// Waits until Headscale serves or has exited. A migration of its database can take any time.
+    pub(crate) async fn await_start(&mut self, config: &Config) {
+        while !self.settings.has_child_exited() {
+            if let Some(run) = self.server.run(config).await
+                && self.server.is_ready(config, run).await
+            {
+                return;
+            }
+            sleep(FILE_INTERVAL).await;
+        }
+    }
+}
+
+/// Headscale does not start without a region. This one has no relay.
+fn placeholder() -> DerpMap {
+    let region = Region {
+        region_id: PLACEHOLDER_ID,
+        region_code: "none".to_owned(),
+        region_name: "Waiting for Causeway".to_owned(),
+        no_measure_no_home: true,
+        ..Region::default()
+    };
+    DerpMap { regions: [(PLACEHOLDER_ID, region)].into(), ..DerpMap::default() }
+}
