@@ -1,20 +1,21 @@
 //! STUN over IPv4 and IPv6.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use causeway_proto::checks::Code;
 use causeway_proto::limits::STUN_DATAGRAM_LEN_MAX;
 use causeway_proto::stun::message::{TransactionId, binding_request, parse_binding_response};
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use super::addresses::udp_socket_to;
-use super::{Check, Status, Step};
+use super::{Check, Status, Step, bridge_gateways};
 use crate::dial::is_private;
 
-/// Starts the transaction IDs of checks, so that a node of release 0.2.0 does not take their many source ports for clients behind a
-/// proxy. Later releases ignore it.
+/// Starts the transaction IDs of checks, so that a node does not take them for clients behind a proxy.
 pub const STUN_PREFIX: [u8; 4] = *b"cway";
 
 const ATTEMPTS: usize = 3;
@@ -29,7 +30,12 @@ pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
         };
         let server = SocketAddr::new(*ip, port);
         let Some(socket) = udp_socket_to(server).await else { return step.skipped("this machine has no route to it") };
-        match ask(&socket).await {
+        let gateway = bridge_gateways().iter().copied().find(|gateway| gateway.is_ipv4() == ip.is_ipv4());
+        let hairpin = gateway.and_then(|gateway| share_port(&socket, (gateway, port).into()).ok());
+        match ask(&socket, hairpin.as_ref()).await {
+            Some((seen, rtt)) if Some(seen.ip()) == gateway => {
+                step.ok_in(rtt, format_args!("through this container's gateway, {seen}"))
+            }
             Some((seen, _))
                 if is_private(seen.ip()) && !is_private(*ip) && socket.local_addr().is_ok_and(|own| own.ip() != seen.ip()) =>
             {
@@ -46,9 +52,30 @@ pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
     )
 }
 
+/// A second socket on the port of `socket`, which receives from `peer`. When a container sends to a published port of its own host,
+/// `docker-proxy` answers from the gateway's address. A single unconnected socket would not notice a closed port.
+fn share_port(socket: &UdpSocket, peer: SocketAddr) -> io::Result<UdpSocket> {
+    SockRef::from(socket).set_reuse_address(true)?;
+    let second = Socket::new(Domain::for_address(peer), Type::DGRAM, None)?;
+    second.set_reuse_address(true)?;
+    second.set_nonblocking(true)?;
+    second.bind(&socket.local_addr()?.into())?;
+    second.connect(&peer.into())?;
+    UdpSocket::from_std(second.into())
+}
+
+async fn receive(socket: &UdpSocket) -> io::Result<(TransactionId, SocketAddr)> {
+    let mut datagram = vec![0; STUN_DATAGRAM_LEN_MAX];
+    loop {
+        let len = socket.recv(&mut datagram).await?;
+        if let Ok(response) = parse_binding_response(&datagram[..len]) {
+            return Ok(response);
+        }
+    }
+}
+
 /// The address at which the server sees `socket`, and the RTT. A late answer to an earlier attempt counts too.
-async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
-    let mut datagram = [0; STUN_DATAGRAM_LEN_MAX];
+async fn ask(socket: &UdpSocket, hairpin: Option<&UdpSocket>) -> Option<(SocketAddr, Duration)> {
     let mut sent = Vec::with_capacity(ATTEMPTS);
     for _ in 0..ATTEMPTS {
         let mut transaction: TransactionId = rand::random();
@@ -57,10 +84,11 @@ async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
         let exchange = async {
             socket.send(&binding_request(&transaction)).await.ok()?;
             loop {
-                let len = socket.recv(&mut datagram).await.ok()?;
-                if let Ok((answered, seen)) = parse_binding_response(&datagram[..len])
-                    && let Some((_, started)) = sent.iter().find(|(transaction, _)| *transaction == answered)
-                {
+                let (answered, seen) = tokio::select! {
+                    response = receive(socket) => response.ok()?,
+                    Some(response) = async { Some(receive(hairpin?).await) } => response.ok()?,
+                };
+                if let Some((_, started)) = sent.iter().find(|(transaction, _)| *transaction == answered) {
                     return Some((seen, started.elapsed()));
                 }
             }
@@ -78,6 +106,31 @@ mod tests {
 
     use super::*;
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_answer_counts_from_the_server_and_from_the_gateway() -> anyhow::Result<()> {
+        let bind = || UdpSocket::bind("127.0.0.1:0");
+        let (server, gateway, stranger) = tokio::try_join!(bind(), bind(), bind())?;
+        for responder in [&server, &gateway] {
+            let socket = udp_socket_to(server.local_addr()?).await.expect("a route");
+            let hairpin = share_port(&socket, gateway.local_addr()?)?;
+            let serve = async {
+                let mut request = [0; STUN_DATAGRAM_LEN_MAX];
+                while let Ok((len, client)) = server.recv_from(&mut request).await {
+                    let transaction = parse_binding_request(&request[..len], true)?;
+                    stranger.send_to(binding_response(&transaction, stranger.local_addr()?).as_ref(), client).await?;
+                    responder.send_to(binding_response(&transaction, client).as_ref(), client).await?;
+                }
+                anyhow::Ok(())
+            };
+            tokio::select! {
+                answer = ask(&socket, Some(&hairpin)) => assert_eq!(answer.map(|(seen, _)| seen), Some(socket.local_addr()?)),
+                ended = serve => panic!("{ended:?}"),
+            }
+        }
+        Ok(())
+    }
+
     #[tokio::test]
     async fn an_answer_that_arrives_after_the_next_attempt_counts() {
         let server = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
@@ -90,7 +143,7 @@ mod tests {
             server.send_to(binding_response(&transaction, client).as_ref(), client).await.expect("a route");
             client
         };
-        let (answer, client) = tokio::join!(ask(&socket), answer_late);
+        let (answer, client) = tokio::join!(ask(&socket, None), answer_late);
         assert_eq!(answer.map(|(seen, _)| seen), Some(client));
     }
 }

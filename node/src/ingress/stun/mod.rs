@@ -1,5 +1,6 @@
 //! STUN on UDP: tells clients their address as the internet sees it (`threat-model.md` section 4.7).
 
+mod bridge;
 pub(crate) mod config;
 mod metrics;
 mod sources;
@@ -9,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use causeway_client::probe::{STUN_PREFIX, bridge_gateways};
 use causeway_proto::checks::Code;
 use causeway_proto::stun::message::{binding_response, parse_binding_request};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -24,6 +26,7 @@ use crate::server::listener::socket;
 use crate::server::listener::tcp::BindError;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::Door;
+use bridge::{Bridge, UNKNOWN_ADDRESS};
 use config::Stun;
 use metrics::StunMetrics;
 use sources::Sources;
@@ -56,6 +59,7 @@ pub struct StunServer {
     require_software: bool,
     limiter: TokenBucket,
     sources: Sources,
+    bridge: Bridge,
     metrics: StunMetrics,
     sent: Arc<Datagrams>,
 }
@@ -93,6 +97,7 @@ impl Door for StunServer {
             require_software: section.require_software,
             limiter: TokenBucket::new(rate, now),
             sources: Sources::new(now),
+            bridge: Bridge::new(bridge_gateways()),
             metrics: StunMetrics::default(),
             sent: Arc::default(),
         })
@@ -106,6 +111,8 @@ impl Door for StunServer {
         node.handles.register(self.metrics.clone());
         node.exporter.add(|registry| self.metrics.register(registry));
         node.health.add_check(Code::StunAddressPrivate, self.sources.hidden_clients(&node.advertise));
+        let bridge = self.bridge.clone();
+        node.health.add_check(Code::StunAddressPrivate, move || bridge.warning(Instant::now()).into_iter().collect());
         self.serve(node, node.tasks.cancel.clone());
         Ok(())
     }
@@ -174,12 +181,20 @@ impl StunServer {
         };
         let family = if from.ip().to_canonical().is_ipv4() { &self.metrics.ipv4 } else { &self.metrics.ipv6 };
         family.inc();
-        self.sources.note(from, now);
+        let mapped = if transaction.starts_with(&STUN_PREFIX) {
+            // A probe is not a client, and `doctor` diagnoses a proxy by the address that the node sees.
+            from
+        } else if self.bridge.hides(from, now) {
+            UNKNOWN_ADDRESS
+        } else {
+            self.sources.note(from, now);
+            from
+        };
         if !self.limiter.take(1, now) {
             self.metrics.limited.inc();
             return;
         }
-        let response = binding_response(&transaction, from);
+        let response = binding_response(&transaction, mapped);
         let answer = Transmit { destination: from, ecn: None, contents: response.as_ref(), segment_size: None, src_ip: asked };
         // A full socket buffer drops the answer: the client asks again.
         let sent = self.socket.try_io(Interest::WRITABLE, || self.state.try_send((&self.socket).into(), &answer));
@@ -279,6 +294,33 @@ mod tests {
             tracker.close();
             tracker.wait().await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_client_behind_the_bridges_gateway_is_answered_without_that_address() -> anyhow::Result<()> {
+        const GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+        let (mut server, _metrics) = bind("[::]:0", 1000);
+        server.bridge = Bridge::new(&[GATEWAY]);
+        let (port, bridge) = (server.local_addr.port(), server.bridge.clone());
+        server.socket.writable().await?;
+        let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
+        tracker.spawn(server.run(cancel.clone(), Arc::default(), Instant::now));
+        for (source, transaction, is_hidden) in
+            [(Ipv4Addr::LOCALHOST.into(), [1; 12], false), (GATEWAY, *b"cway a probe", false), (GATEWAY, [2; 12], true)]
+        {
+            let client = UdpSocket::bind((source, 0)).await?;
+            client.send_to(&binding_request(&transaction), (Ipv4Addr::LOCALHOST, port)).await?;
+            let mut answer = [0; 100];
+            let len = tokio::time::timeout(Duration::from_secs(10), client.recv(&mut answer)).await??;
+            let expected = if is_hidden { "[100::]:9".parse()? } else { client.local_addr()? };
+            assert_eq!(parse_binding_response(&answer[..len]), Ok((transaction, expected)));
+            assert_eq!(bridge.warning(Instant::now()).is_some(), is_hidden);
+        }
+        assert_eq!(bridge.warning(Instant::now() + Duration::from_secs(600)), None);
+        cancel.cancel();
+        tracker.close();
+        tracker.wait().await;
+        Ok(())
     }
 
     #[tokio::test]
