@@ -17,8 +17,13 @@ region:
   code: k8s
 
 meshKey:
-  # Required: a Secret with the key `mesh.key`, from `causeway mesh-key new`. The chart never generates it, because
+  # For a new fleet: a Secret with the key `mesh.key`, from `causeway mesh-key new`. The chart never generates it, because
   # rendering it again would lock the nodes out of their own fleet.
+  secretName: ""
+
+join:
+  # For a region of an existing fleet: a Secret with the key `token`, from `causeway token join`. It replaces `meshKey`
+  # and `policy`. The fleet's other nodes must reach `ports.mesh` at the address that clients dial.
   secretName: ""
 
 # How clients reach the pods. Both ways preserve their addresses, which STUN needs.
@@ -34,6 +39,7 @@ loadBalancer:
   annotations: {}
 
 ports:
+  # With hostNetwork, choose another one, such as 8443, if an ingress controller has this port on the same hosts.
   derp: 443
   stun: 3478
   mesh: 7443
@@ -49,6 +55,7 @@ tls:
   secretName: ""
 
 # The fleet policy, which must have [admission]. Set `secretName`, `text`, or both; all files share one directory.
+# Without a policy, a new fleet admits everybody.
 policy:
   # An existing Secret with `policy.toml` and the files that it names. Use it for secrets: Helm stores values in its release.
   secretName: ""

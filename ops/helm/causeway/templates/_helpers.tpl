@@ -23,6 +23,17 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ if or (.Values.policy).text (.Values.policy).secretName }}true{{ end }}
 {{- end }}
 
+{{/* Not empty if the values admit every client. A policy in a Secret is unknown, and a deny list keeps no stranger out. */}}
+{{- define "causeway.isOpen" -}}
+{{- $settings := regexReplaceAll `(?m)(^|\s)#.*` ((.Values.policy).text | default "") "" }}
+{{- if not (include "causeway.hasPolicy" .) }}
+  {{- $settings = include "causeway.toml" .Values.config }}
+{{- end }}
+{{- $restriction := `sources\W*=[^\]=]*(allow_file|verify_url|tailscale)|default_network\W*=\W*false|require_policy\W*=\W*true` }}
+{{- $isUnknown := and (.Values.policy).secretName (not (.Values.policy).text) }}
+{{- if not (or $isUnknown (regexMatch $restriction $settings)) }}true{{ end }}
+{{- end }}
+
 {{- define "causeway.image" -}}
 image: {{ required "image.repository is required: push the image of `make image` to your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -80,6 +91,12 @@ securityContext:
   "CAUSEWAYD_ADVERTISE_MESH" (printf "$(POD_NAME).%s:%v" (include "causeway.meshDomain" .) $ports.mesh)
   "CAUSEWAYD_DISCOVERY_DNS" (printf "%s:%v" (include "causeway.meshDomain" .) $ports.mesh)
 }}
+{{- $region := .Values.region }}
+{{- if include "causeway.joins" . }}
+  {{- /* `join` stores these. Other nodes dial the same address as clients. */}}
+  {{- $variables = pick $variables "CAUSEWAYD_ADVERTISE_HOST_NAME" }}
+  {{- $region = dict }}
+{{- end }}
 {{- range $listener, $port := $ports }}
   {{- $_ := set $variables (printf "CAUSEWAYD_%s_LISTEN" (upper $listener)) (printf "[::]:%v" $port) }}
 {{- end }}
@@ -91,7 +108,7 @@ securityContext:
 {{- if include "causeway.tlsSecret" . }}
   {{- $tls = dict "cert_file" "/etc/causeway/tls/tls.crt" "key_file" "/etc/causeway/tls/tls.key" }}
 {{- end }}
-{{- range list (dict "region" .Values.region "tls" $tls) .Values.config }}
+{{- range list (dict "region" $region "tls" $tls) .Values.config }}
   {{- include "causeway.addVariables" (dict "into" $variables "prefix" "CAUSEWAYD" "config" .) }}
 {{- end }}
 {{- if and (include "causeway.hasPolicy" .) (dig "required" true (.Values.policy | default dict)) }}

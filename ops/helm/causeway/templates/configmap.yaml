@@ -1,3 +1,4 @@
+{{- if not (include "causeway.joins" .) -}}
 # Outside the pod template, so that scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap
@@ -6,3 +7,4 @@ metadata:
   labels: {{- include "causeway.labels" . | nindent 4 }}
 data:
   replicas: {{ quote .Values.replicas }}
+{{- end }}

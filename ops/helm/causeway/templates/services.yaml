@@ -27,11 +27,18 @@ spec:
   type: LoadBalancer
   # STUN must see the addresses of clients.
   externalTrafficPolicy: Local
+  {{- if include "causeway.joins" $ }}
+  # Other regions dial a pod before it has joined, and while it drains.
+  publishNotReadyAddresses: true
+  {{- end }}
   selector:
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
     {{- range $name, $port := omit $.Values.ports "mesh" "metrics" "operator" }}
     - { name: {{ $name }}, port: {{ $port }}, protocol: {{ ternary "UDP" "TCP" (has $name (list "stun" "quicpipe")) }} }
+    {{- end }}
+    {{- if include "causeway.joins" $ }}
+    - { name: mesh, port: {{ $.Values.ports.mesh }}, protocol: TCP }
     {{- end }}
 {{- end }}
 {{- end }}

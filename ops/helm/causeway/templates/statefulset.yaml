@@ -1,5 +1,7 @@
 {{- $hostNetwork := eq .Values.exposure "hostNetwork" }}
 {{- $hasPolicy := include "causeway.hasPolicy" . }}
+{{- $joins := include "causeway.joins" . }}
+{{- include "causeway.checkJoin" . }}
 {{- $annotations := .Values.podAnnotations }}
 {{- if $hasPolicy }}
   {{- $annotations = merge (dict "kubectl.kubernetes.io/default-container" "causeway") ($annotations | default dict) }}
@@ -58,16 +60,23 @@ spec:
       containers:
         - name: causeway
           {{- include "causeway.image" . | nindent 10 }}
+          {{- if $joins }}
+          args: {{- include "causeway.joinArguments" . | nindent 12 }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- if not $joins }}
             # In a new pod, a node that has left the fleet joins it again.
             - name: CAUSEWAY_POD_UID
               valueFrom: { fieldRef: { fieldPath: metadata.uid } }
+            {{- end }}
             - name: HOST_IP
               valueFrom: { fieldRef: { fieldPath: status.hostIP } }
+            {{- if not $joins }}
             - name: CAUSEWAYD_ENROLMENT_BOOTSTRAP_EXPECT
               valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}, key: replicas } }
+            {{- end }}
             {{- include "causeway.variables" . | trim | nindent 12 }}
           ports:
             {{- range $name, $port := .Values.ports }}
@@ -94,7 +103,11 @@ spec:
           # No subPath: renewed Secrets would not reach the pod.
           volumeMounts:
             - { name: data, mountPath: /var/lib/causeway }
+            {{- if $joins }}
+            - { name: join, mountPath: /etc/causeway/join, readOnly: true }
+            {{- else }}
             - { name: mesh-key, mountPath: /etc/causeway/mesh, readOnly: true }
+            {{- end }}
             {{- if include "causeway.tlsSecret" . }}
             - { name: tls, mountPath: /etc/causeway/tls, readOnly: true }
             {{- end }}
@@ -122,10 +135,17 @@ spec:
             {{- end }}
         {{- end }}
       volumes:
+        {{- if $joins }}
+        - name: join
+          secret:
+            secretName: {{ quote .Values.join.secretName }}
+            defaultMode: 288
+        {{- else }}
         - name: mesh-key
           secret:
-            secretName: {{ required "meshKey.secretName is required: a Secret with the file of `causeway mesh-key new` as mesh.key" .Values.meshKey.secretName }}
+            secretName: {{ required "meshKey.secretName is required: a Secret with the file of `causeway mesh-key new` as mesh.key. To join an existing fleet, set join.secretName instead" .Values.meshKey.secretName }}
             defaultMode: 288 # 0440
+        {{- end }}
         {{- with include "causeway.tlsSecret" . }}
         - name: tls
           secret:
