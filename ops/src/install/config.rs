@@ -106,6 +106,11 @@ impl Config {
         }
     }
 
+    /// The IP address in `advertise.ipv4` or `advertise.ipv6`, which may also be `none`.
+    pub(crate) fn address(&self, key: Key<String>) -> Option<IpAddr> {
+        self.get(key)?.parse().ok()
+    }
+
     /// Empty if the key is not set.
     pub(crate) fn list(&self, key: Key<Vec<String>>) -> Vec<String> {
         self.item(key.name).and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()

@@ -7,13 +7,11 @@ use std::io::stderr;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::fleet_status;
 use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
-use crate::base::output::{Format, Output, Table, note};
+use crate::base::output::{Format, Output, Table};
 use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
 use crate::install::machine::apply::desired::Desired;
@@ -102,11 +100,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         }
         MachineCommand::Policy { machines, policy } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
-            // A machine that is down must not hold up a revocation.
-            let reached = join_all(machines.chunks(1).map(Fleet::reach)).await;
-            reached.iter().filter_map(|fleet| fleet.as_ref().err()).for_each(|failure| note(&failure.to_string()));
-            let nodes: Vec<_> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
-            apply_policy(&nodes, &policy, settings, output).await
+            Fleet::with_reachable(&machines, async |nodes| apply_policy(nodes, &policy, settings, output).await).await
         }
         MachineCommand::Derpmap { machines, settings, wait } => {
             let text = text_or_file("--settings", &settings)?;

@@ -7,7 +7,7 @@ use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::install::paths::ROSTER;
@@ -27,7 +28,7 @@ use crate::publish::headscale::for_headscale;
 /// The machines, and open ways to their nodes.
 #[derive(Debug)]
 pub struct Fleet<'a> {
-    machines: &'a [Machine],
+    pub(super) machines: &'a [Machine],
     /// Name and way to the operator socket of each node.
     pub asked: Vec<Asked>,
     _ways: Vec<Tunnel>,
@@ -62,6 +63,14 @@ impl<'a> Fleet<'a> {
         let asked = machines.iter().zip(&ways);
         let asked = asked.map(|(machine, way)| Asked { name: machine.name.clone(), socket: way.socket.clone() }).collect();
         Ok(Self { machines, asked, _ways: ways })
+    }
+
+    /// Runs `work` with the nodes whose machines answer, and reports the others: a machine that is down must not hold up a revocation.
+    pub(crate) async fn with_reachable<T>(machines: &'a [Machine], work: impl AsyncFnOnce(&[Asked]) -> T) -> T {
+        let reached = join_all(machines.chunks(1).map(Self::reach)).await;
+        reached.iter().filter_map(|fleet| fleet.as_ref().err()).for_each(|failure| note(&failure.to_string()));
+        let nodes: Vec<Asked> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
+        work(&nodes).await
     }
 
     async fn operators(&self) -> Result<Vec<Operator>, Failure> {

@@ -1,12 +1,13 @@
 //! This machine, as `causeway machine` wants it from elsewhere. Every step may be killed and repeated.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use causeway_secret_file::input;
 
+use super::remote::birth_owner;
 use super::spec::Wanted;
 use super::voucher::Voucher;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file};
@@ -34,7 +35,7 @@ fn is_enrolled() -> bool {
 pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
     ensure!(Path::new(CONFIG).exists(), "the machine has not finished its first boot");
     let born = input::read_string(BIRTH).context(BIRTH)?;
-    ensure!(born.split(' ').next() == Some(name), "this machine is {}", born.trim());
+    ensure!(birth_owner(&born) == Some(name), "this machine is {}", born.trim());
     // A nonce is written as a mesh key is.
     let secret = mesh_key::read(Path::new(if is_enrolled() { ENROLLED_MESH_KEY } else { NONCE }))?;
     Ok(Voucher::new(secret.expose_bytes(), name, &input::read_string(HOST_KEY).context(HOST_KEY)?))
@@ -106,7 +107,7 @@ fn has_moved(config: &str) -> bool {
         return false;
     };
     [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().any(|key| {
-        let is_here = |config: &Config| Some(UdpSocket::bind((config.get(key)?.parse::<IpAddr>().ok()?, 0)).is_ok());
+        let is_here = |config: &Config| Some(UdpSocket::bind((config.address(key)?, 0)).is_ok());
         is_here(&old) == Some(false) && is_here(&new) == Some(true)
     })
 }

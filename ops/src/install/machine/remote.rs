@@ -28,6 +28,11 @@ pub(super) fn birth(name: &str, generation: u64) -> String {
     format!("{name} {generation}\n")
 }
 
+/// The node's name in the text of the file `birth`.
+pub(super) fn birth_owner(birth: &str) -> Option<&str> {
+    birth.split_whitespace().next()
+}
+
 /// Without the mesh key: another one comes to all nodes together.
 fn wanted(machine: &Machine, node: &NodeWanted, wait: Duration) -> anyhow::Result<Wanted> {
     Ok(Wanted {

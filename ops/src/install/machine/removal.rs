@@ -6,6 +6,7 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::remote::birth_owner;
 use super::spec::{HostKey, Machine};
 use super::ssh::Ssh;
 use crate::base::failure::Failure;
@@ -49,7 +50,7 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
                 ssh => ssh?,
             };
             let born = ssh.read(BIRTH).await?;
-            let is_foreign = match born.split_whitespace().next() {
+            let is_foreign = match birth_owner(&born) {
                 Some(owner) => owner != name,
                 None => !ssh.read(CONFIG).await?.is_empty(),
             };

@@ -29,13 +29,13 @@ if [ "$3" != true ]; then
 fi
 [ ! -x "$1/causewayd" ] || "$1/causewayd" --config "$candidate" --check
 "#;
-const INSTALL_STAGED: &str = r#"sh -c "$3" sh /usr/bin "$2" release <"$1/release"; rm -rf "$1""#;
-/// A package normally restarts the service by itself.
-const ACTIVATE: &str = r#"
+/// If `$4` is `true`, restarts the node, unless the package has done so.
+const INSTALL_STAGED: &str = r#"
 process() { systemctl show --property=InvocationID --value causeway 2>/dev/null || true; }
 before=$(process)
 sh -c "$3" sh /usr/bin "$2" release <"$1/release"
 rm -rf "$1"
+[ "$4" = true ] || exit 0
 if [ "$(process)" = "$before" ] || ! systemctl --quiet is-active causeway; then /usr/bin/causeway machine here restart; fi
 "#;
 
@@ -69,14 +69,17 @@ pub(super) async fn check_config(ssh: &Ssh<'_>, is_staged: bool, has_data: bool,
 
 /// Installs the release. A package restarts a running node at once.
 pub(super) async fn install(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
-    stage(ssh, release).await?;
-    ssh.script(INSTALL_STAGED, &[DIR, &release.sha256, INSTALL]).await.map(drop)
+    stage_and_install(ssh, release, false).await
 }
 
 /// Installs the release, and restarts the node once.
 pub(crate) async fn activate(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+    stage_and_install(ssh, release, true).await
+}
+
+async fn stage_and_install(ssh: &Ssh<'_>, release: &Release, restarts: bool) -> Result<(), Failure> {
     stage(ssh, release).await?;
-    ssh.script(ACTIVATE, &[DIR, &release.sha256, INSTALL]).await.map(drop)
+    ssh.script(INSTALL_STAGED, &[DIR, &release.sha256, INSTALL, &restarts.to_string()]).await.map(drop)
 }
 
 /// Removes the staged release. If that fails, the next one replaces it.

@@ -1,6 +1,5 @@
 //! Takes over a node that `init` or `join` has installed. It keeps the configuration that it had as the base of the declared one.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -27,12 +26,13 @@ pub(super) fn check(config: &str, wanted: &NodeWanted) -> anyhow::Result<()> {
     let (own, declared): (Config, Config) = (config.parse().context(CONFIG)?, wanted.config_toml()?.parse()?);
     let own_id = own.get(key::REGION_ID).map(|id| id.to_string());
     let declared_id = declared.get(key::REGION_ID).map(|id| id.to_string());
+    let address = |config: &Config, key| config.address(key).map(|address| address.to_string());
     for (what, own, declared) in [
         ("name", own.get(key::NAME), declared.get(key::NAME)),
         ("region code", own.get(key::REGION_CODE), declared.get(key::REGION_CODE)),
         ("`derp_region_id`", own_id, declared_id),
-        ("`ipv4`", address(own.get(key::ADVERTISE_IPV4)), address(declared.get(key::ADVERTISE_IPV4))),
-        ("`ipv6`", address(own.get(key::ADVERTISE_IPV6)), address(declared.get(key::ADVERTISE_IPV6))),
+        ("`ipv4`", address(&own, key::ADVERTISE_IPV4), address(&declared, key::ADVERTISE_IPV4)),
+        ("`ipv6`", address(&own, key::ADVERTISE_IPV6), address(&declared, key::ADVERTISE_IPV6)),
     ] {
         if let (Some(own), Some(declared)) = (own, declared) {
             ensure!(own == declared, "its {what} is {own}, but the variables say {declared}");
@@ -42,10 +42,6 @@ pub(super) fn check(config: &str, wanted: &NodeWanted) -> anyhow::Result<()> {
         ensure!(own.get(key) == Some(PathBuf::from(default)), "its `{}` is not {default}", key.name);
     }
     Ok(())
-}
-
-fn address(text: Option<String>) -> Option<String> {
-    Some(text?.parse::<IpAddr>().ok()?.to_string())
 }
 
 /// A rollback must be a change of `release`, not the side effect of an adoption.
@@ -73,9 +69,9 @@ pub(super) fn config(base: &str, wanted: &NodeWanted) -> anyhow::Result<String> 
     let mut config = Config::from_sections(&sections)?;
     // `init ADDRESS` makes the address its host name too.
     if let Some(old) = config.get(key::ADVERTISE_HOST_NAME).and_then(|host| host.parse().ok())
-        && let Some(new) = address(config.get(key::advertised(old)))
+        && let Some(new) = config.address(key::advertised(old))
     {
-        config.set(key::ADVERTISE_HOST_NAME, new);
+        config.set(key::ADVERTISE_HOST_NAME, new.to_string());
     }
     Ok(config.sorted()?.to_string())
 }

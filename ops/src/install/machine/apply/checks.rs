@@ -1,6 +1,6 @@
 //! Checks on a server that its step will work, before anything is changed.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -31,7 +31,7 @@ pub(super) async fn check(desired: &Desired, survey: &Survey<'_>, server: &Serve
     let name = server.name();
     let text = config_of(server, step, true).with_context(|| name.to_owned())?;
     let wanted: Config = text.parse().context("the declared configuration")?;
-    let is_moving = server.route != server.desired.machine;
+    let is_moving = server.is_moving();
     let running: Option<Config> = server.found.config.parse().ok().filter(|_| server.found.is_running && !is_moving);
 
     let held = running.as_ref().map(ports).unwrap_or_default();
@@ -78,7 +78,7 @@ fn ports(config: &Config) -> Vec<String> {
 async fn check_mesh(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> anyhow::Result<()> {
     let of_other: Config = config_of(other, Step::Keep, true)?.parse()?;
     for (from, to) in [(ssh, &of_other), (&Ssh::to(&other.route).await?, wanted)] {
-        let address = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().find_map(|key| to.get(key)?.parse::<IpAddr>().ok());
+        let address = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().find_map(|key| to.address(key));
         let (Some(address), Some(listen), None) = (address, to.get(key::MESH_LISTEN), to.get(key::ADVERTISE_MESH)) else {
             continue;
         };
@@ -100,8 +100,7 @@ async fn check_addresses(running: &Config, wanted: &Config) -> anyhow::Result<()
         matches!(timeout(DIAL_TIMEOUT, TcpStream::connect(SocketAddr::new(address, listen.port()))).await, Ok(Ok(_)))
     };
     for (key, variable) in [(key::ADVERTISE_IPV4, "ipv4"), (key::ADVERTISE_IPV6, "ipv6")] {
-        let address = |config: &Config| config.get(key)?.parse::<IpAddr>().ok();
-        if let (Some(old), Some(new)) = (address(running), address(wanted)) {
+        if let (Some(old), Some(new)) = (running.address(key), wanted.address(key)) {
             ensure!(
                 old == new || answers(new).await || !answers(old).await,
                 "its node answers at {old}, but not at the new address {new}: correct `{variable}` or `host`, or give the server that address first"

@@ -60,8 +60,7 @@ pub(crate) async fn run(
         survey = Survey::take(desired).await;
     }
     let mut plan = Plan::new(desired, &survey, key.as_ref());
-    let mut apply =
-        Apply { desired, settings, submit, machines: survey.servers.iter().map(|server| server.route.clone()).collect() };
+    let apply = Apply { desired, settings, submit };
 
     plan.problems.extend(apply.link_obstacle(&survey).await);
     if plan.problems.is_empty() {
@@ -79,8 +78,6 @@ struct Apply<'a, F> {
     desired: &'a Desired,
     settings: &'a Settings,
     submit: F,
-    /// Where each node is now.
-    machines: Vec<Machine>,
 }
 
 impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
@@ -153,42 +150,47 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         self.through_voter(nodes).await?.open_for_replication().await
     }
 
-    async fn converge(&mut self, plan: &Plan<'_>, keys: &Keys, has_policy: bool, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn converge(&self, plan: &Plan<'_>, keys: &Keys, has_policy: bool, output: &mut Output<'_>) -> Result<(), Failure> {
         let desired = self.desired;
         let installer = Installer::new(desired, plan, keys);
         let keeps_own_rules = desired.has_policy() && !has_policy;
 
         try_join_all(plan.steps.iter().map(|(server, step)| installer.prepare(server, *step, !keeps_own_rules))).await?;
-        plan.servers(&[Step::Install]).for_each(|server| self.note_moved(server));
+        // Where each node is now.
+        let mut machines: Vec<Machine> = plan.steps.iter().map(|(server, _)| server.route.clone()).collect();
+        plan.servers(&[Step::Install]).for_each(|server| note_moved(&mut machines, server));
+        // These connections outlast a node's restart, but not its move.
+        let mut fleet = Fleet::reach(&machines).await?;
         if keys.is_split {
-            self.rotate().await?;
+            self.rotate(&fleet).await?;
         } else if plan.has_lost_member() {
             // Until it is evicted, it keeps the others from taking their turn to restart.
-            self.settle_members().await?;
+            self.settle_members(&fleet).await?;
         }
         installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
-        self.settle_members().await?;
+        self.settle_members(&fleet).await?;
 
         let mut has_policy = has_policy;
-        if keeps_own_rules && self.supports_policy().await? {
-            self.apply_policy(&Fleet::reach(&self.machines).await?.asked).await?;
+        if keeps_own_rules && self.supports_policy(&fleet).await? {
+            self.apply_policy(&fleet.asked).await?;
             has_policy = true;
         }
         for server in plan.servers(&[Step::Replace]) {
             note(&format!("{}: replacing the node", server.name()));
+            drop(fleet);
             removal::remove(&server.route, GoArgs { successor: true, wait: TURN_WAIT, after: GONE_AFTER }).await?;
             installer.install(server).await?;
-            self.note_moved(server);
-            self.settle_members().await?;
+            note_moved(&mut machines, server);
+            fleet = Fleet::reach(&machines).await?;
+            self.settle_members(&fleet).await?;
             // The only node takes its fleet with it.
-            has_policy &= self.machines.len() > 1;
+            has_policy &= fleet.asked.len() > 1;
         }
         if keys.needs_rotation && !keys.is_split {
-            self.rotate().await?;
+            self.rotate(&fleet).await?;
         }
-        self.upgrade(output).await?;
+        self.upgrade(&fleet, output).await?;
 
-        let fleet = Fleet::reach(&self.machines).await?;
         if !has_policy {
             self.apply_policy(&fleet.asked).await?;
         }
@@ -198,34 +200,26 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         self.publish(&fleet).await
     }
 
-    fn note_moved(&mut self, server: &Server<'_>) {
-        for machine in self.machines.iter_mut().filter(|machine| machine.name == server.name()) {
-            machine.clone_from(&server.desired.machine);
-        }
-    }
-
-    async fn supports_policy(&self) -> Result<bool, Failure> {
-        let fleet = Fleet::reach(&self.machines).await?;
+    async fn supports_policy(&self, fleet: &Fleet<'_>) -> Result<bool, Failure> {
         Ok(policy::check_releases(&self.voter(&fleet.asked).await?.cluster_status().await?).is_ok())
     }
 
-    async fn rotate(&self) -> Result<(), Failure> {
+    async fn rotate(&self, fleet: &Fleet<'_>) -> Result<(), Failure> {
         if let Some(file) = &self.desired.mesh_key_file {
             note("rotating the mesh key");
-            Fleet::reach(&self.machines).await?.change_mesh_key(file, self.desired.wait).await?;
+            fleet.change_mesh_key(file, self.desired.wait).await?;
         }
         Ok(())
     }
 
     /// Forms the fleet; or evicts the nodes that were removed or replaced, and gives the declared voters their votes.
-    async fn settle_members(&self) -> Result<(), Failure> {
+    async fn settle_members(&self, fleet: &Fleet<'_>) -> Result<(), Failure> {
         let Desired { voters, wait, .. } = self.desired;
-        let fleet = Fleet::reach(&self.machines).await?;
         let mut present = fleet.members(voters).await?;
         let Some(cluster) = members::formed(&fleet.asked).await else {
             note("forming the fleet");
-            let request = Init { voters: voters.clone(), nodes: self.machines.len(), operator_ca_der: Vec::new(), wait: *wait };
-            return members::provision(&fleet.asked, &present, &fleet, request, true).await;
+            let request = Init { voters: voters.clone(), nodes: fleet.asked.len(), operator_ca_der: Vec::new(), wait: *wait };
+            return members::provision(&fleet.asked, &present, fleet, request, true).await;
         };
         let voting: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
         // The fleet would only give these votes back.
@@ -233,7 +227,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         if is_automatic && voting.is_subset(&present.present) {
             present.voters = voting;
         }
-        let Err(failure) = members::update(&fleet.asked, &present, &fleet, *wait).await else { return Ok(()) };
+        let Err(failure) = members::update(&fleet.asked, &present, fleet, *wait).await else { return Ok(()) };
         for node in fleet.asked.chunks(1) {
             if members::formed(node).await.is_none() {
                 let name = &node[0].name;
@@ -245,9 +239,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         Err(failure)
     }
 
-    async fn upgrade(&self, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn upgrade(&self, fleet: &Fleet<'_>, output: &mut Output<'_>) -> Result<(), Failure> {
         let Some(release) = &self.desired.release else { return Ok(()) };
-        let fleet = Fleet::reach(&self.machines).await?;
         let mut outdated = Vec::new();
         for node in &fleet.asked {
             let record = node.open(DEFAULT_TIMEOUT).await?.node_status().await?.node.unwrap_or_default();
@@ -259,7 +252,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
             return Ok(());
         }
         let install = async |name: &str| {
-            let machine = self.machines.iter().find(|machine| machine.name == name).context("it is not among the machines")?;
+            let machine = fleet.machines.iter().find(|machine| machine.name == name).context("it is not among the machines")?;
             staging::activate(&Ssh::to(machine).await?, release).await
         };
         let to = Some(release.version.clone());
@@ -288,5 +281,11 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
             note("warning: no link publishes the fleet's map: set `headscale.ssh`, or run `causeway token link` on a voter");
         }
         Ok(())
+    }
+}
+
+fn note_moved(machines: &mut [Machine], server: &Server<'_>) {
+    for machine in machines.iter_mut().filter(|machine| machine.name == server.name()) {
+        machine.clone_from(&server.desired.machine);
     }
 }

@@ -69,7 +69,7 @@ impl<'a> Installer<'a> {
     /// Puts a new node on the declared server. An earlier one must not be serving.
     pub(super) async fn install(&self, server: &Server<'_>) -> Result<(), Failure> {
         let machine = &server.desired.machine;
-        if server.route != *machine {
+        if server.is_moving() {
             Ssh::to(&server.route).await?.causeway(&["machine", "here", "remove"]).await?;
         }
         // Terraform does not hand on the routes of an apply that fails.

@@ -8,7 +8,6 @@ use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::networks::GetNamesDigestRequest;
 use causeway_rpc::wire::tokens::token_change::Action;
-use futures::future::join_all;
 use semver::Version;
 use tokio::time::{Instant, sleep};
 
@@ -232,7 +231,7 @@ pub(crate) async fn remove(fleet: &str, machine: &Machine, nodes: &[Machine]) ->
     let token = installed.token.as_ref().map(Ticket::expose_text).unwrap_or_default();
     Ssh::to(machine).await?.script_reading(REMOVE, &[LINK_SETTINGS, CONFIG], &token).await?;
     if let Some(id) = installed.token_id()
-        && let Err(failure) = revoke(&id, nodes).await
+        && let Err(failure) = Fleet::with_reachable(nodes, async |nodes| revoke(&id, nodes).await).await
     {
         note(&format!(
             "warning: the link's token was not revoked ({failure}): if the fleet stays, run `causeway token revoke {id}`"
@@ -241,9 +240,7 @@ pub(crate) async fn remove(fleet: &str, machine: &Machine, nodes: &[Machine]) ->
     Ok(true)
 }
 
-async fn revoke(id: &str, nodes: &[Machine]) -> Result<(), Failure> {
-    let reached = join_all(nodes.chunks(1).map(Fleet::reach)).await;
-    let asked: Vec<Asked> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
-    let mut operator = members::voter(&asked).await?.open(DEFAULT_TIMEOUT).await?;
+async fn revoke(id: &str, nodes: &[Asked]) -> Result<(), Failure> {
+    let mut operator = members::voter(nodes).await?.open(DEFAULT_TIMEOUT).await?;
     Ok(operator.change_tokens(Action::Revoke(id.to_owned())).await.map(drop)?)
 }

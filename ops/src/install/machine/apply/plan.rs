@@ -148,7 +148,7 @@ pub(super) fn runs_elsewhere<'a>(server: &Server<'_>, survey: &'a Survey<'_>) ->
 fn step(desired: &Desired, server: &Server<'_>, survey: &Survey<'_>) -> Result<Step, String> {
     let Server { desired: node, found, .. } = server;
     let name = node.name();
-    let is_declared = found.birth == birth(name, node.node.generation).trim() && server.route == node.machine;
+    let is_declared = found.birth == birth(name, node.node.generation).trim() && !server.is_moving();
     if let Some(other) = found.owner().filter(|owner| *owner != name) {
         return Err(format!("its server runs {other}: correct the host"));
     }

@@ -9,6 +9,7 @@ use super::desired::{Desired, DesiredNode};
 use super::previous;
 use crate::base::failure::Failure;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
+use crate::install::machine::remote::birth_owner;
 use crate::install::machine::spec::Machine;
 use crate::install::machine::ssh::{Ssh, Tunnel};
 use crate::install::paths::{ADOPTED, BIRTH, CONFIG, DATA, ENROLLED_MESH_KEY, KEY_HISTORY, MESH_KEY};
@@ -83,7 +84,7 @@ impl Found {
 
     /// The name of the node that Terraform has installed or adopted here.
     pub(super) fn owner(&self) -> Option<&str> {
-        self.birth.split_whitespace().next()
+        birth_owner(&self.birth)
     }
 }
 
@@ -107,6 +108,11 @@ pub(super) struct Server<'a> {
 impl Server<'_> {
     pub(super) fn name(&self) -> &str {
         self.desired.name()
+    }
+
+    /// The node is still on its previous server.
+    pub(super) fn is_moving(&self) -> bool {
+        self.route != self.desired.machine
     }
 
     pub(super) fn asked(&self) -> Option<Asked> {
