@@ -4,7 +4,7 @@ locals {
 }
 
 output "nodes" {
-  description = "Name, addresses and machine of each node, and the digest of its first-boot data. A change of the digest replaces the machine."
+  description = "Name, addresses and machine of each node, and the digest of its first-boot data. A change of the digest replaces the machine, unless only `birth.ssh_keys` has changed."
   value       = { for name, machine in local.machines : name => { fqdn = machine.fqdn, machine = machine.id, first_boot = machine.first_boot, ipv4 = machine.public_ipv4, ipv6 = machine.public_ipv6 } }
 }
 

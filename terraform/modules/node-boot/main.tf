@@ -1,5 +1,5 @@
 # What a machine is told at its first boot: who it is, how it proves that, which release it begins with, and who may log in. Never who its peers are,
-# and no lasting secret. Another text is another machine, so what a published `boot` writes is never changed: tests/user_data.tftest.hcl has its digest.
+# and no lasting secret. Another text, apart from the SSH keys, is another machine, so what a published `boot` writes is never changed: tests/user_data.tftest.hcl has its digest.
 # Pure: no resource, no provider.
 
 locals {
@@ -29,11 +29,10 @@ locals {
   })
 
   arguments = { name = var.name, generation = var.node.birth.generation, machine = local.machine, files = local.files }
-  identity  = sha256(templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = [] })))
+  user_data = var.format != "cloud-init" ? null : templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = local.ssh_keys }))
 
-  # `operate` changes the keys on a running machine. One that replaces it starts with the current ones.
-  first_keys = try(var.first_keys.identity, null) == local.identity ? var.first_keys.ssh_keys : local.ssh_keys
-  user_data  = var.format != "cloud-init" ? null : templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = local.first_keys }))
+  # `operate` changes the keys on the running machine.
+  identity = sha256(templatefile("${local.template}/user-data.yaml.tftpl", merge(local.arguments, { ssh_keys = [] })))
 
   # length() counts characters; base64 has four for three bytes.
   base64 = base64encode(local.user_data == null ? "" : local.user_data)

@@ -19,7 +19,7 @@ output "bytes" {
 }
 
 output "identity" {
-  description = "Digest of the first-boot data without the SSH keys."
+  description = "Digest of the first-boot data without the SSH keys. A change of it must replace the machine."
   value       = local.identity
 }
 

@@ -60,9 +60,3 @@ variable "format" {
     error_message = "format must be cloud-init or files."
   }
 }
-
-variable "first_keys" {
-  description = "Earlier values of the outputs `identity` and `ssh_keys`. While the identity is the same, `user_data` keeps those keys."
-  type        = object({ identity = string, ssh_keys = list(string) })
-  default     = null
-}

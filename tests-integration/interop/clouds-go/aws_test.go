@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -35,8 +36,8 @@ func TestAWSMakesAFleetReplacesItsMachinesAndTakesItAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.env = append(w.env, "AWS_ENDPOINT_URL="+motoURL, "AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_EC2_METADATA_DISABLED=true", "AWS_MAX_ATTEMPTS=2")
-	apply := func(instanceType string) (nodes map[string]struct{ Machine, IPv4, IPv6 string }) {
-		machine := object{"image": image, "instance_type": instanceType}
+	apply := func(instanceType string, keyName any) (nodes map[string]struct{ Machine, IPv4, IPv6 string }) {
+		machine := object{"image": image, "instance_type": instanceType, "key_name": keyName}
 		w.vars["machines"] = object{"fra": machine, "sao": machine}
 		w.apply()
 		if err := json.Unmarshal([]byte(w.terraform("output", "-json", "nodes")), &nodes); err != nil || len(nodes) != 3 {
@@ -45,12 +46,21 @@ func TestAWSMakesAFleetReplacesItsMachinesAndTakesItAway(t *testing.T) {
 		return nodes
 	}
 
-	before := apply("t3.micro")
-	for name, is := range apply("t3.small") {
+	before := apply("t3.micro", nil)
+	replaced := apply("t3.small", nil)
+	for name, is := range replaced {
 		was, atAWS := before[name], name != "nbg-1"
 		if is.IPv4 != was.IPv4 || is.IPv6 != was.IPv6 || (is.Machine != was.Machine) != atAWS || w.fleet.hasSaid("make room "+name) != atAWS {
 			t.Errorf("%s was %v and is %v, after %v", name, was, is, w.fleet.said)
 		}
+	}
+
+	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC4 colleague"}
+	if now := apply("t3.small", "colleague"); !maps.Equal(now, replaced) {
+		t.Errorf("new keys changed %v to %v", replaced, now)
+	}
+	if now := apply("t3.small", nil); now["fra-1"].Machine == replaced["fra-1"].Machine {
+		t.Error("fra-1 has outlived its key pair")
 	}
 	w.destroy()
 }

@@ -53,6 +53,8 @@ type fleet struct {
 	turn chan struct{}
 	away string
 	said []string
+	// The next installation of this node fails, as with a wrong SSH key.
+	lockedOut string
 }
 
 // turnMax is how long a node waits for its turn: Terraform does not make the machine that it waits for.
@@ -75,6 +77,11 @@ func (f *fleet) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.Lock()
 	defer f.Unlock()
 	command := arguments[1]
+	if command == "install" && machine.Name == f.lockedOut {
+		f.lockedOut = ""
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
 	if makesRoom {
 		command, f.away = "make room", machine.Name
 	} else if command == "install" && f.away == machine.Name {
@@ -260,6 +267,11 @@ func (w *workspace) changes() []string {
 	log := w.cloud.log
 	w.cloud.log = nil
 	return log
+}
+
+// changesBesidesLabels omits the updates of servers, which can change only a name or labels.
+func (w *workspace) changesBesidesLabels() []string {
+	return slices.DeleteFunc(w.changes(), func(change string) bool { return strings.HasPrefix(change, "PUT servers/") })
 }
 
 // servers are the machines by name, as they are now.

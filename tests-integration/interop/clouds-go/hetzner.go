@@ -96,10 +96,12 @@ func (h *hetzner) answer(r *http.Request, body object) (object, *refusal) {
 	switch kind := parts[0]; {
 	case kind == "server_types" || kind == "images":
 		return h.catalogue(kind, r.URL.Query().Get("name")), nil
+	case kind == "ssh_keys": // The account has a key of every name.
+		return object{kind: []object{{"id": 1, "name": r.URL.Query().Get("name")}}}, nil
 	case kind == "actions":
 		return h.poll(r.URL.Query()["id"]), nil
 	case len(parts) == 1 && r.Method == http.MethodGet:
-		return h.list(kind, r.URL.Query().Get("name")), nil
+		return h.list(kind, r.URL.Query().Get("name"), r.URL.Query().Get("label_selector")), nil
 	case len(parts) == 1 && r.Method == http.MethodPost:
 		return h.create(kind, body)
 	}
@@ -151,14 +153,22 @@ func (h *hetzner) catalogue(kind, name string) object {
 	return object{kind: found}
 }
 
-func (h *hetzner) list(kind, name string) object {
+func (h *hetzner) list(kind, name, selector string) object {
 	found := []object{}
 	for _, thing := range h.things[kind] {
-		if name == "" || thing["name"] == name {
+		if (name == "" || thing["name"] == name) && (selector == "" || selects(selector, thing)) {
 			found = append(found, h.shown(kind, thing))
 		}
 	}
 	return object{kind: found}
+}
+
+// selects reports whether a thing has all labels of a selector such as `a=1,b=2`.
+func selects(selector string, thing object) bool {
+	return !slices.ContainsFunc(strings.Split(selector, ","), func(one string) bool {
+		label, value, _ := strings.Cut(one, "=")
+		return thing["labels"].(object)[label] != value
+	})
 }
 
 // shown is a thing as it is now: firewalls find servers by labels.
@@ -179,10 +189,7 @@ func (h *hetzner) firewalls(server object) []object {
 	for _, firewall := range h.things["firewalls"] {
 		for _, to := range firewall["applied_to"].([]any) {
 			selector := to.(object)["label_selector"].(object)["selector"].(string)
-			if !slices.ContainsFunc(strings.Split(selector, ","), func(one string) bool {
-				label, value, _ := strings.Cut(one, "=")
-				return server["labels"].(object)[label] != value
-			}) {
+			if selects(selector, server) {
 				found = append(found, firewall)
 			}
 		}
@@ -318,6 +325,7 @@ func (h *hetzner) createServer(server, body object) *refusal {
 	}
 	server["status"] = "initializing"
 	server["user_data"] = userData // The cloud does not show it; the provider does not look.
+	server["ssh_keys"] = body["ssh_keys"]
 	server["placement_group"] = group
 	server["location"] = at(body["location"])
 	server["server_type"] = object{"id": 1, "name": serverType, "architecture": "x86"}

@@ -103,14 +103,38 @@ func TestARaisedGenerationReplacesOneMachineWhichKeepsItsAddresses(t *testing.T)
 		t.Errorf("nbg-2 did not leave: %v", w.fleet.said)
 	}
 
-	// The manual's step before a change of keys.
 	w.changes()
-	w.terraform("apply", "-auto-approve", "-input=false", `-replace=module.region["nbg"].module.node["nbg-2"].terraform_data.first_keys`)
 	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC4 colleague"}
+	w.vars["machines"] = object{"all": object{"ssh_keys": []string{"colleague"}}}
 	w.apply()
-	if changes := w.changes(); len(changes) > 0 {
+	if changes := w.changesBesidesLabels(); len(changes) > 0 {
 		t.Errorf("other keys have asked the cloud for %v", changes)
 	}
+}
+
+func TestACorrectedKeyRepairsAFirstBootAndARemovedAccountKeyIsRevoked(t *testing.T) {
+	w := newWorkspace(t, "hetzner", object{"nbg": region(901, "nbg1", 1, 1)}, object{"all": object{"ssh_keys": []string{"leaver"}}})
+	delete(w.vars, "zone")
+	w.fleet.lockedOut = "nbg-1"
+	if code, said := w.run("apply", "-auto-approve", "-input=false"); code == 0 || len(w.servers()) != 1 {
+		t.Fatalf("the first boot did not fail:\n%s", said)
+	}
+	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC4 corrected"}
+	w.terraform("apply", "-auto-approve", "-input=false")
+	if server := w.servers()["relay-nbg-1"]; !strings.Contains(server["user_data"].(string), "AAAAC4") || server["ssh_keys"] == nil {
+		t.Fatalf("the machine lacks a key: %v", server)
+	}
+
+	w.vars["machines"] = object{}
+	w.apply()
+	if keys := w.servers()["relay-nbg-1"]["ssh_keys"]; keys != nil || !w.fleet.hasSaid("make room nbg-1") {
+		t.Errorf("the machine has the account keys %v, after %v", keys, w.fleet.said)
+	}
+
+	// A pending dependency defers the data sources of a module.
+	write(t, w.root+"/pending.tf", `resource "terraform_data" "pending" {}`)
+	shell(t, `sed -i '/^module "region"/a depends_on = [terraform_data.pending]' "$1/main.tf"`, w.root)
+	w.refusesPlan("nbg-1: Terraform has deferred reading the machine's tags")
 }
 
 // The modules let each machine wait for its own node to leave, and for no other machine. The guard refuses what would change that.
@@ -121,6 +145,7 @@ func TestAllMachinesAreReplacedInOneApplyOneAfterTheOther(t *testing.T) {
 	w.changes()
 
 	w.vars["machines"] = object{"all": object{"server_type": "cx33"}}
+	w.vars["birth"].(object)["ssh_keys"] = []string{"ssh-ed25519 AAAAC4 colleague"}
 	w.vars["regions"].(object)["sin"] = region(904, "sin", 1, 0)
 	if said := w.guard(); !strings.Contains(said, `["sin"].hcloud_placement_group`) {
 		t.Errorf("a new region holds up all machines, and the guard says: %s", said)
@@ -135,6 +160,8 @@ func TestAllMachinesAreReplacedInOneApplyOneAfterTheOther(t *testing.T) {
 	for name, server := range before {
 		if now := w.servers()[name]; now["id"] == server["id"] || now["server_type"].(object)["name"] != "cx33" {
 			t.Errorf("%s is the old machine", name)
+		} else if userData := now["user_data"].(string); !strings.Contains(userData, "AAAAC4") || strings.Contains(userData, "AAAAC3") {
+			t.Errorf("%s has booted with the old keys", name)
 		}
 	}
 	away := ""
@@ -210,10 +237,12 @@ func TestNewDefaultsAndSoldOutTypesAffectOnlyNewMachines(t *testing.T) {
 	w.changes()
 
 	w.useModulesOf("")
+	w.vars["machines"] = object{"nbg": object{"server_type": "cx33"}}
+	w.refusesPlan("nbg-1 was created by earlier modules")
 	w.cloud.stock["cx23"], w.cloud.images = nil, []string{"debian-13"}
 	w.vars["machines"] = object{"nbg": object{"server_type": "cx23", "image": "debian-12"}}
 	w.apply()
-	if changes := w.changes(); len(changes) > 0 || w.machineOf("hel-1") != "cx23 debian-12" {
+	if changes := w.changesBesidesLabels(); len(changes) > 0 || w.machineOf("hel-1") != "cx23 debian-12" {
 		t.Fatalf("the new modules asked for %v", changes)
 	}
 

@@ -64,7 +64,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `instance_type`, `arch`, `image` (an AMI ID in this region; default: the latest Debian 13), `image_owner` (the account of an AMI that is neither yours nor a verified provider's), `zones` (letters of the availability zones to spread over; default: the first two), `network` (the VPC's CIDR), `key_name` (a key pair in this region), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `instance_type`, `arch`, `image` (an AMI ID in this region; default: the latest Debian 13), `image_owner` (the account of an AMI that is neither yours nor a verified provider's), `zones` (letters of the availability zones to spread over; default: the first two), `network` (the VPC's CIDR), `key_name` (a key pair in this region, for new machines; changing or removing it replaces the machines), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     instance_type = optional(string, "t3.micro")
     arch          = optional(string, "amd64")

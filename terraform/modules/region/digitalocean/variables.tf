@@ -64,7 +64,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `size`, `image` (default: debian-13-x64), `ssh_keys` (IDs or fingerprints of keys in the account, for new machines), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `size`, `image` (default: debian-13-x64), `ssh_keys` (IDs or fingerprints of keys in the account, for new machines; removing one replaces the machines), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     size      = optional(string, "s-1vcpu-1gb")
     image     = optional(string)

@@ -65,7 +65,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `server_type` (default: the smallest in stock), `image` (default: debian-13), `arch`, `ssh_keys` (names of keys in the project, for new machines), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `server_type` (default: the smallest in stock), `image` (default: debian-13), `arch`, `ssh_keys` (names of keys in the project, for new machines; removing one replaces the machines), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     server_type = optional(string)
     image       = optional(string)

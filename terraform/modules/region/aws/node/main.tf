@@ -3,8 +3,8 @@
 
 # It never changes, so the machine may refer to it.
 resource "terraform_data" "seed" {
-  # Stays null in a state from before `cloud-order`.
-  input = "checked"
+  # Stays null in a state from before `cloud-order`, and "checked" in one from before `cloud-tags`.
+  input = "tagged"
 
   lifecycle {
     ignore_changes = [input]
@@ -37,12 +37,11 @@ locals {
 module "boot" {
   source = "../../../node-boot"
 
-  name       = var.name
-  node       = var.node
-  births     = var.births
-  machine    = { type = var.settings.instance_type, image = var.settings.image, arch = var.settings.arch }
-  nonce      = local.nonce
-  first_keys = terraform_data.first_keys.input
+  name    = var.name
+  node    = var.node
+  births  = var.births
+  machine = { type = var.settings.instance_type, image = var.settings.image, arch = var.settings.arch }
+  nonce   = local.nonce
 }
 
 module "commands" {
@@ -58,14 +57,37 @@ module "commands" {
   cli       = var.cli
 }
 
-# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
-# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
-resource "terraform_data" "first_keys" {
-  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+# This data source returns no tags, so they share one value, and a filter compares it. A machine without a key pair stays current when one is added.
+data "aws_instances" "tagged" {
+  for_each = { any = ["*"], current = [module.tags.tags[0], join(" ", module.tags.tags)] }
+
+  region               = var.region.location
+  instance_state_names = ["pending", "running", "stopping", "stopped"]
+
+  filter {
+    name   = "tag:${module.tags.node_tag}"
+    values = each.value
+  }
+}
+
+# The machine depends on it, so it must be in the machine's own module and never change.
+resource "terraform_data" "first_plan" {
+  input = plantimestamp()
 
   lifecycle {
     ignore_changes = [input]
   }
+}
+
+module "tags" {
+  source = "../../../cloud-tags"
+
+  name       = var.name
+  seed       = terraform_data.seed
+  first_plan = terraform_data.first_plan.input
+  declared   = { identity = module.boot.identity, user_data = module.boot.user_data, account_keys = compact([var.settings.key_name]) }
+  found      = length(data.aws_instances.tagged["current"].ids) > 0 ? module.tags.tags : [for id in data.aws_instances.tagged["any"].ids : "causeway-boot-outdated"]
+  created    = { user_data = aws_instance.machine.user_data, account_keys = [aws_instance.machine.key_name] }
 }
 
 resource "aws_instance" "machine" {
@@ -75,10 +97,10 @@ resource "aws_instance" "machine" {
   key_name                    = var.settings.key_name
   user_data                   = module.boot.user_data
   user_data_replace_on_change = true
-  tags                        = { Name = "${var.fleet.name}-${var.name}" }
+  tags                        = { Name = "${var.fleet.name}-${var.name}", (module.tags.node_tag) = join(" ", module.tags.tags) }
 
   primary_network_interface {
-    network_interface_id = aws_network_interface.kept.id
+    network_interface_id = "${aws_network_interface.kept.id}${module.tags.replace}"
   }
 
   metadata_options {
@@ -91,9 +113,9 @@ resource "aws_instance" "machine" {
     encrypted = true
   }
 
-  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key replaces no machine. `module.tags` decides which changes do.
   lifecycle {
-    ignore_changes = [ami, key_name]
+    ignore_changes = [ami, user_data, key_name]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.

@@ -3,8 +3,8 @@
 
 # It never changes, so the machine may refer to it.
 resource "terraform_data" "seed" {
-  # Stays null in a state from before `cloud-order`.
-  input = "checked"
+  # Stays null in a state from before `cloud-order`, and "checked" in one from before `cloud-tags`.
+  input = "tagged"
 
   lifecycle {
     ignore_changes = [input]
@@ -14,38 +14,75 @@ resource "terraform_data" "seed" {
 module "boot" {
   source = "../../../node-boot"
 
-  name       = var.name
-  node       = var.node
-  births     = var.births
-  machine    = { type = var.settings.size, image = var.settings.image, former_image = "debian-12-x64" }
-  nonce      = local.nonce
-  first_keys = terraform_data.first_keys.input
+  name    = var.name
+  node    = var.node
+  births  = var.births
+  machine = { type = var.settings.size, image = var.settings.image, former_image = "debian-12-x64" }
+  nonce   = local.nonce
 }
 
-# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
-# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
-resource "terraform_data" "first_keys" {
-  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+data "digitalocean_droplets" "tagged" {
+  filter {
+    key    = "tags"
+    values = [module.tags.node_tag]
+  }
+}
+
+# The machine depends on it, so it must be in the machine's own module and never change.
+resource "terraform_data" "first_plan" {
+  input = plantimestamp()
 
   lifecycle {
     ignore_changes = [input]
   }
 }
 
+module "tags" {
+  source = "../../../cloud-tags"
+
+  name       = var.name
+  seed       = terraform_data.seed
+  first_plan = terraform_data.first_plan.input
+  declared   = { identity = module.boot.identity, user_data = module.boot.user_data, account_keys = var.settings.ssh_keys }
+  found      = flatten(data.digitalocean_droplets.tagged.droplets[*].tags)
+  created    = { user_data = digitalocean_droplet.machine.user_data, account_keys = digitalocean_droplet.machine.ssh_keys }
+}
+
+# The machine's own provisioner can read its addresses only through `self`.
+module "first_commands" {
+  source = "../../../cloud-node"
+
+  fleet     = var.fleet
+  name      = var.name
+  node      = var.node
+  region    = var.region
+  addresses = { ipv4 = "@IPV4@", ipv6 = "@IPV6@" }
+  config    = var.settings.config
+  operator  = var.operator
+  cli       = var.cli
+}
+
 resource "digitalocean_droplet" "machine" {
   name              = var.node.fqdn # Reverse DNS says it.
   size              = var.settings.size
   image             = coalesce(var.settings.image, var.offer.image)
-  region            = var.region.location
+  region            = "${var.region.location}${module.tags.replace}"
   ipv6              = true
   user_data         = module.boot.user_data
   ssh_keys          = var.settings.ssh_keys
-  tags              = [var.tag]
+  tags              = concat([var.tag, module.tags.node_tag], module.tags.tags)
   graceful_shutdown = true
 
-  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key replaces no machine. `module.tags` decides which changes do.
   lifecycle {
-    ignore_changes = [image, ssh_keys]
+    ignore_changes = [image, user_data, ssh_keys]
+  }
+
+  # Here, so that a failed first boot taints the machine, and the next apply replaces it with the current SSH keys.
+  provisioner "local-exec" {
+    interpreter = [for argument in module.first_commands.install : replace(argument, "@IPV4@", self.ipv4_address)]
+    command     = replace(replace(module.first_commands.ssh.node, "@IPV4@", self.ipv4_address), "@IPV6@", lower(self.ipv6_address))
+    environment = { CAUSEWAY_NONCE = local.nonce }
   }
 }
 
@@ -84,12 +121,6 @@ module "order" {
 resource "terraform_data" "member" {
   triggers_replace = [digitalocean_droplet.machine.id]
   input            = module.commands.leave
-
-  provisioner "local-exec" {
-    interpreter = module.commands.install
-    command     = module.commands.ssh.node
-    environment = { CAUSEWAY_NONCE = local.nonce }
-  }
 
   provisioner "local-exec" {
     when        = destroy

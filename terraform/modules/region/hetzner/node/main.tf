@@ -10,8 +10,8 @@ locals {
 
 # It never changes, so the machine may refer to it.
 resource "terraform_data" "seed" {
-  # Stays null in a state from before `cloud-order`.
-  input = "checked"
+  # Stays null in a state from before `cloud-order`, and "checked" in one from before `cloud-tags`.
+  input = "tagged"
 
   lifecycle {
     ignore_changes = [input]
@@ -58,8 +58,7 @@ module "boot" {
     former_type  = var.region.location == "ash" ? "cpx11" : "cx23"
     former_image = "debian-12"
   }
-  nonce      = local.nonce
-  first_keys = terraform_data.first_keys.input
+  nonce = local.nonce
 }
 
 module "commands" {
@@ -75,24 +74,38 @@ module "commands" {
   cli       = var.cli
 }
 
-# Keeps a change of the SSH keys out of the first-boot data, which would replace the machine. It must never change by itself: Terraform
-# creates no machine until all that machines refer to has changed, and changes that only after destroying them all.
-resource "terraform_data" "first_keys" {
-  input = { identity = module.boot.identity, ssh_keys = module.boot.ssh_keys }
+data "hcloud_servers" "tagged" {
+  with_selector = "${module.tags.node_tag}=true"
+}
+
+# The machine depends on it, so it must be in the machine's own module and never change.
+resource "terraform_data" "first_plan" {
+  input = plantimestamp()
 
   lifecycle {
     ignore_changes = [input]
   }
 }
 
+module "tags" {
+  source = "../../../cloud-tags"
+
+  name       = var.name
+  seed       = terraform_data.seed
+  first_plan = terraform_data.first_plan.input
+  declared   = { identity = module.boot.identity, user_data = module.boot.user_data, account_keys = var.settings.ssh_keys }
+  found      = flatten([for server in data.hcloud_servers.tagged.servers : keys(server.labels)])
+  created    = { user_data = hcloud_server.machine.user_data, account_keys = hcloud_server.machine.ssh_keys }
+}
+
 resource "hcloud_server" "machine" {
   name                     = "${var.fleet.name}-${var.name}"
   server_type              = coalesce(var.settings.server_type, var.offer.type)
   image                    = coalesce(var.settings.image, var.offer.image)
-  location                 = var.region.location
+  location                 = "${var.region.location}${module.tags.replace}"
   user_data                = module.boot.user_data
   ssh_keys                 = var.settings.ssh_keys
-  labels                   = var.labels
+  labels                   = merge(var.labels, { for tag in concat([module.tags.node_tag], module.tags.tags) : tag => "true" })
   placement_group_id       = var.placement_group_id
   shutdown_before_deletion = true
 
@@ -101,9 +114,9 @@ resource "hcloud_server" "machine" {
     ipv6 = hcloud_primary_ip.v6.id
   }
 
-  # A new default or account key applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  # A new default or SSH key replaces no machine. `module.tags` decides which changes do.
   lifecycle {
-    ignore_changes = [server_type, image, ssh_keys]
+    ignore_changes = [server_type, image, user_data, ssh_keys]
   }
 
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.
