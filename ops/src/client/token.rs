@@ -153,7 +153,13 @@ impl TokenClient {
 }
 
 pub(crate) fn read_file(kind: Kind, file: &Path) -> Result<Ticket, Failure> {
-    let text = text::read_at_most(file, INPUT_LEN_MAX).map_err(|error| Failure::Usage(error.to_string()));
+    let text = text::read_at_most(file, INPUT_LEN_MAX).map_err(|error| match error.kind() {
+        #[cfg(unix)]
+        io::ErrorKind::PermissionDenied => {
+            Failure::Usage(format!("{error}: let user {} read it", rustix::process::geteuid().as_raw()))
+        }
+        _ => Failure::Usage(error.to_string()),
+    });
     text.and_then(|text| parse(kind, &text)).map_err(|failure| failure.in_input(file.display()))
 }
 

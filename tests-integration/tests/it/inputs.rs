@@ -65,6 +65,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("init --passphrase-file", "--restore backup.toml --dir node --dry-run"),
     ("backup --mesh-key-file", "--with-key"),
     ("backup --passphrase-file", "--with-key"),
+    ("join --link-token-file", "--region a --dir node --dry-run"),
     ("join --cert-file", "--region a --key-file user-key.pem --dir node --dry-run"),
     ("join --key-file", "--region a --cert-file user.pem --dir node --dry-run"),
     ("causeway upgrade FILE", "--ssh 127.0.0.1"),

@@ -45,13 +45,10 @@ pub(crate) struct InitArgs {
     /// Accept an http URL in --headscale, although anyone on the path could then admit clients.
     #[arg(long, requires = "headscale")]
     pub(crate) allow_http: bool,
-    /// In a container: keep a token for `causeway link` in this file, on a volume that Headscale's container has too.
-    #[arg(long, value_name = "FILE", conflicts_with = "restore")]
-    pub(crate) link_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     /// Rebuild a lost server from this file of `causeway cluster backup`, when no node of its fleet is left.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "link_token_file")]
     pub(crate) restore: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
@@ -143,6 +140,9 @@ pub(crate) struct NodeArgs {
     /// Keep all files in this directory, and run in the foreground; needs no root.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
+    /// In a container: keep a token for `causeway link` in this file, on a volume that Headscale's container has too.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) link_token_file: Option<PathBuf>,
     /// Time for the relay to pass its checks.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
     pub(crate) wait: Duration,

@@ -33,7 +33,7 @@ pub(super) fn unwrap(cli: Cli) -> Cli {
         _ => return unwrap(inner),
     };
     if node.dir.is_none() {
-        node.container = Container::with_command(words);
+        node.container = Container::new(words, node.link_token_file.clone());
     }
     use_bind_capability();
     inner

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use tokio_util::sync::CancellationToken;
 
 use super::change::Rerun;
-use super::setup::{options, print_dry_run, print_proxy_block};
+use super::setup::{container, options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::quote;
@@ -20,12 +20,7 @@ use crate::install::setup::{adoption, embedded_relay, own_port};
 use crate::operate::tokens::{self, JOIN_USES};
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    let container = args.node.container.as_ref();
-    let link_token_file = args.link_token_file.as_deref();
-    if let Some(file) = link_token_file.filter(|_| container.is_none()) {
-        let file = quote::path(file);
-        return Err(Failure::Usage(format!("--link-token-file is for a container's command: run `causeway token link >{file}`")));
-    }
+    let container = container(&args.node)?;
     let node = options(args.host(), &args.node);
     let mut request = Request { node, admission: admission(args), wait: args.node.wait, is_in_container: container.is_some() };
     // As a dry run, so that this mistake creates no directory.
@@ -34,10 +29,9 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
             "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
         ));
     }
-    if let Some(container) = container.filter(|_| !args.node.dry_run) {
-        let role = Role::Init { link_token_file };
+    if let Some(container) = container {
         return container
-            .run(role, async |installation, stop| Box::pin(set_up(args, request, installation, stop, output)).await)
+            .run(Role::Init, async |installation, stop| Box::pin(set_up(args, request, installation, stop, output)).await)
             .await;
     }
     let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;

@@ -5,7 +5,7 @@ use causeway_proto::tunnel::ticket::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::change::Rerun;
-use super::setup::{options, print_dry_run, print_proxy_block};
+use super::setup::{container, options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note, one_line};
 use crate::base::prompt;
@@ -20,7 +20,7 @@ use crate::install::setup::options::PublicPorts;
 use crate::install::setup::{embedded_relay, own_port, proxy};
 
 pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    if let Some(container) = args.node.container.as_ref().filter(|_| !args.node.dry_run) {
+    if let Some(container) = container(&args.node)? {
         let set_up = async |installation: &mut Installation, stop: &CancellationToken| {
             Box::pin(set_up(args, request(args, settings)?, installation, stop, output)).await
         };

@@ -58,7 +58,10 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
     if let Some(container) = &args.node.container {
         container.record(None)?;
         installation.stop().await?;
-        note("the volume is restored: now start the container with its usual command");
+        note(
+            "the volume is restored: now start the container with its usual command. With --link-token-file, its link returns by \
+             itself. Any other link that does not return needs a token from `causeway token link`",
+        );
     }
     installation.finish(&stop).await
 }

@@ -7,6 +7,7 @@ use crate::base::output::{Output, note};
 use crate::base::quote;
 use crate::cli::args::{NodeArgs, Proxy};
 use crate::install::config::{Config, key};
+use crate::install::setup::container::Container;
 use crate::install::setup::options::{Certificate, Options};
 use crate::install::setup::own_port;
 use crate::install::setup::proxy::PATH_PATTERN;
@@ -33,6 +34,15 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
         is_confirmed: args.yes,
         is_bridged: args.container.is_some() && Host::local().is_some_and(|host| host.namespace != 0),
     }
+}
+
+/// The container that keeps the node running, if there is one and this is not a dry run.
+pub(super) fn container(args: &NodeArgs) -> Result<Option<&Container>, Failure> {
+    if let (Some(file), None) = (&args.link_token_file, &args.container) {
+        let file = quote::path(file);
+        return Err(Failure::Usage(format!("--link-token-file is for a container's command: run `causeway token link >{file}`")));
+    }
+    Ok(args.container.as_ref().filter(|_| !args.dry_run))
 }
 
 pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -142,7 +142,11 @@ impl View {
             machines => format!("\n{machines} machines are connected.{remark}\n"),
         };
         let findings: String = self.findings.iter().map(Cause::text).collect();
-        let notes = displacement_notes(&self.relays) + &failover_notes(&self.links);
+        let mut notes = displacement_notes(&self.relays) + &failover_notes(&self.links);
+        if self.links.is_empty() && self.relays.len() > 1 {
+            notes +=
+                "\nnote: no link reports to this fleet, so clients may not have these relays in their map: see `causeway link`\n";
+        }
         format!("{}\n\n{table}{machines}{links}{}{findings}{notes}", self.headline(), latest_changes(&self.links))
     }
 

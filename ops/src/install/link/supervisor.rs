@@ -95,8 +95,8 @@ async fn prepare<'a>(
         let mut settings = settings(args, &config)?;
         let managed = child(supervision::variables(&config, &mut settings)?);
         settings.child = Some(Arc::clone(&managed));
-        let manager = open(&settings).await;
-        // On a full disk, the last map is better than none.
+        let manager = open(&settings, &config).await;
+        // Even without the link, as on a full disk, Headscale needs the last map.
         if settings.copy().exists() {
             headscale = managed;
         }
@@ -128,12 +128,12 @@ fn default_dir(config: &Config) -> Option<PathBuf> {
     Some(atomic_file::parent(&config.file).join(config.text("noise.private_key_path")?).with_file_name("causeway"))
 }
 
-async fn open(settings: &Settings) -> anyhow::Result<Manager> {
+async fn open(settings: &Settings, config: &Config) -> anyhow::Result<Manager> {
     for file in [&settings.link_file, &settings.status_file] {
         make_private_dir(atomic_file::parent(file)).context("pass --dir, with a writable volume")?;
     }
     let mut manager = Manager::open(settings.clone())?;
-    manager.prepare_start().await?;
+    manager.prepare_start(config).await?;
     Ok(manager)
 }
 

@@ -22,6 +22,7 @@ use crate::base::files::write_atomically;
 use crate::base::output::note;
 use crate::base::signals;
 use crate::client::token::TokenClient;
+use crate::install::container::stored_name;
 use crate::install::host::{Runner, eviction};
 use crate::install::paths::{CONFIG, DATA};
 
@@ -31,14 +32,13 @@ const RECORD_VERSION: u32 = 1;
 #[derive(Debug)]
 pub(crate) struct Container {
     pub(crate) volume: PathBuf,
+    link_token_file: Option<PathBuf>,
     /// The digest of its command, which may contain secrets.
     command: String,
 }
 
 pub(crate) enum Role<'a> {
-    Init {
-        link_token_file: Option<&'a Path>,
-    },
+    Init,
     /// The token is as typed.
     Join {
         token: &'a str,
@@ -50,7 +50,7 @@ impl Role<'_> {
     fn token_id(&self) -> Option<String> {
         match self {
             // Standard input can be read only once.
-            Self::Init { .. } | Self::Join { token: "-" } => None,
+            Self::Init | Self::Join { token: "-" } => None,
             Self::Join { token } => Some(token_id(&secret_hash(TokenClient::new(Kind::Join, token).ok()?.ticket.secret()))),
         }
     }
@@ -66,12 +66,12 @@ struct Record {
 
 impl Container {
     /// `None` if root has mounted the configuration's usual directory. The commands then act as on a server.
-    pub(crate) fn with_command(words: &[String]) -> Option<Self> {
+    pub(crate) fn new(words: &[String], link_token_file: Option<PathBuf>) -> Option<Self> {
         if geteuid().is_root() && Path::new(CONFIG).with_file_name("").exists() {
             return None;
         }
         let volume = std::env::var_os("CAUSEWAYD_DATA_DIR").map_or_else(|| DATA.into(), PathBuf::from);
-        Some(Self { volume, command: data_encoding::HEXLOWER.encode(&Sha256::digest(words.join("\0"))) })
+        Some(Self { volume, link_token_file, command: data_encoding::HEXLOWER.encode(&Sha256::digest(words.join("\0"))) })
     }
 
     /// Calls `set_up` if the command is new, and runs the node until the container is stopped.
@@ -100,6 +100,9 @@ impl Container {
         installation: &mut Installation,
         set_up: impl AsyncFnOnce(&mut Installation) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        if let (Role::Init, Some(file), None) = (role, &self.link_token_file, stored_name(&self.volume)) {
+            link_token::check_unused(file)?;
+        }
         let last = self.last().filter(|_| installation.existing.is_some());
         let token_id = role.token_id();
         if let Some(last) = &last {
@@ -131,7 +134,7 @@ impl Container {
     ) -> Result<(), Failure> {
         let socket = installation.host.socket.clone();
         let share_token = async {
-            if let Role::Init { link_token_file: Some(file) } = role {
+            if let Some(file) = &self.link_token_file {
                 link_token::share(file, &socket).await;
             }
             pending().await

@@ -210,7 +210,9 @@ impl<'a> Rebuild<'a> {
             None if keeps_pin || self.server.pinned_host.is_none() => Entry::Unknown,
             _ => Entry::Changed,
         };
-        let link_tokens = if entry == Entry::Changed { new_links(&mut operator).await? } else { Vec::new() };
+        // A container's output goes to a log.
+        let link_tokens =
+            if entry == Entry::Changed && !installation.is_in_volume { new_links(&mut operator).await? } else { Vec::new() };
         remove_file(&unfinished_file(installation))?;
         let others = self.backup.servers.iter().filter(|(name, _)| **name != self.name);
         let other_nodes = others.map(|(name, server)| survivors::rejoining(name, server, self.request.file)).collect();

@@ -36,7 +36,7 @@ async fn a_container_joins_follows_its_command_and_stays_out_after_leaving() -> 
     ensure!(printed.contains("`name` of an installed node cannot change"), "{printed}");
     nyc.until("causeway derpmap -o json", 0, "Gotham").await?;
 
-    fra.until("causeway status", 0, "2 of 2").await?;
+    ensure!(fra.until("causeway status", 0, "2 of 2").await?.contains("no link reports to this fleet"));
     fra.run("causeway node leave nyc-1", 0, "").await?;
     nyc.until("cat log", 0, "has left its fleet, and stays stopped").await?;
     nyc.stop(second).await?;
@@ -70,7 +70,8 @@ async fn a_node_from_variables_keeps_its_pin_through_init_and_a_restore() -> any
     fra.run("causeway cluster restore - <backup; test ! -e ./-", 0, "").await?;
     fra.stop(node).await?;
 
-    let restore = format!("rm -r node; echo a long secret | {ENTRY} init {ip} --restore backup --passphrase-file -");
+    fra.run(&format!("rm -r node; {init}"), 1, "links Headscale to an earlier fleet").await?;
+    let restore = format!("echo a long secret | {ENTRY} init {ip} --restore backup --passphrase-file -");
     fra.run(&restore, 0, "the volume is restored").await?;
     fra.run("cp token old", 0, "").await?;
     let (node, _) = fra.start(&init, VERIFIED).await?;
@@ -78,5 +79,7 @@ async fn a_node_from_variables_keeps_its_pin_through_init_and_a_restore() -> any
     fra.until("cmp old token", 1, "differ").await?;
     fra.run(&format!("{sync}; causeway token revoke $(cat old)"), 0, "up to date").await?;
     fra.stop(node).await?;
-    fra.stop(fra.start(&init, "the token in token is revoked").await?.0).await
+    let (node, _) = fra.start(&init, "wrote the link token").await?;
+    fra.until(sync, 0, "up to date").await?;
+    fra.stop(node).await
 }

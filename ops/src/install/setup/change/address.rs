@@ -26,7 +26,7 @@ pub(super) fn unreachable(config: &Config) -> Failure {
     let address = if host.parse::<IpAddr>().is_ok() { &host } else { "ADDRESS" };
     Failure::Usage(format!(
         "a test does not reach this server at {host}, port {port}, although it does at the present address: check HOST, its DNS \
-         records and any port forwarding. If only a NAT blocks the test, add --set {family}={address}"
+         records and any forwarded or published port. If only a NAT blocks the test, add --set {family}={address}"
     ))
 }
 

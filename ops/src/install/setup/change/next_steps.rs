@@ -63,7 +63,11 @@ impl Change<'_> {
         for link in &health.map_links {
             let has_lost_fleet = is_alone && (is_old_entry_gone || link.no_working_entry) && !has_fetched(link, &status);
             if has_lost_fleet && !is_found_by_name && link.state != "finished" {
-                steps.push(self.reconnect(operator, link).await?);
+                steps.push(if installation.is_in_volume {
+                    relink_without_token(link)
+                } else {
+                    self.reconnect(operator, link).await?
+                });
             } else if is_new_map || link.no_working_entry || own_port::of(&self.old) != own_port::of(&self.new) {
                 steps.push(one_line(&format!("The clients of network `{}` need the new map: {}.", link.network, link.next_step)));
             }
@@ -148,6 +152,15 @@ impl Change<'_> {
         }
         None
     }
+}
+
+/// For a container, whose log must not contain a token.
+fn relink_without_token(link: &MapLink) -> String {
+    one_line(&format!(
+        "The link of network `{}` needs the new address. With --link-token-file it follows by itself; otherwise give it a new token \
+         from `causeway token link`.",
+        link.network
+    ))
 }
 
 /// Whether the link has asked for the map since the node started.

@@ -48,7 +48,10 @@ impl<'a> Reach<'a> {
 
     /// Whether an address that clients dial with `config` leads here.
     pub(crate) async fn finds(&self, config: &Config) -> bool {
-        let tests = dialled(config).await.into_iter().map(|address| self.leads_here(address));
+        // While the node is stopped, a new port can be tested too. A container may not have published it.
+        let tests_port = self.running.is_none() && is_proxied(config) == is_proxied(self.installed);
+        let reach = Reach::new(if tests_port { config } else { self.installed }, self.running);
+        let tests = dialled(config).await.into_iter().map(|address| reach.leads_here(address));
         join_all(tests).await.contains(&true)
     }
 

@@ -26,6 +26,8 @@ use crate::operate::backup::unsealed::{Server, Unsealed};
 const WAIT: Duration = Duration::from_secs(3);
 /// Strangers connect too.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+/// Shorter than a node's timeout for a handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const DIALS_MAX: usize = 64;
 
 /// Fails if a node of the backup answers, or if any node dials the mesh port in `config`. That finds those that joined later too.
@@ -103,8 +105,10 @@ pub(super) fn rejoining(name: &str, server: &Server, file: &Path) -> String {
 async fn answering(backup: &Unsealed) -> Option<(String, String)> {
     let records = backup.servers.values().filter_map(|server| server.record.clone());
     let dials = futures::stream::iter(records).map(async |record| {
-        timeout(WAIT, TcpStream::connect(&record.mesh_addr)).await.ok()?.ok()?;
-        Some((record.name, record.mesh_addr))
+        let stream = timeout(WAIT, TcpStream::connect(&record.mesh_addr)).await.ok()?.ok()?;
+        // A node waits for a TLS greeting. A forwarder such as docker-proxy accepts too, and closes if nothing is behind it.
+        let is_closed = matches!(timeout(CLOSE_TIMEOUT, stream.peek(&mut [0])).await, Ok(Ok(0) | Err(_)));
+        (!is_closed).then_some((record.name, record.mesh_addr))
     });
     dials.buffer_unordered(DIALS_MAX).filter_map(std::future::ready).next().await
 }

@@ -1,5 +1,6 @@
 //! Puts a Headscale that this process starts under the manager's control. Variables take the place of the edit to its file.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -18,11 +19,12 @@ use crate::publish::public_regions::is_public_id;
 
 /// Headscale's first start waits this long for Tailscale's map.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-const PLACEHOLDER_ID: RegionId = RegionId(65_534);
+/// The IDs that clients are likely to have as their home.
+const USUAL_IDS: RangeInclusive<u64> = 900..=909;
+const UNUSED_ID: u64 = 65_534;
 
 /// The variables with which Headscale serves the manager's copy. Also records in `settings` which URLs they remove.
 pub(crate) fn variables(config: &Config, settings: &mut Settings) -> anyhow::Result<Vec<(String, String)>> {
-    prerequisites::check_clients_return(config)?;
     let mut paths = config.list(PATHS);
     paths.push(settings.copy().display().to_string());
     for path in &paths {
@@ -41,9 +43,10 @@ pub(crate) fn variables(config: &Config, settings: &mut Settings) -> anyhow::Res
 
 impl Manager {
     /// Writes the map that Headscale starts with: the last good one, or else the public relays that it has had so far.
-    pub(crate) async fn prepare_start(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn prepare_start(&mut self, config: &Config) -> anyhow::Result<()> {
+        prerequisites::check_clients_return(config)?;
         if self.state.copied.regions.is_empty() {
-            self.state.copied = self.public_map().await.unwrap_or_else(placeholder);
+            self.state.copied = self.public_map().await.unwrap_or_else(|| placeholder(config));
             self.state.delivered = self.state.copied.clone();
         }
         self.state.is_restarting = false;
@@ -84,14 +87,19 @@ impl Manager {
     }
 }
 
-/// Headscale does not start without a region. This one has no relay.
-fn placeholder() -> DerpMap {
-    let region = Region {
-        region_id: PLACEHOLDER_ID,
+/// Regions without relays, because Headscale does not start with an empty map.
+///
+/// An idle client may never redial a home that has left the map and returned, but it does redial one that has changed. So these have
+/// the usual IDs, unless they could replace the regions of another map.
+fn placeholder(config: &Config) -> DerpMap {
+    let has_other_map = !config.list(PATHS).is_empty() || !config.list(URLS).iter().all(|url| is_public_map(url));
+    let ids = if has_other_map { UNUSED_ID..=UNUSED_ID } else { USUAL_IDS };
+    let region = |region_id| Region {
+        region_id,
         region_code: "none".to_owned(),
         region_name: "Waiting for Causeway".to_owned(),
         no_measure_no_home: true,
         ..Region::default()
     };
-    DerpMap { regions: [(PLACEHOLDER_ID, region)].into(), ..DerpMap::default() }
+    DerpMap { regions: ids.map(RegionId).map(|id| (id, region(id))).collect(), ..DerpMap::default() }
 }
