@@ -128,6 +128,11 @@ failover: ## Compares Causeway with derpers under faults, with debug programs an
 	$(CARGO) $(BINARIES) --example causeway-bench
 	CAUSEWAY_BIN_DIR=$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug) $(TARGET_DIR)/debug/examples/causeway-bench failover $(or $(ARGS),--seeds 1-20)
 
+.PHONY: docker-bench
+docker-bench: ## Measures failover in the shipped Compose stack, with debug programs and real clients (ROUNDS=3; needs root and `.ci/packages all`)
+	@[ -n "$(CAUSEWAY_BIN_DIR)" ] || $(CARGO) $(BINARIES)
+	ops/package/tests/docker-bench $(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug) $(ROUNDS)
+
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)
 	@[ -n "$(SEED)" ] || { echo "usage: make model SEED=n" >&2; exit 2; }
@@ -232,9 +237,14 @@ fleet-test: ## Runs the long Terraform and package tests, on machines that boot 
 	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
 
 .PHONY: install-test
-install-test: ## Runs the README's commands and the Compose file with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
+install-test: ## Runs the README's commands and the Compose files with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
 	@$(SCRIPTS)/fixtures headscale tailscaled tailscale >/dev/null
 	$(SCRIPTS)/test 'test(install_test_)' --run-ignored only
+
+.PHONY: dockerfile-test
+dockerfile-test: ## Compiles the Dockerfile on a local base, and compares the image with that of `make image` (needs root and `.ci/packages all`)
+	@[ -n "$(CAUSEWAY_BIN_DIR)" ] || $(CARGO) $(BINARIES)
+	ops/package/tests/docker-build $(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug)
 
 .PHONY: interop
 interop: ## Runs only the tests against upstream programs, such as Tailscale's and the ACME directory Pebble

@@ -3,56 +3,41 @@ name: headscale
 
 services:
   relay:
-    image: ${CAUSEWAY_IMAGE:-causeway}
-    # STUN must see the addresses of clients.
-    network_mode: host
-    read_only: true
-    cap_drop: [ALL]
-    cap_add: [NET_BIND_SERVICE]
-    security_opt: [no-new-privileges]
-    environment:
-      CAUSEWAYD_NAME: relay
-      CAUSEWAYD_STANDALONE: "true"
-      CAUSEWAYD_REGION_ID: "900"
-      CAUSEWAYD_REGION_CODE: home
-      CAUSEWAYD_ADVERTISE_HOST_NAME: ${DOMAIN:?set DOMAIN to this host's DNS name in .env}
-      # Headscale has port 443. Clients verify the relay by the pin in their DERP map.
-      CAUSEWAYD_DERP_LISTEN: "[::]:8443"
-      CAUSEWAYD_TLS_SELF_SIGNED: "true"
-      CAUSEWAYD_ADMISSION_SOURCES: verify_url
-      CAUSEWAYD_ADMISSION_VERIFY_URL: https://${DOMAIN}/verify
-    volumes: [relay:/var/lib/causeway]
-    restart: unless-stopped
-
-  derpmap:
-    image: ${CAUSEWAY_IMAGE:-causeway}
-    command: [causeway, derpmap, sync, --headscale, /var/lib/derpmap/causeway.yaml, --watch, --interval, 5s]
-    network_mode: none
+    image: causeway
+    build: { context: ../.., args: [CAUSEWAY_IMAGE, PROFILE] }
+    pull_policy: never
+    # Headscale has port 443. Clients verify the relay by the pin in their DERP map.
+    command: >-
+      init ${DOMAIN:?set DOMAIN to the DNS name of this host in .env} --headscale https://${DOMAIN}
+      --port 8443 --self-signed --link-token-file /run/causeway-link/token
+    # The node advertises its ports, so each needs the same number on the host.
+    ports: ["8443:8443", "3478:3478/udp", "7443:7443"]
+    volumes: [relay:/var/lib/causeway, link:/run/causeway-link]
     read_only: true
     cap_drop: [ALL]
     security_opt: [no-new-privileges]
-    volumes: ["relay:/var/lib/causeway:ro", derpmap:/var/lib/derpmap]
-    healthcheck:
-      test: [CMD, causeway, derpmap, check, /var/lib/derpmap/causeway.yaml]
-      interval: 10s
-      start_period: 1m
-    depends_on: [relay]
+    healthcheck: { test: [CMD, causeway, node, get], interval: 10s, start_period: 2m }
+    stop_grace_period: 30s
     restart: unless-stopped
 
   headscale:
-    image: docker.io/headscale/headscale:0.29.3
+    image: causeway-headscale
+    build: { context: ../.., target: headscale, args: [CAUSEWAY_IMAGE, PROFILE, HEADSCALE_IMAGE] }
+    pull_policy: never
+    entrypoint: [causeway, link, "@/run/causeway-link/token", --, headscale]
     command: [serve]
-    network_mode: host
     environment:
       HEADSCALE_SERVER_URL: https://${DOMAIN}
       HEADSCALE_TLS_LETSENCRYPT_HOSTNAME: ${DOMAIN}
-    volumes: ["./headscale.yaml:/etc/headscale/config.yaml:ro", "derpmap:/var/lib/derpmap:ro", headscale:/var/lib/headscale]
+    ports: ["443:443"]
+    volumes: ["./headscale.yaml:/etc/headscale/config.yaml:ro", headscale:/var/lib/headscale, "link:/run/causeway-link:ro"]
+    read_only: true
     tmpfs: [/var/run/headscale]
-    depends_on:
-      derpmap: { condition: service_healthy }
+    healthcheck:
+      test: [CMD, headscale, health]
     restart: unless-stopped
 
 volumes:
   relay:
-  derpmap:
+  link:
   headscale:

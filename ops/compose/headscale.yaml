@@ -1,5 +1,6 @@
 # Headscale's configuration for compose.yaml, which sets the server's name.
 listen_addr: "[::]:443"
+# The link reads the served map here.
 metrics_listen_addr: 127.0.0.1:9091
 tls_letsencrypt_challenge_type: TLS-ALPN-01
 tls_letsencrypt_cache_dir: /var/lib/headscale/cache
@@ -15,12 +16,11 @@ prefixes:
   v4: 100.64.0.0/10
   v6: fd7a:115c:a1e0::/48
 dns:
+  # Failover needs one, even without MagicDNS.
+  base_domain: tailnet.internal
   magic_dns: false
   override_local_dns: false
 
+# The link adds the fleet's map.
 derp:
   urls: []
-  paths: [/var/lib/derpmap/causeway.yaml]
-  auto_update_enabled: true
-  # Each refresh sends the map to every client, even if it is unchanged.
-  update_frequency: 3h

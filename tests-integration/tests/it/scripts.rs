@@ -113,13 +113,37 @@ fn install_test_of_terraform_with_acme() -> anyhow::Result<()> {
 
 #[test]
 fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
-    suite("package/tests/docker", &["derper"])
+    suite("package/tests/docker-derper", &[])
 }
 
 #[test]
-#[ignore = "builds Headscale: make install-test"]
+#[ignore = "takes minutes: make install-test"]
 fn install_test_of_the_compose_file_with_headscale_and_tailscale_clients() -> anyhow::Result<()> {
-    suite("package/tests/docker", &["compose"])
+    suite("package/tests/docker-stack", &[])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_volumes_of_an_earlier_compose_file() -> anyhow::Result<()> {
+    suite("package/tests/docker-adopt", &[])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_replacing_the_first_relay_container() -> anyhow::Result<()> {
+    suite("package/tests/docker-replace", &[])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_containers_behind_traefik() -> anyhow::Result<()> {
+    suite("package/tests/docker-proxy", &["traefik"])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_containers_behind_caddy() -> anyhow::Result<()> {
+    suite("package/tests/docker-proxy", &["caddy"])
 }
 
 #[test]
