@@ -132,8 +132,8 @@ impl Link {
                 let name = &self.network.name;
                 let option = if name == DEFAULT_NETWORK { String::new() } else { format!(" --network {name}") };
                 format!(
-                    "check `systemctl status {service}` on {address}; if it cannot reach the fleet, run `causeway link` there with \
-                     a new token from `causeway token link{option}`"
+                    "check `systemctl status {service}` on {address}, or its container's log; if it cannot reach the fleet, \
+                     run `causeway link` there with a new token from `causeway token link{option}`"
                 )
             }
             (State::Finished, _) => format!("publish the map again on {address}, or let `causeway link` keep it current"),
@@ -147,7 +147,7 @@ impl Link {
             _ if self.has_problems || matches!(self.progress, Progress::NotWritten | Progress::NotServed) => {
                 format!("fix what `causeway status` reports about {service}, which then delivers the map")
             }
-            _ => format!("wait for {service} to deliver the map, which usually takes under a minute"),
+            _ => "wait for its link to deliver the map, which usually takes under a minute".to_owned(),
         }
     }
 

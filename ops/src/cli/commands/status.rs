@@ -39,8 +39,8 @@ struct View {
 pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
     settings.open().await.map_err(|failure| match failure {
         Failure::Unreachable(why) => Failure::Unreachable(format!(
-            "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway`; one that is in no \
-             fleet needs `causeway init` or `causeway join`"
+            "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway` or the \
+             container's log; one that is in no fleet needs `causeway init` or `causeway join`"
         )),
         other => other,
     })

@@ -3,6 +3,7 @@
 //! A command is applied once. After that it only starts the node, which therefore needs no token, DNS, fleet or Headscale.
 
 use std::future::pending;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
@@ -67,7 +68,9 @@ struct Record {
 impl Container {
     /// `None` if root has mounted the configuration's usual directory. The commands then act as on a server.
     pub(crate) fn new(words: &[String], link_token_file: Option<PathBuf>) -> Option<Self> {
-        if geteuid().is_root() && Path::new(CONFIG).with_file_name("").exists() {
+        let mut devices = Path::new(CONFIG).ancestors().skip(1).map_while(|dir| Some(dir.metadata().ok()?.dev()));
+        let is_mounted = devices.next().is_some_and(|device| Some(device) != devices.next());
+        if is_mounted && geteuid().is_root() {
             return None;
         }
         let volume = std::env::var_os("CAUSEWAYD_DATA_DIR").map_or_else(|| DATA.into(), PathBuf::from);
@@ -148,7 +151,7 @@ impl Container {
         }
         self.record(role.token_id().or_else(|| self.last()?.token_id))?;
         // After an exit, the engine would restart the container again and again.
-        note("this node has left its fleet, and stays stopped: remove the container, or give it `join` with a new token");
+        note("this node has left its fleet, and stays stopped: remove the container, or restart it with `join` and a new token");
         pending().await
     }
 

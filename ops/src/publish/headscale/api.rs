@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use crate::base::failure::Failure;
 use crate::base::web;
+use crate::client::token::IN_CONTAINER_VARIABLE;
 
 const API: &str = "Headscale's API";
 pub(crate) const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
@@ -95,6 +96,11 @@ impl Api {
         match status {
             StatusCode::OK => {
                 parse(&body).ok_or_else(|| anyhow!("{API}: the response is not a list of nodes; check --names").into())
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if std::env::var_os(IN_CONTAINER_VARIABLE).is_some() => {
+                Err(Failure::Usage(format!(
+                    "{API} rejects the link's key: restart Headscale's container for a new one, or renew {KEY_VARIABLE} if you set that"
+                )))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Usage(format!(
                 "{API} rejects {KEY_VARIABLE}: it may have expired; run `headscale apikeys create --expiration 3650d`, and \

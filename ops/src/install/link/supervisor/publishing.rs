@@ -10,13 +10,14 @@ use causeway_proto::tunnel::ticket::Kind;
 use causeway_secret_file::{atomic_file, input};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
-use crate::base::output::News;
+use crate::base::output::{News, note};
 use crate::client::token::{IN_CONTAINER_VARIABLE, LINK_TOKEN_VARIABLE, TokenClient};
 use crate::install::link::choices::set_variables;
 use crate::install::link::publisher::Publisher;
 use crate::install::link::{LinkArgs, PublicRelays, confinement, public_relays};
-use crate::publish::headscale::api::KEY_VARIABLE;
+use crate::publish::headscale::api::{Api, KEY_VARIABLE};
 use crate::publish::headscale::local::{Config, create_api_key};
 use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
@@ -25,6 +26,7 @@ const KEY_FILE: &str = "api-key";
 /// Between two reads of the token's file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
+const KEY_TEST_TIMEOUT: Duration = Duration::from_secs(3);
 const KEY_RETRY: Duration = Duration::from_secs(30);
 
 const UNCONFINED: &str = "warning: the process that talks to the fleet can read Headscale's keys and database, because Landlock is \
@@ -62,12 +64,17 @@ impl<'a> Publishing<'a> {
         publisher.set(IN_CONTAINER_VARIABLE, true);
         // Headscale's own listener works even while its proxy has no route to it.
         let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
+        // The link would exit with an invalid URL, and deliver no map either.
+        let url = args.names.clone().or(url).filter(|_| !args.no_names).filter(|url| {
+            let checked = Api::new(url, "any key", None, KEY_TEST_TIMEOUT).and_then(|api| api.check_address());
+            checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).is_ok()
+        });
         Ok(Self {
             token: args.token.as_deref().unwrap_or_default(),
             program,
             settings,
             publisher,
-            pending_names: args.names.clone().or(url).filter(|_| !args.no_names),
+            pending_names: url,
             next_key_attempt: Instant::now(),
             token_news: News::default(),
             key_news: News::default(),
@@ -127,10 +134,8 @@ impl<'a> Publishing<'a> {
 
     /// Returns whether the names have just become available.
     async fn update_names(&mut self) -> bool {
-        if self.pending_names.is_none() || Instant::now() < self.next_key_attempt {
-            return false;
-        }
-        if let Err(error) = self.provide_key().await {
+        let Some(url) = self.pending_names.clone().filter(|_| Instant::now() >= self.next_key_attempt) else { return false };
+        if let Err(error) = self.provide_key(&url).await {
             self.key_news.tell(format!("warning: clients have no names yet: {error:#}; retrying, unless you set {KEY_VARIABLE}"));
             self.next_key_attempt = Instant::now() + KEY_RETRY;
             return false;
@@ -139,12 +144,14 @@ impl<'a> Publishing<'a> {
         true
     }
 
-    async fn provide_key(&mut self) -> anyhow::Result<()> {
+    async fn provide_key(&mut self, url: &str) -> anyhow::Result<()> {
         if self.publisher.get(KEY_VARIABLE).is_some() {
             return Ok(());
         }
         let file = self.settings.state_file.with_file_name(KEY_FILE);
-        if let Some(key) = input::read_string(&file).ok().filter(|key| !key.trim().is_empty()) {
+        if let Ok(key) = input::read_string(&file)
+            && !is_rejected(url, &key).await
+        {
             self.publisher.set(KEY_VARIABLE, key);
             return Ok(());
         }
@@ -152,4 +159,10 @@ impl<'a> Publishing<'a> {
         self.publisher.set(KEY_VARIABLE, &key);
         write_atomically(&file, &key, 0o600)
     }
+}
+
+/// A key can expire, or be missing from a restored database.
+async fn is_rejected(url: &str, key: &str) -> bool {
+    let listed = async { Api::new(url, key, None, KEY_TEST_TIMEOUT)?.machines().await };
+    matches!(listed.await, Err(Failure::Usage(_)))
 }

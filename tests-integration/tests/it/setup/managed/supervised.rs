@@ -49,7 +49,9 @@ fn a_link_runs_headscale_and_delivers_maps_and_names() -> anyhow::Result<()> {
         let (mut link, _) = hs.start(&serve, "waiting for the link's token").await?;
         server.serves("902", "nnnf").await?;
         hs.run("grep -c 'restarted Headscale' log", 1, "0").await?;
-        hs.run(&format!("{LINK} apikeys list -o json | grep -c '\"prefix\"'"), 0, "1\n").await?;
+        hs.run(&format!("echo expired >state/api-key; echo {} >token", word(&server.tokens, "cwl1:")?), 0, "").await?;
+        hs.until("cat log", 0, "pushed the names").await?;
+        hs.run(&format!("{LINK} apikeys list"), 0, "Expiration").await?;
         hs.run(&format!("kill -KILL {}", child_of(hs, &link, "serve$").await?), 0, "").await?;
         ensure!(link.wait().await?.code() == Some(137));
         Ok(())
