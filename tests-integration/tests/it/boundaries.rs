@@ -11,14 +11,16 @@ use causeway_test_support::skip;
 use causeway_tests_integration::programs::repository;
 
 /// What may stand at the root of the repository.
-const TOP_LEVEL: [&str; 23] = [
+const TOP_LEVEL: [&str; 25] = [
     ".ci",
+    ".dockerignore",
     ".gitignore",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
     "SECURITY.md",
     "Cargo.lock",
     "Cargo.toml",
+    "Dockerfile",
     "LICENSE",
     "Makefile",
     "README.md",
