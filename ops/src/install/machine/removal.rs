@@ -123,7 +123,8 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
             if Instant::now() >= deadline {
                 return Err(Failure::Unreachable(format!(
                     "{why}\nNothing was removed, because {} still reaches {name}. Make SSH to {name} work, or run `causeway node \
-                     leave {name}` on {0} and uninstall it yourself, and try again.",
+                     leave {name}` on {0} and uninstall it yourself, and try again. If the last apply refused a new `host`, apply the \
+                     previous one first.",
                     witness.name
                 )));
             }

@@ -162,9 +162,12 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
         })?;
         expect_refusal(&fleet, "another program on its server has the port 80/tcp")?;
         drop(web_server);
-        fleet.machines["nyc-1"].host.ip("rule add ipproto tcp sport 7443 blackhole")?;
-        expect_refusal(&fleet, "open 7443/tcp between them")?;
-        fleet.machines["nyc-1"].host.ip("rule del ipproto tcp sport 7443 blackhole")?;
+        for (rule, remedy) in [("7443 reject", "open 7443/tcp between them"), ("!= { 22, 7443 } drop", "/tcp for clients")] {
+            let chain = format!("chain c {{ type filter hook input priority 0; tcp flags == syn tcp dport {rule}; }}");
+            fleet.machines["nyc-1"].run(&format!("/usr/sbin/nft 'table inet t {{ {chain}; }}'"))?;
+            expect_refusal(&fleet, remedy)?;
+            fleet.machines["nyc-1"].run("/usr/sbin/nft delete table inet t")?;
+        }
         expect_refusal(&fleet, "nyc-1 serves again")?;
         drop(client);
         is_connected(log_in(entry, &trust, &key).await?, &key).await?;

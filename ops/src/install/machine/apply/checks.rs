@@ -13,16 +13,24 @@ use super::plan::Step;
 use super::survey::{Server, Survey};
 use crate::base::failure::Failure;
 use crate::base::output::note;
-use crate::install::config::{Config, key};
+use crate::install::config::Config;
+use crate::install::config::key::{self, Key};
 use crate::install::machine::ssh::Ssh;
 use crate::install::machine::staging;
 use crate::operate::rollout;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Prints `dropped` if a TCP connection to `$1`, port `$2`, times out or has no route. A refusal shows that the path is open.
+/// Prints `refused` or `dropped` if a TCP connection to `$1`, port `$2`, fails.
 const DIAL: &str = r#"
 said=$(LC_ALL=C timeout 4 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$2" 2>&1) && exit
-case $?:$said in 127:* | *refused*) ;; *) echo dropped ;; esac
+case $?:$said in 127:*) ;; *refused*) echo refused ;; *) echo dropped ;; esac
+"#;
+/// Listens at `$1`, port `$2`, for up to a minute, and prints the listener's process ID. Prints nothing without Perl.
+const LISTEN: &str = r#"
+perl -MIO::Socket::IP -e '
+    $socket = IO::Socket::IP->new(LocalHost => $ARGV[0], LocalPort => $ARGV[1], Listen => 128, ReuseAddr => 1) or die;
+    if ($child = fork // die) { print $child } else { close STDOUT; sleep 60 }
+' "$1" "$2" </dev/null 2>/dev/null || true
 "#;
 
 /// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
@@ -51,7 +59,7 @@ pub(super) async fn check(desired: &Desired, survey: &Survey<'_>, server: &Serve
     }
     let ssh = Ssh::to(&server.desired.machine).await?;
     if is_moving && let Some(other) = survey.servers.iter().find(|other| other.name() != name && other.cluster.is_some()) {
-        check_mesh(&ssh, &wanted, other).await.with_context(|| name.to_owned())?;
+        check_firewalls(&ssh, &wanted, other).await.with_context(|| name.to_owned())?;
     }
     if let Some(release) = release {
         let version = staging::stage(&ssh, release).await?;
@@ -74,31 +82,71 @@ fn ports(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// A node that has left cannot return, so the mesh port must be open both ways between its new server and `other`.
-async fn check_mesh(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> anyhow::Result<()> {
-    let of_other: Config = config_of(other, Step::Keep, true)?.parse()?;
-    for (from, to) in [(ssh, &of_other), (&Ssh::to(&other.route).await?, wanted)] {
-        let address = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().find_map(|key| to.address(key));
-        let (Some(address), Some(listen), None) = (address, to.get(key::MESH_LISTEN), to.get(key::ADVERTISE_MESH)) else {
-            continue;
-        };
-        let port = listen.port().to_string();
-        let is_open = from.script(DIAL, &[&address.to_string(), &port]).await?.is_empty();
+/// A node that has left cannot return, so its new server must exchange mesh connections with `other`, and be open to clients.
+async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> anyhow::Result<()> {
+    let other_ssh = Ssh::to(&other.route).await?;
+    let mesh = |config: &Config| public_address(config, key::MESH_LISTEN).filter(|_| config.get(key::ADVERTISE_MESH).is_none());
+    let no_mesh = |at: SocketAddr| {
+        format!(
+            "its new server and that of {} do not reach each other at {}: open {}/tcp between them",
+            other.name(),
+            at.ip(),
+            at.port()
+        )
+    };
+    if let Some(address) = mesh(&other.found.config.parse().unwrap_or_default()) {
+        ensure!(dial(ssh, address).await?.is_empty(), no_mesh(address));
+    }
+    if let Some(address) = mesh(wanted) {
+        ensure!(is_open(ssh, address, dial(&other_ssh, address)).await?, no_mesh(address));
+    }
+    let is_unmapped = |at: &SocketAddr| wanted.get(key::ADVERTISE_DERP_PORT).is_none_or(|port| port == 0 || port == at.port());
+    if let Some(address) = public_address(wanted, key::DERP_LISTEN).filter(is_unmapped) {
+        // A firewall may admit only some networks.
+        let from_either = async { if answers(address).await { Ok(String::new()) } else { dial(&other_ssh, address).await } };
         ensure!(
-            is_open,
-            "its new server and that of {} do not reach each other at {address}: open {port}/tcp between them",
-            other.name()
+            is_open(ssh, address, from_either).await?,
+            "neither {} nor this machine reaches its new server at {address}: open {}/tcp for clients",
+            other.name(),
+            address.port()
         );
     }
     Ok(())
 }
 
+fn public_address(config: &Config, listener: Key<SocketAddr>) -> Option<SocketAddr> {
+    let address = [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().find_map(|key| config.address(key))?;
+    Some(SocketAddr::new(address, config.get(listener)?.port())).filter(|address| address.port() != 0)
+}
+
+async fn dial(from: &Ssh<'_>, to: SocketAddr) -> Result<String, Failure> {
+    from.script(DIAL, &[&to.ip().to_string(), &to.port().to_string()]).await
+}
+
+/// Runs `dial` while `server` listens at the port of `address`. Only a listener tells an open port from one that a firewall rejects.
+async fn is_open(
+    server: &Ssh<'_>,
+    address: SocketAddr,
+    dial: impl Future<Output = Result<String, Failure>>,
+) -> Result<bool, Failure> {
+    let any = if address.is_ipv4() { "0.0.0.0" } else { "::" };
+    let listener = server.script(LISTEN, &[any, &address.port().to_string()]).await?;
+    let fault = dial.await;
+    if listener.is_empty() {
+        return Ok(fault?.trim() != "dropped");
+    }
+    server.script(r#"kill "$1" || true"#, &[listener.trim()]).await?;
+    Ok(fault?.is_empty())
+}
+
+async fn answers(address: SocketAddr) -> bool {
+    matches!(timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}
+
 /// As in `init`, an address that works is not exchanged for one that does not.
 async fn check_addresses(running: &Config, wanted: &Config) -> anyhow::Result<()> {
     let Some(listen) = running.get(key::DERP_LISTEN) else { return Ok(()) };
-    let answers = async |address| {
-        matches!(timeout(DIAL_TIMEOUT, TcpStream::connect(SocketAddr::new(address, listen.port()))).await, Ok(Ok(_)))
-    };
+    let answers = |address| answers(SocketAddr::new(address, listen.port()));
     for (key, variable) in [(key::ADVERTISE_IPV4, "ipv4"), (key::ADVERTISE_IPV6, "ipv6")] {
         if let (Some(old), Some(new)) = (running.address(key), wanted.address(key)) {
             ensure!(
