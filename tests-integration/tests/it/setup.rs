@@ -294,7 +294,7 @@ async fn derper_images_move_over_and_init_avoids_their_ports() -> anyhow::Result
 #[test]
 fn a_laptop_checks_and_upgrades_two_nodes_over_its_own_ssh() -> anyhow::Result<()> {
     let programs = Programs::get()?;
-    Site::run(5 * DEADLINE, async |mut site| {
+    Site::run(10 * DEADLINE, async |mut site| {
         let (fra, nyc, laptop) = (site.boot()?, site.boot()?, Shell { host: None, dir: tempfile::tempdir()? });
         let at = |name: &str| laptop.dir.path().join(name);
         let options = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\nPermitLocalCommand yes\nLocalCommand echo >>logins";

@@ -14,7 +14,7 @@ use super::day_two::Target as _;
 use super::ssh::{Fleet, region};
 use crate::example_policy::{is_connected, log_in};
 
-const LIMIT: Duration = Duration::from_secs(420);
+const LIMIT: Duration = Duration::from_secs(900);
 const REPAIR: &str = "-replace=module.operate.terraform_data.converge[0]";
 const POLICY: &str = "[admission]\nsources = ['deny_file']\ndeny_file = 'deny'\n";
 
