@@ -23,8 +23,10 @@ use crate::example_policy::{ExamplePolicy, SECRET, is_connected, log_in};
 use crate::three_servers::{Block, blocks, outline};
 
 /// Where nothing may be left of a node.
-const PLACES: &str =
-    "find /etc /usr /var /run /tmp -xdev -name '*causeway*' -not -path '/usr/share/*'; pgrep -lx 'causewayd?' || true";
+///
+/// A machine starts with this host's files, which may include the build cache of `.ci/run`.
+const PLACES: &str = "find /etc /usr /var /run /tmp -xdev -path /var/cache/causeway-ci -prune \
+    -o -name '*causeway*' -not -path '/usr/share/*' -print; pgrep -lx 'causewayd?' || true";
 
 /// A fleet, as somebody has it who has machines and Terraform.
 pub(super) struct Fleet {
