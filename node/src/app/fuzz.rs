@@ -1,5 +1,9 @@
 //! The fuzz targets of the node, its control plane and the client (`proto/fuzz/README.md`).
 
+// It is private to the client, which is also built without coverage.
+#[path = "../../client/src/probe/bridge/route.rs"]
+mod route;
+
 use causeway_client::Proxy;
 use causeway_control::presence::{Command, Table};
 use causeway_proto::testing::fuzz::Target;
@@ -18,6 +22,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("otlp_headers", telemetry::headers::fuzz),
     ("presence_log", presence_log),
     ("record_splitter", mesh::large_reads::fuzz),
+    ("route_table", route_table),
     ("urls", urls),
 ];
 
@@ -25,6 +30,12 @@ fn presence_log(data: &[u8]) {
     drop(Table::from_blocks(data.split(|byte| *byte == 0xfe)));
     if let Ok(encoded) = Command::decode(data).map(|command| command.encode()) {
         assert_eq!(Command::decode(&encoded).ok().map(|command| command.encode()), Some(encoded));
+    }
+}
+
+fn route_table(data: &[u8]) {
+    for (_, device) in String::from_utf8_lossy(data).lines().filter_map(route::parse_default) {
+        assert!(!device.is_empty() && !device.contains(char::is_whitespace));
     }
 }
 
@@ -37,4 +48,22 @@ fn urls(data: &[u8]) {
 #[test]
 fn no_target_fails_for_its_corpus_or_for_changed_and_random_bytes() {
     causeway_proto::testing::fuzz::exercise(env!("CARGO_MANIFEST_DIR"), TARGETS);
+}
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn only_a_default_route_yields_its_gateway(ipv4: [u8; 4], ipv6: [u8; 16], device in "[!-~]{1,15}", metric: u32, len in 1..=32_u32) {
+        for prefix_len in [0, len] {
+            let expected = |gateway: std::net::IpAddr| (prefix_len == 0).then_some((gateway, device.as_str()));
+
+            let (gateway, mask) = (u32::from_ne_bytes(ipv4), u32::MAX.unbounded_shl(32 - prefix_len).to_be());
+            let line = format!("{device}\t00000000\t{gateway:08X}\t0003\t0\t0\t{metric}\t{mask:08X}\t0\t0\t0  ");
+            proptest::prop_assert_eq!(route::parse_default(&line), expected(ipv4.into()));
+
+            let (gateway, any) = (u128::from_be_bytes(ipv6), "0".repeat(32));
+            let line = format!("{any} {prefix_len:02x} {any} 00 {gateway:032x} {metric:08x} 00000001 00000000 00000003 {device:>8}");
+            proptest::prop_assert_eq!(route::parse_default(&line), expected(ipv6.into()));
+        }
+    }
 }

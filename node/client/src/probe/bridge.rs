@@ -1,6 +1,8 @@
 //! Finds the gateway of a container's bridge network (`stun.md`).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+mod route;
+
+use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use causeway_secret_file::input;
@@ -25,21 +27,8 @@ fn find(read: impl Fn(&str) -> Option<String>) -> Vec<IpAddr> {
         attribute("iflink") != attribute("ifindex") && !attribute("uevent").contains("DEVTYPE=")
     };
     let tables = ["/proc/net/route", "/proc/net/ipv6_route"].map(&read);
-    let routes = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(default_route);
+    let routes = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(route::parse_default);
     routes.filter(|(gateway, device)| !gateway.is_unspecified() && is_veth(device)).map(|(gateway, _)| gateway).collect()
-}
-
-/// The gateway and the device, if this line of either routing table is a default route.
-fn default_route(line: &str) -> Option<(IpAddr, &str)> {
-    match *line.split_whitespace().collect::<Vec<_>>() {
-        [device, "00000000", gateway, _, _, _, _, "00000000", ..] => {
-            Some((Ipv4Addr::from(u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes()).into(), device))
-        }
-        [_, "00", _, _, gateway, .., device] => {
-            Some((Ipv6Addr::from_bits(u128::from_str_radix(gateway, 16).ok()?).into(), device))
-        }
-        _ => None,
-    }
 }
 
 #[cfg(test)]
