@@ -106,7 +106,7 @@ pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
         .and_then(|matches| {
             help::check_ssh(&matches).and(lengths::check(&command, &matches)).and_then(|()| T::from_arg_matches(&matches))
         })
-        .unwrap_or_else(|error| end(&error))
+        .unwrap_or_else(|error| end(&help::suggest_nested(&mut command, error)))
 }
 
 /// The console answers only requests for a loopback host.

@@ -1,7 +1,7 @@
 //! The layout of `--help`: command groups, the connection options of each command, examples and exit codes.
 
 use clap::builder::StyledStr;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::examples::examples;
@@ -62,6 +62,22 @@ pub(super) fn check_ssh(matches: &ArgMatches) -> Result<(), clap::Error> {
     }
     let problem = format!("`causeway {}` acts on this machine, so it takes no --ssh: run it on the server\n", names.join(" "));
     Err(clap::Error::raw(ErrorKind::ArgumentConflict, problem))
+}
+
+/// Adds the right command to the error for a word that users expect at the top level.
+pub(super) fn suggest_nested(root: &mut Command, mut error: clap::Error) -> clap::Error {
+    let tip = match error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).as_deref() {
+        Some("backup") => "use `causeway cluster backup`",
+        Some("restore") => "use `causeway init --restore` for a lost server, or `causeway cluster restore` for a running fleet",
+        Some("leave" | "remove") => "use `causeway node leave`, or `causeway node evict` for a node that has failed",
+        _ => return error,
+    };
+    let is_top_level = error.get(ContextKind::Usage) == Some(&ContextValue::StyledStr(root.render_usage()));
+    if is_top_level {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 /// The exit codes of all commands (for the empty path), or those of a command that gives them its own meanings.
@@ -131,8 +147,9 @@ pub(super) fn lay_out(root: Command) -> Command {
     });
     let globals: Vec<Arg> = root.get_arguments().cloned().collect();
     let root = root.mut_subcommands(|command| lay_out_subcommand(command, "", &globals, CONNECTION));
-    let overview = overview(&root).render_help();
-    root.override_help(overview)
+    let (summary, overview) = (summary(&root), overview(&root).render_help());
+    // Unlike `override_help`, this section has a short and a long form.
+    root.help_template("{before-help}").before_help(summary).before_long_help(overview)
 }
 
 fn lay_out_subcommand(command: Command, parent: &str, globals: &[Arg], inherited: &'static [&'static str]) -> Command {
@@ -148,31 +165,47 @@ fn lay_out_subcommand(command: Command, parent: &str, globals: &[Arg], inherited
     if footer.is_empty() { command } else { command.after_help(footer) }
 }
 
-/// A command whose help is the top-level help. clap cannot group subcommands, so they are part of its template.
-fn overview(root: &Command) -> Command {
+/// The top of the top-level help, with a line for each command of `groups`.
+fn introduction(root: &Command, groups: &[(&str, &[&str])]) -> String {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
-    for (heading, names) in GROUPS {
-        template += &format!("{header}{heading}:{header:#}\n");
+    let about = root.get_about().unwrap_or_default();
+    let mut text = format!("{about}\n\n{header}Usage:{header:#} {literal}causeway{literal:#} [OPTIONS] <COMMAND>\n\n");
+    for (heading, names) in groups {
+        text += &format!("{header}{heading}:{header:#}\n");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
-            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+            text += &format!("  {literal}{name:<12}{literal:#} {about}\n");
         }
-        template.push('\n');
+        text.push('\n');
     }
+    text
+}
+
+/// The text of `causeway -h`, which fits a screen of 80 by 24.
+fn summary(root: &Command) -> String {
+    let (everyday, others) = GROUPS.split_at(1);
+    let commands = others.iter().flat_map(|(_, names)| *names).filter_map(|name| root.find_subcommand(name));
+    let mut cells: Vec<String> = commands.map(|command| format!("{:<13}", command.get_name())).collect();
+    cells.sort_unstable();
+    let rows: String = cells.chunks(6).map(|row| format!("  {}\n", row.concat().trim_end())).collect();
+    let header = root.get_styles().get_header();
+    let hint = "`causeway --help` describes all commands, and `causeway help COMMAND` one.";
+    format!("{}{header}More commands:{header:#}\n{rows}\n{hint}", introduction(root, everyday))
+}
+
+/// A command whose help is that of `causeway --help`. clap cannot group subcommands, so they are part of its template.
+fn overview(root: &Command) -> Command {
     let hint = "Run `causeway help COMMAND` for the options and examples of a command.";
     let footer = format!("{}\n  {EXIT_CODE_NOTE}\n\n{}\n\n{hint}", footer(root, ""), NOTES.join("\n\n"));
     Command::new("causeway")
-        .about(root.get_about().cloned().unwrap_or_default())
         .version(crate::VERSION)
         .disable_version_flag(true)
-        // clap's own flag would point to a longer help, which the top level does not have.
+        // clap's own flag would point to a longer help than this one.
         .disable_help_flag(true)
         .arg(Arg::new("help").short('h').long("help").help("Print help").action(ArgAction::Help).display_order(999))
         .max_term_width(WIDTH_MAX)
-        .override_usage(format!("{literal}causeway{literal:#} [OPTIONS] <COMMAND>"))
         .args(root.get_arguments().cloned())
-        .help_template(StyledStr::from(template + "{all-args}{after-help}"))
+        .help_template(StyledStr::from(introduction(root, &GROUPS) + "{all-args}{after-help}"))
         .after_help(footer)
 }
 

@@ -51,6 +51,38 @@ fn every_visible_command_is_in_exactly_one_group() {
 }
 
 #[test]
+fn the_short_help_names_every_command_on_one_screen() {
+    let summary = help(&mut definition().term_width(80), "", "-h");
+    assert!(summary.lines().count() < 24 && summary.contains("causeway --help"), "{summary}");
+    for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+        assert!(summary.split_whitespace().any(|word| word == *name), "{name}");
+    }
+    assert_eq!(help(&mut definition(), "", "help"), help(&mut definition(), "", "--help"));
+}
+
+#[test]
+fn a_nested_command_is_suggested_only_at_the_top_level() {
+    let refusal = |line: &str| {
+        let mut root = definition();
+        let error = root.try_get_matches_from_mut(line.split(' ')).expect_err(line);
+        let error = suggest_nested(&mut root, error);
+        assert_eq!(error.exit_code(), 2);
+        error.to_string()
+    };
+    for (line, tip) in [
+        ("causeway backup file", "`causeway cluster backup`"),
+        ("causeway restore", "`causeway init --restore`"),
+        ("causeway --ssh fra leave", "`causeway node leave`"),
+        ("causeway remove nyc-1", "`causeway node evict`"),
+        ("causeway statsu", "'status'"),
+    ] {
+        let text = refusal(line);
+        assert!(text.contains(tip) && text.matches("tip:").count() == 1, "{text}");
+    }
+    assert!(!refusal("causeway token remove").contains("causeway node"));
+}
+
+#[test]
 fn every_example_parses_and_runs_its_own_command() {
     let (mut root, mut seen, mut adapted) = (definition(), 0, 0);
     for path in paths().into_iter().chain([String::new()]) {
@@ -89,6 +121,9 @@ fn help_fits_80_columns() {
             let wrapped = if path.is_empty() { help.split("\nOptions:").next().expect("the groups") } else { &help };
             let long = wrapped.lines().find(|line| line.chars().count() > 80 && !line.starts_with("Usage:"));
             assert_eq!(long, None, "{path} {flag}");
+            if path.is_empty() && flag == "-h" {
+                continue;
+            }
             // A wrapped example could not be pasted into a shell.
             assert!(examples(&path).lines().all(|line| line.len() <= 78 && help.contains(line)), "{path}");
         }
