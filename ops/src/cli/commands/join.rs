@@ -1,6 +1,6 @@
 //! `causeway join`.
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use causeway_proto::tunnel::ticket::Kind;
 use tokio_util::sync::CancellationToken;
 
@@ -92,6 +92,9 @@ async fn set_up(
         }
     }
     let relay = stop.run_until_cancelled(join::verify(installation, is_new, args.node.wait)).await;
+    if is_new && relay.is_none() {
+        return Err(anyhow!("interrupted after the node has joined: the same command starts and checks it").into());
+    }
     if let Some(relay) = installation.tolerate(relay)? {
         let next = describe_next_steps(&next_steps);
         output.event(&relay, || format!("{relay}\n\n{next}"))?;

@@ -272,6 +272,9 @@ impl Installation {
         self.lock = None;
         let Runner::Foreground(node) = &mut self.host.runner else { return Ok(()) };
         let Some(child) = node.child() else { return Ok(()) };
+        if stop.is_cancelled() {
+            return Ok(self.stop().await?);
+        }
         note("the node runs in the foreground until Ctrl-C; the same command starts it again");
         if self.host.socket != Path::new(DEFAULT_SOCKET) {
             note(&format!("other commands reach it with --socket {}", quote::path(&self.host.socket)));

@@ -193,3 +193,16 @@ async fn two_servers_rename_their_region_and_change_their_addresses() -> anyhow:
     b.run(&init(b_ip, "--yes"), 0, "its settings match").await?;
     a.until("causeway status", 0, "2 of 2").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_join_does_not_report_success() -> anyhow::Result<()> {
+    let [fra, nyc] = [Shell::on_loopback()?, Shell::on_loopback()?];
+    let (first, printed) = fra.start(&format!("causeway init {} --open", loopback_options()?), "foreground").await?;
+    let join = format!("causeway join {} {} --region nyc --self-signed", word(&printed, "cwj1:")?, loopback_options()?);
+    // With a wrong port, the final check lasts until the signal.
+    let (mut joining, _) = nyc.start(&format!("{join} --set advertise.derp_port={}", spare_port()?), "starting the node").await?;
+    nyc.run(&format!("kill -INT {}", joining.id().context("it has exited")?), 0, "").await?;
+    ensure!(joining.wait().await?.code() == Some(1));
+    ensure!(!nyc.run("cat log", 0, "interrupted after the node has joined").await?.contains("foreground"));
+    fra.stop(first).await
+}
