@@ -22,7 +22,7 @@ use crate::operate::tokens::{self, JOIN_USES};
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let container = container(&args.node)?;
     let node = options(args.host(), &args.node);
-    let mut request = Request { node, admission: admission(args), wait: args.node.wait, is_in_container: container.is_some() };
+    let mut request = Request { node, admission: admission(args), wait: args.node.wait };
     // As a dry run, so that this mistake creates no directory.
     if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(

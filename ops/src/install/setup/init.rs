@@ -33,8 +33,6 @@ pub(crate) struct Request {
     pub(crate) admission: Admission,
     /// Time for the relay to pass its checks.
     pub(crate) wait: Duration,
-    /// It starts together with Headscale, and its output goes to a log.
-    pub(crate) is_in_container: bool,
 }
 
 /// Whom the first policy admits.
@@ -88,7 +86,7 @@ impl Request {
         let plan = installation.plan_new_member(config, &[mesh_key.expose_hex()]);
         // A member of a fleet must not forget its votes or its log.
         let snapshot = if is_adopted { None } else { Some(Snapshot::take(installation).await?) };
-        let install = async { self.complete(&mut installation.install(&plan).await?).await };
+        let install = async { self.complete(&mut installation.install(&plan).await?, installation).await };
         let started = stop.run_until_cancelled(install).await;
         match snapshot {
             Some(snapshot) => snapshot.settle(installation, started).await,
@@ -98,19 +96,22 @@ impl Request {
 
     /// Does whatever an earlier run has left undone.
     pub(crate) async fn resume(&self, installation: &mut Installation) -> Result<Started, Failure> {
-        self.complete(&mut installation.start().await?).await
+        self.complete(&mut installation.start().await?, installation).await
     }
 
-    async fn complete(&self, operator: &mut Operator) -> Result<Started, Failure> {
+    async fn complete(&self, operator: &mut Operator, installation: &Installation) -> Result<Started, Failure> {
         await_fleet(operator, |_| true).await?;
         if operator.policy(false).await?.number > 0 {
             let relay = verify(operator, Run::Unchanged, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
-        self.apply_policy(operator).await?;
+        // A container starts together with Headscale.
+        let wait = if installation.is_in_volume { self.wait } else { Duration::ZERO };
+        self.apply_policy(operator, wait).await?;
         let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
         let relay = verify(operator, run, self.wait).await?;
-        if self.is_in_container {
+        // A container's output goes to a log.
+        if installation.is_in_volume {
             return Ok(Started { relay, link_token: None, join_token: None });
         }
         let link = tokens::create_link(operator, DEFAULT_NETWORK).await?;
@@ -119,10 +120,10 @@ impl Request {
         Ok(Started { relay, link_token: Some(link.token), join_token: Some(join.token) })
     }
 
-    async fn apply_policy(&self, operator: &mut Operator) -> Result<(), Failure> {
+    async fn apply_policy(&self, operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
         let (started, mut news) = (Instant::now(), News::default());
         while let Err(failure) = apply_first(operator, self.admission.policy()?).await {
-            if !self.is_in_container || matches!(failure, Failure::Usage(_)) || started.elapsed() >= self.wait {
+            if matches!(failure, Failure::Usage(_)) || started.elapsed() >= wait {
                 return Err(self.admission.explain(failure).await);
             }
             news.tell(format!("waiting: {failure}"));

@@ -95,7 +95,7 @@ async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> 
         )
     };
     if let Some(address) = mesh(&other.found.config.parse().unwrap_or_default()) {
-        ensure!(dial(ssh, address).await?.is_empty(), no_mesh(address));
+        ensure!(dial(ssh, address).await? == Dialled::Connected, no_mesh(address));
     }
     if let Some(address) = mesh(wanted) {
         ensure!(is_open(ssh, address, dial(&other_ssh, address)).await?, no_mesh(address));
@@ -103,7 +103,7 @@ async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> 
     let is_unmapped = |at: &SocketAddr| wanted.get(key::ADVERTISE_DERP_PORT).is_none_or(|port| port == 0 || port == at.port());
     if let Some(address) = public_address(wanted, key::DERP_LISTEN).filter(is_unmapped) {
         // A firewall may admit only some networks.
-        let from_either = async { if answers(address).await { Ok(String::new()) } else { dial(&other_ssh, address).await } };
+        let from_either = async { if answers(address).await { Ok(Dialled::Connected) } else { dial(&other_ssh, address).await } };
         ensure!(
             is_open(ssh, address, from_either).await?,
             "neither {} nor this machine reaches its new server at {address}: open {}/tcp for clients",
@@ -119,24 +119,36 @@ fn public_address(config: &Config, listener: Key<SocketAddr>) -> Option<SocketAd
     Some(SocketAddr::new(address, config.get(listener)?.port())).filter(|address| address.port() != 0)
 }
 
-async fn dial(from: &Ssh<'_>, to: SocketAddr) -> Result<String, Failure> {
-    from.script(DIAL, &[&to.ip().to_string(), &to.port().to_string()]).await
+#[derive(PartialEq, Eq)]
+enum Dialled {
+    /// Also assumed if the server lacks the programs to try.
+    Connected,
+    Refused,
+    Dropped,
+}
+
+async fn dial(from: &Ssh<'_>, to: SocketAddr) -> Result<Dialled, Failure> {
+    Ok(match from.script(DIAL, &[&to.ip().to_string(), &to.port().to_string()]).await?.trim() {
+        "" => Dialled::Connected,
+        "dropped" => Dialled::Dropped,
+        _ => Dialled::Refused,
+    })
 }
 
 /// Runs `dial` while `server` listens at the port of `address`. Only a listener tells an open port from one that a firewall rejects.
 async fn is_open(
     server: &Ssh<'_>,
     address: SocketAddr,
-    dial: impl Future<Output = Result<String, Failure>>,
+    dial: impl Future<Output = Result<Dialled, Failure>>,
 ) -> Result<bool, Failure> {
     let any = if address.is_ipv4() { "0.0.0.0" } else { "::" };
     let listener = server.script(LISTEN, &[any, &address.port().to_string()]).await?;
-    let fault = dial.await;
+    let dialled = dial.await;
     if listener.is_empty() {
-        return Ok(fault?.trim() != "dropped");
+        return Ok(dialled? != Dialled::Dropped);
     }
     server.script(r#"kill "$1" || true"#, &[listener.trim()]).await?;
-    Ok(fault?.is_empty())
+    Ok(dialled? == Dialled::Connected)
 }
 
 async fn answers(address: SocketAddr) -> bool {
