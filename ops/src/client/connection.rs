@@ -187,6 +187,14 @@ impl Settings {
         }
     }
 
+    /// The target, if it is a socket.
+    pub(crate) fn socket(&self) -> Option<&Path> {
+        match &self.target {
+            Ok(Target::Socket(path)) => Some(path),
+            _ => None,
+        }
+    }
+
     /// As [`Self::open`], for calls that replicate megabytes. A node that does not respond still fails within the usual time.
     pub(crate) async fn open_for_replication(&self) -> Result<Client, Failure> {
         self.open().await?.cluster_status().await?;
@@ -331,6 +339,12 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
         Err(error) if is_io(&error, &[BrokenPipe, ConnectionAborted, ConnectionReset]) => Err(Failure::broken_connection(&error)),
         Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
     }
+}
+
+/// Whether no node listens at `socket`. A killed one leaves the file behind.
+pub(crate) async fn is_vacant(socket: &Path) -> bool {
+    let connected = connect_socket(socket.to_owned()).await;
+    connected.is_err_and(|error| matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused))
 }
 
 #[cfg(unix)]

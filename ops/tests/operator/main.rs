@@ -177,6 +177,7 @@ async fn every_failure_has_its_exit_code_and_says_why() {
         (&["ping", "cut"], 4, "no connection to cut"),
         (&["cluster", "init", "--voters", "a-1,b-1"], 2, "even number"),
         (&["cluster", "access"], 2, "--join"),
+        (&["backup"], 2, "`causeway cluster backup`"),
         (&["cluster", "access", "--join", "closed"], 1, "nothing was changed: this node runs an older release"),
         (&["cluster", "status", "--wait", "healthy=1ms"], 1, "b-1 is not heard"),
         (&["mesh-key", "new", file], 1, "already exists"),
@@ -192,6 +193,7 @@ async fn every_failure_has_its_exit_code_and_says_why() {
     let unreachable = at(&absent, &["node", "ls"]).await;
     assert_eq!(unreachable.status.code(), Some(4));
     assert!(stderr(&unreachable).contains("absent.sock"), "{}", stderr(&unreachable));
+    assert_eq!(at(&absent, &["cluster", "status", "--wait", "healthy=50ms"]).await.status.code(), Some(4));
     let half = causeway(&["--endpoint", "127.0.0.1:1", "node", "ls"]).await;
     assert_eq!(half.status.code(), Some(2));
     assert!(stderr(&half).contains("--cert"), "{}", stderr(&half));

@@ -9,13 +9,14 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::{monitor, v1};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::node::{NodeView, known_levels, node_table};
 use crate::base::ca;
 use crate::base::failure::Failure;
-use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
+use crate::base::output::{News, Output, Table, count, milliseconds, note, yes_no};
 use crate::cli::args::{Changes, ClusterCommand};
-use crate::client::connection::Settings;
+use crate::client::connection::{Settings, is_vacant};
 use crate::client::names::{Names, node_id_text};
 use crate::observe::health::{State, Summary};
 use crate::operate::access::{change_access, joining};
@@ -285,9 +286,21 @@ fn warn_of_one_voter(voters: &[String]) {
 }
 
 async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let operator = settings.open().await?;
+    let started = Instant::now();
+    let time_left = || wait.unwrap_or_default().saturating_sub(started.elapsed());
+    let operator = match (settings.open().await, settings.socket()) {
+        (Err(Failure::Unreachable(_)), Some(socket)) if !time_left().is_zero() => {
+            let mut news = News::default();
+            while !time_left().is_zero() && is_vacant(socket).await {
+                news.tell(format!("waiting for a node at {}", socket.display()));
+                sleep(ASK_INTERVAL.min(time_left())).await;
+            }
+            settings.open().await?
+        }
+        (opened, _) => opened?,
+    };
     let look = || async { Ok(Summary::of_node(&mut operator.clone()).await?) };
-    let summary = Summary::poll(wait.unwrap_or_default(), ASK_INTERVAL, look).await?;
+    let summary = Summary::poll(time_left(), ASK_INTERVAL, look).await?;
     let outcome = if wait.is_some() { summary.require_healthy() } else { Ok(()) };
     let status = Status::new(summary);
     output.one(&status, || status.text())?;

@@ -54,22 +54,23 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
     }
     let stop = interrupted()?;
     let restored = rebuild.install(&text, &mut installation, &stop).await?;
-    output.event(&restored, || next_steps(&restored, &config))?;
+    output.event(&restored, || next_steps(&restored, &config, args.node.container.is_some()))?;
     if let Some(container) = &args.node.container {
         container.record(None)?;
         installation.stop().await?;
-        note(
-            "the volume is restored: now start the container with its usual command. With --link-token-file, its link returns by \
-             itself. Any other link that does not return needs a token from `causeway token link`",
-        );
+        note("the volume is restored: now start the container with its usual command");
     }
     installation.finish(&stop).await
 }
 
-fn next_steps(restored: &Restored, config: &Config) -> String {
+fn next_steps(restored: &Restored, config: &Config, is_in_container: bool) -> String {
     let mut parts = vec![format!("{}\n{}", restored.relay, firewall(config))];
     let relink = "create a token with `causeway token link`, and run `causeway link TOKEN --replace` with your earlier options";
     parts.push(match restored.entry {
+        Entry::Same if is_in_container => "Its entry in the DERP map is as before, so clients return by themselves.".to_owned(),
+        Entry::Unknown if is_in_container => {
+            "The backup does not record the region ID and the ports. If they have changed, clients need a new map.".to_owned()
+        }
         Entry::Same => format!(
             "Its entry in the DERP map is as before, so clients and links return by themselves.\nIf a link was on the lost \
              server, or is newer than the backup, {relink}."
@@ -80,6 +81,13 @@ fn next_steps(restored: &Restored, config: &Config) -> String {
         ),
         Entry::Changed => "Its entry in the DERP map has changed, so clients need a new map.".to_owned(),
     });
+    if is_in_container {
+        parts.push(
+            "With --link-token-file, the link returns by itself. Any other link that does not return needs a token from \
+             `causeway token link`."
+                .to_owned(),
+        );
+    }
     for NewLink { network, token, replaces } in &restored.link_tokens {
         let revocations: String = replaces.iter().map(|id| format!("\n    causeway token revoke {id}    # here")).collect();
         parts.push(format!(
@@ -95,10 +103,14 @@ fn next_steps(restored: &Restored, config: &Config) -> String {
         );
     }
     if !restored.other_nodes.is_empty() {
+        let preparation = if is_in_container {
+            "Give each of their containers a new volume, and its `join` line as the command"
+        } else {
+            "On a server that still has its old node, first stop that, and move /etc/causeway and /var/lib/causeway elsewhere. Then"
+        };
         parts.push(format!(
             "The backup's other nodes are not in this fleet, and leave the map. To bring them back, run `causeway token join` here. \
-             On a server that still has its old node, first stop that, and move /etc/causeway and /var/lib/causeway \
-             elsewhere. Then:\n\n{}",
+             {preparation}:\n\n{}",
             restored.other_nodes.join("\n")
         ));
     }

@@ -68,6 +68,13 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         links: health.map_links,
     };
     output.one(&view, || view.text())?;
+    #[cfg(target_os = "linux")]
+    if let Some(why) = settings.socket().and_then(crate::install::setup::container::failed_edit) {
+        let why = one_line(&why);
+        crate::base::output::note(&format!(
+            "warning: the container's edited command has failed, and its next start tries again: {why}"
+        ));
+    }
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
 }
 

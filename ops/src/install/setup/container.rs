@@ -63,6 +63,24 @@ struct Record {
     version: u32,
     command: String,
     token_id: Option<String>,
+    /// Why an edited command has failed.
+    failure: Option<String>,
+}
+
+impl Record {
+    fn file(volume: &Path) -> PathBuf {
+        volume.join(VOLUME_DIR).join(RECORD_FILE)
+    }
+
+    fn read(volume: &Path) -> Option<Self> {
+        let record: Self = serde_json::from_slice(&input::read(Self::file(volume), input::SMALL).ok()?).ok()?;
+        (record.version == RECORD_VERSION).then_some(record)
+    }
+}
+
+/// Why the edited command of a container has failed, if `socket` is in its volume.
+pub(crate) fn failed_edit(socket: &Path) -> Option<String> {
+    Record::read(socket.parent()?)?.failure
 }
 
 impl Container {
@@ -106,7 +124,7 @@ impl Container {
         if let (Role::Init, Some(file), None) = (role, &self.link_token_file, stored_name(&self.volume)) {
             link_token::check_unused(file)?;
         }
-        let last = self.last().filter(|_| installation.existing.is_some());
+        let last = Record::read(&self.volume).filter(|_| installation.existing.is_some());
         let token_id = role.token_id();
         if let Some(last) = &last {
             let has_new_token = token_id.is_some() && token_id != last.token_id;
@@ -115,13 +133,16 @@ impl Container {
                 return Ok(());
             }
             // A change can fail halfway, and the previous command must then be applied again too.
-            drop(self.write(String::new(), last.token_id.clone()));
+            drop(self.write(String::new(), last.token_id.clone(), None));
         }
         let Err(failure) = set_up(installation).await else { return Ok(self.record(token_id)?) };
         // An unfinished `init` may have left a node that admits nobody.
         let is_complete = last.is_some() || matches!(role, Role::Join { .. });
         if !is_complete || !installation.file.exists() || self.has_left() {
             return Err(failure);
+        }
+        if let Some(last) = last {
+            drop(self.write(String::new(), last.token_id, Some(failure.to_string())));
         }
         note(&format!(
             "warning: {failure}\nThe node runs with the settings that it has, and the next start tries this command again."
@@ -149,7 +170,7 @@ impl Container {
         if !self.has_left() {
             return Ok(ended?);
         }
-        self.record(role.token_id().or_else(|| self.last()?.token_id))?;
+        self.record(role.token_id().or_else(|| Record::read(&self.volume)?.token_id))?;
         // After an exit, the engine would restart the container again and again.
         note("this node has left its fleet, and stays stopped: remove the container, or restart it with `join` and a new token");
         pending().await
@@ -159,23 +180,14 @@ impl Container {
         eviction::check_may_start(&self.volume).is_err()
     }
 
-    fn record_file(&self) -> PathBuf {
-        self.volume.join(VOLUME_DIR).join(RECORD_FILE)
-    }
-
-    fn last(&self) -> Option<Record> {
-        let record: Record = serde_json::from_slice(&input::read(self.record_file(), input::SMALL).ok()?).ok()?;
-        (record.version == RECORD_VERSION).then_some(record)
-    }
-
     /// Notes that the command has been applied.
     pub(crate) fn record(&self, token_id: Option<String>) -> anyhow::Result<()> {
-        self.write(self.command.clone(), token_id)
+        self.write(self.command.clone(), token_id, None)
     }
 
-    fn write(&self, command: String, token_id: Option<String>) -> anyhow::Result<()> {
-        let record = Record { version: RECORD_VERSION, command, token_id };
-        write_atomically(&self.record_file(), &serde_json::to_string(&record)?, 0o600)
+    fn write(&self, command: String, token_id: Option<String>, failure: Option<String>) -> anyhow::Result<()> {
+        let record = Record { version: RECORD_VERSION, command, token_id, failure };
+        write_atomically(&Record::file(&self.volume), &serde_json::to_string(&record)?, 0o600)
     }
 }
 

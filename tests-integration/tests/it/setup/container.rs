@@ -35,6 +35,7 @@ async fn a_container_joins_follows_its_command_and_stays_out_after_leaving() -> 
     let (second, printed) = nyc.start(&format!("{join} --name other"), STARTED).await?;
     ensure!(printed.contains("`name` of an installed node cannot change"), "{printed}");
     nyc.until("causeway derpmap -o json", 0, "Gotham").await?;
+    nyc.until("causeway status", 0, "`name` of an installed node cannot change").await?;
 
     ensure!(fra.until("causeway status", 0, "2 of 2").await?.contains("no link reports to this fleet"));
     fra.run("causeway node leave nyc-1", 0, "").await?;
@@ -43,6 +44,7 @@ async fn a_container_joins_follows_its_command_and_stays_out_after_leaving() -> 
     nyc.stop(nyc.start(&join, "has left its fleet, and stays stopped").await?.0).await?;
     fra.run(&new_token, 0, "").await?;
     let (second, _) = nyc.start(&join, VERIFIED).await?;
+    ensure!(!nyc.until("causeway status", 0, "2 of 2").await?.contains("edited command"));
     nyc.stop(second).await?;
     fra.stop(first).await
 }
@@ -72,7 +74,8 @@ async fn a_node_from_variables_keeps_its_pin_through_init_and_a_restore() -> any
 
     fra.run(&format!("rm -r node; {init}"), 1, "links Headscale to an earlier fleet").await?;
     let restore = format!("echo a long secret | {ENTRY} init {ip} --restore backup --passphrase-file -");
-    fra.run(&restore, 0, "the volume is restored").await?;
+    let printed = fra.run(&restore, 0, "the volume is restored").await?;
+    ensure!(printed.contains("--link-token-file") && !printed.contains("--replace"), "{printed}");
     fra.run("cp token old", 0, "").await?;
     let (node, _) = fra.start(&init, VERIFIED).await?;
     ensure!(pin(&fra).await? == pinned);
@@ -81,5 +84,15 @@ async fn a_node_from_variables_keeps_its_pin_through_init_and_a_restore() -> any
     fra.stop(node).await?;
     let (node, _) = fra.start(&init, "wrote the link token").await?;
     fra.until(sync, 0, "up to date").await?;
+    fra.stop(node).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_health_includes_the_start_of_the_node() -> anyhow::Result<()> {
+    let [fra, other] = [Shell::on_loopback()?, Shell::on_loopback()?];
+    let wait = format!("causeway cluster status --wait healthy=2m --socket {}/node/data/operator.sock", fra.dir.path().display());
+    let (mut waiting, _) = other.start(&wait, "waiting for a node").await?;
+    let (node, _) = fra.start(&format!("{ENTRY} init {} --open", options()?), VERIFIED).await?;
+    ensure!(waiting.wait().await?.success(), "{}", other.run("cat log", 0, "").await?);
     fra.stop(node).await
 }
