@@ -144,7 +144,12 @@ impl Egress {
         is_admitted
     }
 
-    /// Whether a DERP packet may be sent. Data is dropped rather than delayed, because disco would wait behind it.
+    /// How long until [`Self::admits_packet`] accepts data from `src`.
+    pub(crate) fn wait(&self, network: NetworkId, src: &NodePublic, now: Instant) -> Duration {
+        self.with_throttle(src, |throttle, sender| throttle.wait(network, sender, now)).unwrap_or_default()
+    }
+
+    /// Whether a DERP packet may be sent now.
     pub(crate) fn admits_packet(&self, ClientPacket { src, payload, .. }: &ClientPacket, now: impl FnOnce() -> Instant) -> bool {
         if !self.is_throttled() {
             return true;

@@ -90,6 +90,13 @@ impl Throttle {
         levels.next(now).0
     }
 
+    /// How long until [`Self::admits`] accepts a packet of this sender. Asking does not give an idle sender a share.
+    pub(super) fn wait(&mut self, network: NetworkId, sender: u64, now: Instant) -> Duration {
+        let Some((network, senders)) = self.networks.get_mut(&network) else { return Duration::ZERO };
+        let Some(sender) = senders.get_mut(&sender) else { return Duration::ZERO };
+        Levels([(sender, 1), (network, 1), (&mut self.node, 1)]).next(now).0
+    }
+
     fn levels(&mut self, network: NetworkId, sender: u64, now: Instant) -> Levels<'_> {
         if self.swept_at + IDLE <= now {
             self.swept_at = now;

@@ -14,6 +14,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::backlog::{Backlog, STANDING_MIN};
+use super::backpressure::Backpressure;
 use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
 use crate::dataplane::clients::peer_gone::TrackedPeers;
@@ -263,6 +264,8 @@ struct ConnectionHandler {
     backlog: Option<Box<Backlog>>,
     /// Present if backlog control applies.
     downlink: Option<Arc<Downlink>>,
+    /// Allocated when the client first exceeds its share of a spent budget.
+    backpressure: Option<Box<Backpressure>>,
 }
 
 impl FrameHandler for ConnectionHandler {
@@ -273,6 +276,9 @@ impl FrameHandler for ConnectionHandler {
     }
 
     fn handle_frame(&mut self, buffer: &mut BytesMut, now: Instant) -> Result<bool, Violation> {
+        if !buffer.is_empty() && self.pauses_for_throttle(now)? {
+            return Ok(false);
+        }
         let buffered = buffer.len();
         let decoded = self.decoder.decode(buffer);
         self.connection().traffic().note_received(buffered - buffer.len());
@@ -312,6 +318,7 @@ impl ConnectionHandler {
             paused_until: None,
             backlog: None,
             downlink,
+            backpressure: None,
         }
     }
 
@@ -350,6 +357,9 @@ impl ConnectionHandler {
             Frame::Pong { data } => {
                 self.connection().traffic().note_pong(data, now);
                 self.sample_backlogs(data, now);
+                if let Some(backpressure) = &mut self.backpressure {
+                    backpressure.pong(data);
+                }
                 Ok(())
             }
             Frame::NotePreferred { preferred } => {
@@ -424,6 +434,24 @@ impl ConnectionHandler {
         }
     }
 
+    /// Pauses reading if the throttle would drop the client's next packet. A derper carries other senders too, so it never pauses.
+    fn pauses_for_throttle(&mut self, now: Instant) -> Result<bool, Violation> {
+        let connection = self.registration.connection();
+        let facts = connection.facts();
+        let wait = self.server.parts.registry.networks().egress().wait(connection.network, &facts.key, now);
+        if wait.is_zero() || facts.is_derper || !facts.can_ack_pings {
+            return Ok(false);
+        }
+        let Some(pause) = self.backpressure.get_or_insert_default().pause(wait, facts.round_trip, now) else { return Ok(false) };
+        self.paused_until = Some(pause.until);
+        self.send_ping(pause.ping)?;
+        Ok(true)
+    }
+
+    fn send_ping(&self, payload: Option<[u8; 8]>) -> Result<(), Violation> {
+        payload.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
+    }
+
     /// The queueing delay to allow this client, if it is limited.
     fn backlog_target(&self) -> Option<Duration> {
         let target_ms = if self.downlink.is_some() { self.server.parts.registry.sender_backlog_ms() } else { 0 };
@@ -432,7 +460,7 @@ impl ConnectionHandler {
 
     fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
         let ping = Backlog::current(&mut self.backlog, STANDING_MIN, now).count(packets, now);
-        ping.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
+        self.send_ping(ping)
     }
 
     fn sample_backlogs(&mut self, pong: [u8; 8], now: Instant) {

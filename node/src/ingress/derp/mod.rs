@@ -2,6 +2,7 @@
 
 mod accept;
 mod backlog;
+mod backpressure;
 pub(crate) mod balancers;
 pub(crate) mod config;
 mod connection;

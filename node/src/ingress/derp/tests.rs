@@ -4,6 +4,7 @@
 
 mod admission;
 mod backlog;
+mod backpressure;
 mod duplicates;
 mod pace;
 mod watching;
