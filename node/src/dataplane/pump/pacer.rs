@@ -1,17 +1,19 @@
-//! Paces the packets for a distant client (see `docs/operations/throughput.md`).
+//! Paces the packets for a client (see `docs/operations/throughput.md`).
 //!
-//! A transfer inside a tunnel is clocked by its acknowledgements. If they return in a burst, it sends a burst, which overflows
-//! the 32-packet send queue of an upstream client. So packets for distant clients are spread out, as if the path were a link
-//! slightly faster than its traffic. Rates are in `slots` per second.
+//! A transfer inside a tunnel is clocked by its acknowledgements. A burst of data is acknowledged at once, which releases another
+//! burst, and that overflows the 32-packet send queue of an upstream client. So packets are spread out, as if the path were a link
+//! slightly faster than its traffic. Rates are in packets per second.
 //!
 //! Pacing costs nothing while no packets are queued, and one clock read per millisecond otherwise.
 
 use std::time::{Duration, Instant};
 
-use super::distance::NEAR;
+/// Nearer clients are not paced: the timer has a resolution of a millisecond.
+const RTT_MIN: Duration = Duration::from_millis(1);
 
-/// A burst is spread over half an RTT, but over at most this many seconds, because a ping may be delayed as long in each
-/// direction.
+/// A burst is spread over half an RTT, within these bounds in seconds. It needs a few ticks of the timer, and a ping may be
+/// delayed as long in each direction.
+const SPREAD_MIN: f64 = 0.004;
 const SPREAD_MAX: f64 = 0.010;
 
 /// The bounds of the rate at which a burst is sent. A transfer leaves slow start without loss once it fills this link
@@ -22,7 +24,7 @@ const BURST_RATE_MAX: f64 = 12_000.0;
 /// The time constant, in seconds, with which the burst size decays. It is reset when the queue empties.
 const BURST_MEMORY: f64 = 0.050;
 
-/// This many slots may be sent at once.
+/// This many packets may be sent at once.
 const AT_ONCE: f64 = 5.0;
 
 /// The ratio of the pacing rate to sustained traffic. With more, a window stays a burst, and a shorter scheduling stall of the
@@ -40,33 +42,25 @@ const CREDIT_INTERVAL: f64 = 0.001_25;
 /// A writer that is always late must still keep up, so it may send this share of the backlog.
 const SHARE_WHEN_LATE: f64 = 0.125;
 
-/// An acknowledgement in a tunnel is smaller than this.
-const SMALL_LEN: usize = 300;
-
-/// The cost of a packet. A small one counts twice, because it may be an acknowledgement that makes its receiver send two.
-pub(super) const fn slots(len: usize) -> f64 {
-    if len < SMALL_LEN { 2.0 } else { 1.0 }
-}
-
 /// The pacing state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
-    /// The moving average of arriving slots per second.
+    /// The moving average of arriving packets per second.
     arrival_rate: f64,
-    /// The queued slots that `arrival_rate` already includes.
+    /// The queued packets that `arrival_rate` already includes.
     counted: f64,
-    /// The recent peak of queued slots.
+    /// The recent peak of queued packets.
     burst: f64,
-    /// Slots that may be used now.
+    /// Packets that may be sent now.
     free: f64,
     /// The time of the last call to [`Self::allows`].
     at: Option<Instant>,
 }
 
 impl Pacer {
-    /// How many slots may be sent now, if `waiting` slots are queued.
+    /// How many packets may be sent now, if `waiting` packets are queued.
     pub(super) fn allows(&mut self, waiting: f64, round_trip: Duration, now: Instant) -> f64 {
-        if round_trip < NEAR {
+        if round_trip < RTT_MIN {
             self.at = None;
             return f64::INFINITY;
         }
@@ -76,24 +70,22 @@ impl Pacer {
         let left_over = std::mem::replace(&mut self.counted, waiting).clamp(0.0, waiting);
         self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
         self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
-        let for_burst = (self.burst / SPREAD_MAX.min(round_trip / 2.0)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
+        let for_burst = (self.burst / (round_trip / 2.0).clamp(SPREAD_MIN, SPREAD_MAX)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
         let rate = for_burst.max(self.arrival_rate * HEADROOM + waiting / memory);
         self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL).max(left_over * SHARE_WHEN_LATE));
         self.free
     }
 
-    /// Records sent slots.
-    pub(super) fn sent(&mut self, slots: f64) {
-        self.free -= slots;
-        self.counted -= slots;
+    /// Records sent packets.
+    pub(super) fn sent(&mut self, packets: f64) {
+        self.free -= packets;
+        self.counted -= packets;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const FULL: usize = 1_300;
 
     /// One poll by the writer.
     #[derive(Debug)]
@@ -104,15 +96,15 @@ mod tests {
 
     /// Simulates three seconds in which `comes` gives the arrivals of each millisecond, and the writer polls `every`
     /// milliseconds.
-    fn looks(comes: impl Fn(u64) -> usize, len: usize, round_trip_ms: u64, every: u64) -> Vec<Look> {
+    fn looks(comes: impl Fn(u64) -> usize, round_trip_ms: u64, every: u64) -> Vec<Look> {
         let (mut pacer, start, mut waiting, mut looks) = (Pacer::default(), Instant::now(), 0, Vec::new());
         for ms in 0..3_000 {
             waiting += comes(ms);
             if ms % every == 0 {
                 let now = start + Duration::from_millis(ms);
-                let allowed = pacer.allows(waiting as f64 * slots(len), Duration::from_millis(round_trip_ms), now);
-                let left = (0..waiting).take_while(|before| (*before as f64) * slots(len) < allowed).count();
-                pacer.sent(left as f64 * slots(len));
+                let allowed = pacer.allows(waiting as f64, Duration::from_millis(round_trip_ms), now);
+                let left = (0..waiting).take_while(|before| (*before as f64) < allowed).count();
+                pacer.sent(left as f64);
                 waiting -= left;
                 looks.push(Look { left, waiting });
             }
@@ -120,36 +112,31 @@ mod tests {
         looks
     }
 
-    fn burst(packets: usize, len: usize, round_trip_ms: u64) -> Vec<Look> {
-        looks(|ms| if ms == 0 { packets } else { 0 }, len, round_trip_ms, 1)
+    fn burst(packets: usize, round_trip_ms: u64) -> Vec<Look> {
+        looks(|ms| if ms == 0 { packets } else { 0 }, round_trip_ms, 1)
     }
 
     #[test]
     fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
-        let takes = |packets, round_trip_ms| burst(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
-        let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
-        assert_eq!(ms, [0, 0, 1, 4, 8, 8]);
-        assert_eq!([takes(1_000, 0), takes(1_000, 3)], [0, 0]);
+        let takes = |packets, round_trip_ms| burst(packets, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
+        let ms = [0, 1, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
+        assert_eq!(ms, [0, 3, 3, 4, 8, 8]);
+        assert_eq!(takes(1_000, 0), 0);
         assert_eq!(takes(200, 50), 16, "twelve in a millisecond");
         assert_eq!(takes(5, 50), 0, "a few are no clump");
     }
 
     #[test]
-    fn acknowledgements_leave_few_at_a_time() {
-        assert!(burst(100, 100, 50).iter().all(|look| look.left <= 8));
-    }
-
-    #[test]
     fn a_window_that_comes_as_a_clump_in_each_round_trip_leaves_over_most_of_it() {
-        let looks = looks(|ms| if ms % 100 == 0 { 800 } else { 0 }, FULL, 50, 1);
+        let looks = looks(|ms| if ms % 100 == 0 { 800 } else { 0 }, 50, 1);
         let last = &looks[2_900..];
         assert!(last.iter().all(|look| look.left <= 20) && last[60].left > 0 && last[99].waiting == 0, "{last:?}");
     }
 
     #[test]
     fn no_queue_stands_at_any_speed_and_none_of_more_than_twenty_milliseconds_if_the_writer_is_always_late() {
-        for (each_ms, round_trip_ms) in [(4, 50), (20, 50), (100, 5), (100, 200)] {
-            let waiting = |every| looks(|_| each_ms, FULL, round_trip_ms, every).last().map(|look| look.waiting);
+        for (each_ms, round_trip_ms) in [(4, 50), (20, 50), (100, 1), (100, 5), (100, 200)] {
+            let waiting = |every| looks(|_| each_ms, round_trip_ms, every).last().map(|look| look.waiting);
             assert_eq!(waiting(1), Some(0), "{each_ms} at {round_trip_ms} ms");
             assert!(waiting(2) <= Some(20 * each_ms), "{each_ms} at {round_trip_ms} ms: {:?}", waiting(2));
         }
@@ -158,9 +145,9 @@ mod tests {
     #[test]
     fn a_client_that_was_near_owes_nothing_for_what_it_got_then() {
         let (mut pacer, now) = (Pacer::default(), Instant::now());
-        pacer.allows(1.0, NEAR, now);
+        pacer.allows(1.0, RTT_MIN, now);
         pacer.allows(1e6, Duration::ZERO, now);
         pacer.sent(1e6);
-        assert!(pacer.allows(1.0, NEAR, now) >= 1.0);
+        assert!(pacer.allows(1.0, RTT_MIN, now) >= 1.0);
     }
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use super::codel::Codel;
 use super::waiting::{Parcel, Waiting};
-use crate::dataplane::pump::pacer::slots;
 
 /// The number of hash buckets. Flows that collide share a bucket, and each keeps its order.
 const FLOWS: u64 = 64;
@@ -30,21 +29,15 @@ struct Flow<P> {
 pub(super) struct Flows<P> {
     turns: VecDeque<Flow<P>>,
     len: usize,
-    /// The pacer slots that they need.
-    slots: f64,
 }
 
 impl<P: Parcel> Flows<P> {
     pub(super) const fn new() -> Self {
-        Self { turns: VecDeque::new(), len: 0, slots: 0.0 }
+        Self { turns: VecDeque::new(), len: 0 }
     }
 
     pub(super) const fn len(&self) -> usize {
         self.len
-    }
-
-    pub(super) const fn slots(&self) -> f64 {
-        self.slots
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -58,7 +51,6 @@ impl<P: Parcel> Flows<P> {
     /// A new flow gets room for the `followers` of its first packet.
     pub(super) fn push(&mut self, waiting: Waiting<P>, followers: usize) {
         self.len += 1;
-        self.slots += slots(waiting.packet.payload().len());
         let (number, cost) = (waiting.packet.flow() % FLOWS, waiting.cost());
         if let Some(flow) = self.turns.iter_mut().find(|flow| flow.number == number) {
             flow.bytes += cost;
@@ -106,7 +98,6 @@ impl<P: Parcel> Flows<P> {
             self.turns.remove(at);
         }
         self.len -= 1;
-        self.slots -= slots(waiting.packet.payload().len());
         Some(waiting)
     }
 }

@@ -9,7 +9,7 @@ use super::flows::Flows;
 use super::waiting::{Parcel, Waiting};
 use super::{Batch, UNCOPIED_MAX};
 use crate::dataplane::forward::accounting::Tally;
-use crate::dataplane::pump::pacer::{Pacer, slots};
+use crate::dataplane::pump::pacer::Pacer;
 use crate::dataplane::pump::wake;
 use crate::dataplane::pump::wireguard::is_bulk;
 
@@ -94,7 +94,7 @@ impl<C, P: Parcel> Queues<C, P> {
             return;
         }
         let now = wake::clock();
-        let allowed = self.pacer.allows(self.data.slots(), round_trip, now);
+        let allowed = self.pacer.allows(self.data.len() as f64, round_trip, now);
         let (mut taken, mut used) = (0, 0.0);
         batch.packets.reserve(self.data.len().min(UNCOPIED_MAX));
         while taken < budget
@@ -108,7 +108,7 @@ impl<C, P: Parcel> Queues<C, P> {
                 continue;
             }
             batch.waited.get_or_insert_with(|| now.saturating_duration_since(waiting.since));
-            used += slots(waiting.packet.payload().len());
+            used += 1.0;
             taken += batch.add(waiting);
         }
         self.pacer.sent(used);
