@@ -3,12 +3,8 @@
 //! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and grows until it fills a socket buffer or a modem. All the
 //! client's other packets wait behind it. So do pings or pongs, which lets the node measure that queue, and drop a packet as a router would.
 
-mod sharing;
-
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-
-use sharing::{Sharing, Verdict};
 
 /// A ping needs both this time and this many bulk packets since the last.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
@@ -21,15 +17,24 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// A shorter delay may be a retransmission or a Wi-Fi scan. It must also last for two RTTs.
 pub(super) const STANDING_MIN: Duration = Duration::from_millis(100);
 
+/// The same for a queue in the sender's socket, which grows for a while after each loss on the link.
+const STANDING_IN_SOCKET: Duration = Duration::from_millis(500);
+
 /// The least time that the rest of the tunnel is assumed to need to report a loss to the sender.
 const REACTION_MIN: Duration = Duration::from_millis(150);
 
-/// A slow flow needs this many packets in the queue to stay busy after a drop. That may triple the target.
-const QUEUED_MIN: u64 = 16;
+/// A slow flow needs this many packets in the queue to stay busy after a drop.
+const QUEUED_MIN: f64 = 16.0;
 
 /// Rates are measured over this time, which evens out bursts. The best one fades with the time constant `RATE_MEMORY`.
 const RATE_INTERVAL: Duration = Duration::from_millis(400);
-const RATE_MEMORY: Duration = Duration::from_secs(5);
+const RATE_MEMORY: Duration = Duration::from_secs(20);
+
+/// A transfer that fills its link alone has a steady rate: within this factor of its best.
+const RATE_STEADY: f64 = 0.85;
+
+/// A rate that stays lower for this long starts a pause.
+const SLOWER_MAX: Duration = Duration::from_secs(1);
 
 /// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
 /// flows that take turns, while a single flow takes them for one loss.
@@ -44,15 +49,12 @@ const DROP_SPACING: u64 = 4;
 const ATTEMPTS: u32 = 3;
 const RESPONSE: f64 = 0.9;
 
-/// How long nothing is dropped then. It doubles, unless the last pause ended long ago.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The time without drops, once they are useless or harmful. It doubles, unless the last pause ended long ago.
+const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
 /// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
 const PAUSE_GROWTH_MAX: f64 = 1.5;
-
-/// With less delay than this, the link may be idle.
-const QUEUE_EMPTY: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
@@ -62,30 +64,36 @@ struct Ping {
     packets: u64,
 }
 
-/// The highest recent rate of bulk packets.
+/// Bulk packets per second.
 #[derive(Debug, Default)]
-struct BestRate {
-    per_second: f64,
+struct Rate {
+    latest: f64,
+    /// The highest before the latest.
+    best: f64,
     /// The ping that began the current interval, and the time of its pong.
     start: Option<(Ping, Instant)>,
 }
 
-impl BestRate {
+impl Rate {
     fn update(&mut self, ping: Ping, now: Instant) {
         let (first, answered_at) = *self.start.get_or_insert((ping, now));
         // Packets can enter or leave a queue faster than the link carries them, but not both.
         let elapsed = (ping.sent_at - first.sent_at).max(now - answered_at);
         if elapsed >= RATE_INTERVAL {
-            let faded = self.per_second * (-elapsed.div_duration_f64(RATE_MEMORY)).exp();
-            self.per_second = faded.max((ping.packets - first.packets) as f64 / elapsed.as_secs_f64());
+            self.best = self.latest.max(self.best * (-elapsed.div_duration_f64(RATE_MEMORY)).exp());
+            self.latest = (ping.packets - first.packets) as f64 / elapsed.as_secs_f64();
             self.start = Some((ping, now));
         }
     }
+}
 
-    /// The time that `packets` take at this rate.
-    fn time_for(&self, packets: u64) -> Duration {
-        Duration::try_from_secs_f64(packets as f64 / self.per_second).unwrap_or(Duration::MAX)
-    }
+/// A time without drops.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    length: Duration,
+    end: Instant,
+    /// A longer RTT ends it early.
+    round_trip_max: Duration,
 }
 
 /// The drops that remain of a signal.
@@ -105,13 +113,12 @@ pub(super) struct Backlog {
     last_ping: Option<Ping>,
     /// All bulk packets so far.
     packets: u64,
-    rate: BestRate,
+    rate: Rate,
     answered_at: Instant,
     /// The RTT without a queue.
     base: Duration,
     /// The first of the latest run of late pings.
     first_late: Option<Ping>,
-    sharing: Sharing,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -119,8 +126,8 @@ pub(super) struct Backlog {
     peak: Duration,
     /// The highest RTT since the last signal.
     recent_peak: Duration,
-    /// The length and end of the last pause for signals without effect.
-    pause: Option<(Duration, Instant)>,
+    /// The latest, which may be over.
+    pause: Option<Pause>,
     /// The number of drops in the next signal.
     drops: u64,
     signal: Option<Signal>,
@@ -133,11 +140,10 @@ impl Backlog {
             unanswered: VecDeque::new(),
             last_ping: None,
             packets: 0,
-            rate: BestRate::default(),
+            rate: Rate::default(),
             answered_at: now,
             base: Duration::MAX,
             first_late: None,
-            sharing: Sharing::default(),
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -197,66 +203,56 @@ impl Backlog {
         if ping.sent_at >= self.hold_until {
             self.recent_peak = self.recent_peak.max(round_trip);
         }
-        if let Some((_, end)) = &mut self.pause
-            && now < *end
-            && round_trip > self.peak.mul_f64(PAUSE_GROWTH_MAX)
-        {
-            *end = now;
+        if self.pause.is_some_and(|pause| now < pause.end && round_trip > pause.round_trip_max) {
+            self.pause = None;
             self.hold_until = ping.sent_at;
             self.drops = DROPS_MAX;
         }
         self.rate.update(ping, now);
-        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, attempts = self.attempts, "measured a backlog");
-        if round_trip <= self.base + QUEUE_EMPTY {
-            self.sharing.note_empty_queue();
-        }
+        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, rate = self.rate.latest, "measured a backlog");
         // A longer path needs a longer queue to stay busy after a drop.
-        let limit = self.base + self.rate.time_for(QUEUED_MIN).clamp(target, 3 * target).max(self.base / 2);
-        if round_trip <= limit {
+        let limit = self.base + target.max(self.base / 2);
+        let queued = in_flight as f64 * (1.0 - self.base.div_duration_f64(round_trip));
+        if round_trip <= limit || queued < QUEUED_MIN {
             self.first_late = None;
-            self.sharing.note_short_queue(self.rate.per_second, now);
             self.signal = None;
             self.reset_attempts();
-        } else if self.rate.time_for(in_flight) <= limit {
-            // These packets are too few to explain the delay. It is a retransmission, other traffic, or in the other direction.
-            self.first_late = None;
         } else if ping.sent_at >= self.hold_until {
-            // On a lossy link the rate varies too, but the queue is in the sender's socket, which no other traffic shares.
-            let may_be_shared = network_rtt.is_none_or(|network_rtt| network_rtt > limit);
-            if self.needs_signal(ping, may_be_shared, now) {
+            let is_in_socket = network_rtt.is_some_and(|network_rtt| network_rtt <= limit);
+            if self.needs_signal(ping, is_in_socket, now) {
                 self.signal(round_trip, in_flight, now);
             }
         }
     }
 
     /// Takes a late ping. Returns whether the delay has lasted long enough, and drops could end it.
-    fn needs_signal(&mut self, ping: Ping, may_be_shared: bool, now: Instant) -> bool {
+    fn needs_signal(&mut self, ping: Ping, is_in_socket: bool, now: Instant) -> bool {
         let first = *self.first_late.get_or_insert(ping);
-        if ping.sent_at < first.sent_at + self.standing_min.max(2 * self.base) {
+        let lasted = ping.sent_at - first.sent_at;
+        if lasted < self.standing_min.max(2 * self.base) {
             return false;
         }
-        if !may_be_shared {
-            return true;
+        // No other traffic shares a socket.
+        if is_in_socket {
+            return lasted >= STANDING_IN_SOCKET;
         }
-        let elapsed = now - first.sent_at;
-        let rate = (self.packets - first.packets) as f64 / elapsed.as_secs_f64();
-        match self.sharing.judge(rate, elapsed, now) {
-            Verdict::Drop => {
-                // A sender in slow start is faster than its link.
-                self.sharing.note_drop(rate.min(self.rate.per_second));
-                true
-            }
-            Verdict::KeepMeasuring => false,
-            Verdict::PauseUntil(end) => {
-                self.pause_until(end);
-                false
-            }
+        // A rate that changes while there is a queue is won from other traffic, or lost to it. Drops would hand it the link,
+        // and the delay would stay.
+        let rate_while_late = (self.packets - first.packets) as f64 / (now - first.sent_at).as_secs_f64();
+        let is_slower = rate_while_late < RATE_STEADY * self.rate.best;
+        let is_faster = self.rate.best <= RATE_STEADY * self.rate.latest;
+        if is_slower && lasted >= SLOWER_MAX {
+            self.pause(Duration::MAX, now);
         }
+        !is_slower && !is_faster
     }
 
-    const fn pause_until(&mut self, end: Instant) {
+    fn pause(&mut self, round_trip_max: Duration, now: Instant) {
+        let last = self.pause.filter(|last| now < last.end + PAUSE_RESET_AFTER);
+        let length = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(2 * last.length));
+        self.pause = Some(Pause { length, end: now + length, round_trip_max });
+        self.hold_until = now + length;
         self.first_late = None;
-        self.hold_until = end;
         self.reset_attempts();
     }
 
@@ -274,10 +270,7 @@ impl Backlog {
             self.peak = self.peak.max(recent_peak);
         }
         if self.attempts == ATTEMPTS {
-            let last = self.pause.filter(|(_, end)| now < *end + PAUSE_RESET_AFTER);
-            let pause = last.map_or(PAUSE_MIN, |(pause, _)| PAUSE_MAX.min(2 * pause));
-            self.pause = Some((pause, now + pause));
-            self.pause_until(now + pause);
+            self.pause(self.peak.mul_f64(PAUSE_GROWTH_MAX), now);
             return;
         }
         // The sender slows down over one RTT, after it has learned of the loss.

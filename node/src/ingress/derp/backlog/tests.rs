@@ -34,7 +34,7 @@ fn a_flow_that_responds_loses_one_packet_each_time_its_queue_has_grown() {
 fn drops_stop_if_they_do_not_help() {
     // A constant queue, and a socket that drains in steps.
     for drops in [drops(|ms, _| ms.min(200)), drops(|ms, _| ms.min(400 - ms % 170))] {
-        assert!(drops.len() == 4 * 21 && drops[63] - drops[62] > 20_000, "{drops:?}");
+        assert!(drops.len() == 3 * 21 && drops[42] - drops[41] > 30_000, "{drops:?}");
     }
 }
 
@@ -129,9 +129,11 @@ fn one_flow_or_several_fill_the_link_but_not_its_buffer() {
 #[test]
 fn a_link_that_recovers_from_a_retransmission_costs_no_packet() {
     // A stall of one RTT, and then three quarters of the rate. The flow does not fill the healthy link yet.
+    let recovering = Link { network_rtt: Some(Duration::from_millis(50)), ..LINK };
     let outcome = simulate(1, 0, |ms| match ms {
-        18_000..18_050 => Link { packets: 0, ..LINK },
-        18_050..18_500 if ms.is_multiple_of(2) => Link { packets: 1, ..LINK },
+        18_000..18_050 => Link { packets: 0, ..recovering },
+        18_050..18_500 if ms.is_multiple_of(2) => Link { packets: 1, ..recovering },
+        18_050..20_000 => recovering,
         _ => LINK,
     });
     assert!(outcome.drops[0] > 20_000, "{outcome:?}");
@@ -171,6 +173,7 @@ fn a_transfer_that_loses_rate_is_spared_unless_the_queue_is_in_its_own_socket() 
         let outcome = simulate(1, 0, |ms| if ms < 20_000 { LINK } else { slow });
         outcome.drops.into_iter().find_map(|at| at.checked_sub(20_000))
     };
-    assert!(matches!(first_drop_after_slowdown(150), Some(10_000..11_000)));
+    let first = first_drop_after_slowdown(150);
+    assert!(matches!(first, Some(15_000..18_000)), "{first:?}");
     assert!(matches!(first_drop_after_slowdown(50), Some(..2_000)));
 }
