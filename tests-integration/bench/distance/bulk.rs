@@ -1,5 +1,5 @@
 //! What runs on the two hosts: a TCP transfer for a fixed time, and pings beside it. A process of its own, because each host is a network
-//! namespace: `causeway-bench bulk receive ADDRESS FLOWS` and `causeway-bench bulk send ADDRESS FLOWS CONGESTION`.
+//! namespace: `causeway-bench bulk receive ADDRESS FLOWS SECONDS` and `causeway-bench bulk send ADDRESS FLOWS SECONDS CONGESTION`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -16,7 +16,6 @@ use crate::statistics::{median, percentile};
 const PORT: u16 = 5_001;
 /// Slow start is over, or has met its first loss.
 const SKIPPED: Duration = Duration::from_secs(3);
-const MEASURED: Duration = Duration::from_secs(12);
 const PING_PERIOD: Duration = Duration::from_millis(50);
 const IDLE_PINGS: usize = 5;
 /// A ping that takes longer is lost.
@@ -25,17 +24,20 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let [role, address, flows, rest @ ..] = arguments else { bail!("bulk wants a role, an address and a number of flows") };
+    let [role, address, flows, seconds, rest @ ..] = arguments else {
+        bail!("bulk wants a role, an address, a number of flows and a time")
+    };
     let (address, flows): (IpAddr, usize) = (address.parse()?, flows.parse()?);
+    let measured = Duration::from_secs(seconds.parse()?);
     match (role.as_str(), rest) {
-        ("receive", []) => receive(address, flows).await,
-        ("send", [congestion]) => send(address, flows, congestion).await,
+        ("receive", []) => receive(address, flows, measured).await,
+        ("send", [congestion]) => send(address, flows, measured, congestion).await,
         _ => bail!("unknown role {role}"),
     }
 }
 
-/// Prints the bytes that arrived while it was measured.
-async fn receive(address: IpAddr, flows: usize) -> anyhow::Result<()> {
+/// Prints the rate in Mbit/s, and the longest stall of any flow in seconds.
+async fn receive(address: IpAddr, flows: usize, measured: Duration) -> anyhow::Result<()> {
     let mut tasks = JoinSet::new();
     let pings = UdpSocket::bind((address, PORT)).await?;
     tasks.spawn(async move {
@@ -51,19 +53,22 @@ async fn receive(address: IpAddr, flows: usize) -> anyhow::Result<()> {
     let mut transfers = JoinSet::new();
     for _ in 0..flows {
         let (stream, _) = listener.accept().await?;
-        transfers.spawn(count(stream));
+        transfers.spawn(count(stream, measured));
     }
-    let mut bytes = 0;
+    let (mut bytes, mut stall) = (0, Duration::ZERO);
     while let Some(counted) = transfers.join_next().await {
-        bytes += counted??;
+        let (its_bytes, its_stall) = counted??;
+        bytes += its_bytes;
+        stall = stall.max(its_stall);
     }
-    println!("{}", bytes as f64 * 8.0 / 1e6 / MEASURED.as_secs_f64());
+    println!("{} {}", bytes as f64 * 8.0 / 1e6 / measured.as_secs_f64(), stall.as_secs_f64());
     Ok(())
 }
 
-async fn count(mut stream: TcpStream) -> anyhow::Result<u64> {
+async fn count(mut stream: TcpStream, measured: Duration) -> anyhow::Result<(u64, Duration)> {
     let from = Instant::now() + SKIPPED;
-    let until = from + MEASURED;
+    let until = from + measured;
+    let (mut read_at, mut stall) = (from, Duration::ZERO);
     let (mut bytes, mut buffer) = (0, vec![0; 1 << 18]);
     while let Ok(read) = timeout_at(until.into(), stream.read(&mut buffer)).await {
         let read = read?;
@@ -72,13 +77,15 @@ async fn count(mut stream: TcpStream) -> anyhow::Result<u64> {
         }
         if Instant::now() >= from {
             bytes += read as u64;
+            stall = stall.max(read_at.elapsed());
+            read_at = Instant::now();
         }
     }
-    Ok(bytes)
+    Ok((bytes, stall.max(read_at.elapsed())))
 }
 
 /// Prints the median RTT of a ping before the transfer, and the median and p95 during it, in milliseconds.
-async fn send(address: IpAddr, flows: usize, congestion: &str) -> anyhow::Result<()> {
+async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &str) -> anyhow::Result<()> {
     let to = SocketAddr::new(address, PORT);
     let socket = UdpSocket::bind("0.0.0.0:0").await?;
     socket.connect(to).await?;
@@ -95,10 +102,12 @@ async fn send(address: IpAddr, flows: usize, congestion: &str) -> anyhow::Result
         transfers.spawn(fill(stream));
     }
     let (mut loaded, began) = (Vec::new(), Instant::now());
-    while began.elapsed() < SKIPPED + MEASURED {
+    while began.elapsed() < SKIPPED + measured {
         loaded.extend(ping(&socket).await);
     }
     println!("{} {} {}", median(&mut idle), median(&mut loaded), percentile(&mut loaded, 95.0));
+    // The receiver started later, and must not see the end.
+    transfers.join_all().await;
     Ok(())
 }
 
@@ -110,9 +119,13 @@ async fn fill(mut stream: TcpStream) {
 
 async fn ping(socket: &UdpSocket) -> Option<f64> {
     let sent = Instant::now();
-    socket.send(&[0; 32]).await.ok()?;
-    let answered = timeout(PING_TIMEOUT, socket.recv(&mut [0; 64])).await.ok()?.ok();
+    let (payload, mut answer): ([u8; 32], _) = (rand::random(), [0; 32]);
+    socket.send(&payload).await.ok()?;
+    // The answer to a ping that timed out may still arrive.
+    while answer != payload {
+        timeout_at((sent + PING_TIMEOUT).into(), socket.recv(&mut answer)).await.ok()?.ok()?;
+    }
     let took = sent.elapsed();
     sleep(PING_PERIOD).await;
-    answered.map(|_| took.as_secs_f64() * 1e3)
+    Some(took.as_secs_f64() * 1e3)
 }

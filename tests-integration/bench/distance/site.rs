@@ -17,7 +17,7 @@ use causeway_tests_integration::wire::Wire;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::Case;
+use super::cases::{Case, Condition};
 use super::queues::{self, Queue};
 use crate::process::{pin, stolen_seconds};
 
@@ -55,8 +55,13 @@ impl Relay<'_> {
 }
 
 /// What one run gave.
+#[derive(Default)]
 pub(super) struct Figures {
     pub(super) mbit: f64,
+    /// Of the flow outside the tunnel.
+    pub(super) other_mbit: Option<f64>,
+    /// The longest time for which a flow delivered nothing.
+    pub(super) stall_s: f64,
     pub(super) idle_ms: f64,
     pub(super) loaded_ms: f64,
     pub(super) loaded_p95_ms: f64,
@@ -83,7 +88,7 @@ impl Site {
 
     pub(super) fn measure(&self, case: &Case, relay: &Relay<'_>) -> anyhow::Result<Figures> {
         // All other processes inherit the core.
-        pin(std::process::id(), case.own_core.then_some(0))?;
+        pin(std::process::id(), case.has(Condition::OwnCore).then_some(0))?;
         let mut network = Network::new(2).context("needs the right to make networks")?;
         let (mut hosts, mut wires) = (Vec::new(), Vec::new());
         for round_trip_ms in case.round_trip_ms {
@@ -108,6 +113,8 @@ impl Site {
                     arguments.extend((1..=regions).map(|number| format!("--bind={}", address(number))));
                     arguments.extend(["--set", "limits.key_rate_bits_per_second=0"].map(str::to_owned));
                     arguments.extend(matches!(relay, Relay::Off).then(|| "--set=limits.sender_backlog_ms=0".to_owned()));
+                    arguments
+                        .extend(case.has(Condition::SpentBudget).then(|| "--set=limits.egress_bytes_per_month=1".to_owned()));
                     let programs = if let Relay::Released(programs) = relay { programs.clone() } else { Programs::get()? };
                     let cluster = Cluster::start_by(programs, None, &arguments).await?;
                     let (first, last) = (&cluster.nodes()[0], &cluster.nodes()[usize::from(regions) - 1]);
@@ -135,16 +142,16 @@ impl Site {
         hosts: &[Host],
         servers: [SocketAddr; 2],
     ) -> anyhow::Result<Figures> {
-        let (maps, address) = (tempfile::tempdir()?, format!("{}:9911", address(1)));
+        let (maps, control) = (tempfile::tempdir()?, format!("{}:9911", address(1)));
         let mut command = hub.command(&self.control);
-        command.arg(&address).arg(maps.path());
+        command.arg(&control).arg(maps.path());
         let _control = Talking::start(command, "ready")?;
         let join = async |name: &str, host: &Host, server: SocketAddr| {
             let node = json!({"Name": "1", "RegionID": 1, "HostName": DERPER_NAME, "IPv4": server.ip(), "IPv6": "none",
                 "DERPPort": server.port(), "STUNPort": -1, "InsecureForTests": true});
             let map = json!({"Regions": {"1": {"RegionID": 1, "RegionCode": "one", "Nodes": [node]}}});
             std::fs::write(maps.path().join(format!("{name}.json")), map.to_string())?;
-            Tailscaled::start(host, "tailscale0", None, &[&format!("--login-server=http://{address}"), "--hostname", name]).await
+            Tailscaled::start(host, "tailscale0", None, &[&format!("--login-server=http://{control}"), "--hostname", name]).await
         };
         let (mut path, mut _peer_relay) = ("via DERP", None);
         if matches!(relay, Relay::Peer) {
@@ -158,10 +165,10 @@ impl Site {
         sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
 
         let pid = sender.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("tailscaled has ended")?;
-        pin(pid.as_raw_pid().cast_unsigned(), case.own_core.then_some(1))?;
+        pin(pid.as_raw_pid().cast_unsigned(), case.has(Condition::OwnCore).then_some(1))?;
         let figures = std::thread::scope(|scope| {
             let (_running, stopped) = mpsc::sync_channel(0);
-            if case.stalls {
+            if case.has(Condition::Stalls) {
                 scope.spawn(move || stall(pid, &stopped));
             }
             let watchers =
@@ -169,7 +176,12 @@ impl Site {
                     let (running, stopped) = mpsc::sync_channel(0);
                     (running, scope.spawn(move || queues::watch(host, &filter, &stopped)))
                 });
+            let send_other = || self.send(case, &hosts[0], "cubic", hub, &address(1).to_string());
+            let other = case.has(Condition::OtherFlow).then(|| scope.spawn(send_other));
             let mut figures = self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())?;
+            if let Some(other) = other {
+                figures.other_mbit = Some(other.join().ok().context("the other flow has panicked")??.mbit);
+            }
             for (queue, (running, watcher)) in figures.queues.iter_mut().zip(watchers) {
                 drop(running);
                 *queue = watcher.join().ok().context("the sampler has panicked")??;
@@ -184,18 +196,18 @@ impl Site {
 
     /// Sends from one host to an address of the other. Blocks.
     fn send(&self, case: &Case, from: &Host, congestion: &str, to: &Host, address: &str) -> anyhow::Result<Figures> {
-        let (flows, stolen_before) = (case.flows.to_string(), stolen_seconds()?);
+        let (flows, seconds, stolen_before) = (case.flows.to_string(), case.seconds.to_string(), stolen_seconds()?);
         let mut receive = to.command(&self.bench);
-        receive.args(["bulk", "receive", address, &flows]);
+        receive.args(["bulk", "receive", address, &flows, &seconds]);
         let mut receiver = Talking::start(receive, "ready")?;
         let mut send = from.command(&self.bench);
-        send.args(["bulk", "send", address, &flows, congestion]);
+        send.args(["bulk", "send", address, &flows, &seconds, congestion]);
         let sender = Talking::start(send, "")?;
-        let mbit: f64 = receiver.line("")?.parse().context("Mbit/s")?;
-        let pings: Vec<f64> = sender.said().split(' ').map(str::parse).collect::<Result<_, _>>()?;
-        let [idle_ms, loaded_ms, loaded_p95_ms] = *pings.first_chunk().context("three RTTs")?;
+        let words = receiver.line("")?.split(' ').chain(sender.said().split(' '));
+        let numbers: Vec<f64> = words.map(str::parse).collect::<Result<_, _>>()?;
+        let [mbit, stall_s, idle_ms, loaded_ms, loaded_p95_ms] = *numbers.first_chunk().context("five figures")?;
         let stolen_s = stolen_seconds()? - stolen_before;
-        Ok(Figures { mbit, idle_ms, loaded_ms, loaded_p95_ms, queues: Default::default(), stolen_s, sender_drops: 0.0 })
+        Ok(Figures { mbit, stall_s, idle_ms, loaded_ms, loaded_p95_ms, stolen_s, ..Figures::default() })
     }
 }
 
