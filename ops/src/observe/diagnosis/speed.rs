@@ -122,7 +122,7 @@ impl Path<'_> {
 
     /// A rate limit delays the client's pongs, which then say nothing about the path.
     fn is_limited(&self) -> bool {
-        !self.measured.limits.is_empty()
+        !self.measured.limits.is_empty() || self.measured.budget_spent
     }
 
     /// How much longer than the lowest RTT the pings take; 0 if unknown.
