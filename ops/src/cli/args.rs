@@ -322,7 +322,7 @@ pub(crate) enum Command {
     /// Make a local TCP service reachable from anywhere.
     ///
     /// Prints an address for `causeway connect`, and runs until interrupted. Anyone who has the address can connect. It stays
-    /// the same across restarts. Connections are encrypted end to end, and survive network changes and the loss of a relay.
+    /// valid across restarts. Connections are encrypted end to end, and survive network changes and the loss of a relay.
     Expose(ExposeServiceArgs),
     /// Connect to a service from `causeway expose`.
     ///
