@@ -39,14 +39,18 @@ impl Share {
     }
 }
 
+/// How long until the share of a sender, its network or the node has credit, and the index of the first that then has.
+fn next_credit(shares: [&Share; 3], now: Instant) -> (Duration, usize) {
+    let [sender, network, node] = shares.map(|share| share.debt(now));
+    (sender.max(network.saturating_sub(NETWORK_DEBT_MAX)), 0).min((network, 1)).min((node, 2))
+}
+
 /// The shares of a sender, its network and the node, each with the number of parts into which the rate is divided for it.
 struct Levels<'a>([(&'a mut Share, usize); 3]);
 
 impl Levels<'_> {
-    /// How long until a level has credit, and the lowest that then has.
     fn next(&self, now: Instant) -> (Duration, usize) {
-        let [sender, network, node] = self.0.each_ref().map(|(share, _)| share.debt(now));
-        (sender.max(network.saturating_sub(NETWORK_DEBT_MAX)), 0).min((network, 1)).min((node, 2))
+        next_credit(self.0.each_ref().map(|(share, _)| &**share), now)
     }
 
     /// Charges the next level and those above it for bytes that take `seconds` at the whole rate.
@@ -91,10 +95,10 @@ impl Throttle {
     }
 
     /// How long until [`Self::admits`] accepts a packet of this sender. Asking does not give an idle sender a share.
-    pub(super) fn wait(&mut self, network: NetworkId, sender: u64, now: Instant) -> Duration {
-        let Some((network, senders)) = self.networks.get_mut(&network) else { return Duration::ZERO };
-        let Some(sender) = senders.get_mut(&sender) else { return Duration::ZERO };
-        Levels([(sender, 1), (network, 1), (&mut self.node, 1)]).next(now).0
+    pub(super) fn wait(&self, network: NetworkId, sender: u64, now: Instant) -> Duration {
+        let Some((network, senders)) = self.networks.get(&network) else { return Duration::ZERO };
+        let Some(sender) = senders.get(&sender) else { return Duration::ZERO };
+        next_credit([sender, network, &self.node], now).0
     }
 
     fn levels(&mut self, network: NetworkId, sender: u64, now: Instant) -> Levels<'_> {
