@@ -1,6 +1,7 @@
 //! What runs on the two hosts: a TCP transfer for a fixed time, and pings beside it. A process of its own, because each host is a network
 //! namespace: `causeway-bench bulk receive ADDRESS FLOWS SECONDS` and `causeway-bench bulk send ADDRESS FLOWS SECONDS CONGESTION`.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{interval, timeout, timeout_at};
 
 use crate::statistics::{median, percentile};
 
@@ -18,7 +19,7 @@ const PORT: u16 = 5_001;
 const SKIPPED: Duration = Duration::from_secs(3);
 const PING_PERIOD: Duration = Duration::from_millis(50);
 const IDLE_PINGS: usize = 5;
-/// A ping that takes longer is lost.
+/// An idle ping that takes longer is lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The way may take a moment to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -89,9 +90,11 @@ async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &st
     let to = SocketAddr::new(address, PORT);
     let socket = UdpSocket::bind("0.0.0.0:0").await?;
     socket.connect(to).await?;
+    let epoch = Instant::now();
     let mut idle = Vec::new();
     while idle.len() < IDLE_PINGS {
-        idle.extend(ping(&socket).await);
+        send_ping(&socket, epoch).await?;
+        idle.extend(timeout(PING_TIMEOUT, receive_pong(&socket, epoch)).await.ok().transpose()?);
     }
     let mut transfers = JoinSet::new();
     for _ in 0..flows {
@@ -102,8 +105,14 @@ async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &st
         transfers.spawn(fill(stream));
     }
     let (mut loaded, began) = (Vec::new(), Instant::now());
+    // At a fixed rate. Waiting for each answer would take fewer samples of long delays.
+    let mut pings = interval(PING_PERIOD);
     while began.elapsed() < SKIPPED + measured {
-        loaded.extend(ping(&socket).await);
+        tokio::select! {
+            // Either fails once the receiver has ended.
+            _ = pings.tick() => drop(send_ping(&socket, epoch).await),
+            round_trip = receive_pong(&socket, epoch) => loaded.extend(round_trip),
+        }
     }
     println!("{} {} {}", median(&mut idle), median(&mut loaded), percentile(&mut loaded, 95.0));
     // The receiver started later, and must not see the end.
@@ -117,15 +126,14 @@ async fn fill(mut stream: TcpStream) {
     while stream.write_all(&block).await.is_ok() {}
 }
 
-async fn ping(socket: &UdpSocket) -> Option<f64> {
-    let sent = Instant::now();
-    let (payload, mut answer): ([u8; 32], _) = (rand::random(), [0; 32]);
-    socket.send(&payload).await.ok()?;
-    // The answer to a ping that timed out may still arrive.
-    while answer != payload {
-        timeout_at((sent + PING_TIMEOUT).into(), socket.recv(&mut answer)).await.ok()?.ok()?;
-    }
-    let took = sent.elapsed();
-    sleep(PING_PERIOD).await;
-    Some(took.as_secs_f64() * 1e3)
+/// A ping holds the time since `epoch` at which it was sent.
+async fn send_ping(socket: &UdpSocket, epoch: Instant) -> io::Result<usize> {
+    socket.send(&epoch.elapsed().as_secs_f64().to_be_bytes()).await
+}
+
+/// Returns the RTT in milliseconds.
+async fn receive_pong(socket: &UdpSocket, epoch: Instant) -> io::Result<f64> {
+    let mut sent_at = [0; 8];
+    socket.recv(&mut sent_at).await?;
+    Ok((epoch.elapsed().as_secs_f64() - f64::from_be_bytes(sent_at)) * 1e3)
 }
