@@ -108,7 +108,7 @@ pub struct Outbox<C, P: Parcel> {
     /// The writer is waiting for the socket.
     blocked: AtomicBool,
     stalled: AtomicBool,
-    /// The RTT in microseconds, or 0 if unknown.
+    /// The socket's RTT in microseconds, or 0 if unknown.
     round_trip_us: AtomicU32,
     drops: DropCounts,
     limits: QueueLimits,
@@ -267,6 +267,20 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
+    /// Takes the RTT of a ping through a proxy, where the socket's RTT covers only part of the path.
+    pub(crate) fn note_proxied_ping(&self, round_trip: Duration) {
+        let shortest = &mut self.queues.lock().proxied_round_trip;
+        *shortest = Some(shortest.map_or(round_trip, |shortest| shortest.min(round_trip)));
+    }
+
+    /// The RTT to pace for. A finishing connection is flushed without pacing.
+    fn round_trip(&self, queues: &Queues<C, P>) -> Duration {
+        if queues.finishing {
+            return Duration::ZERO;
+        }
+        queues.proxied_round_trip.unwrap_or_else(|| Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed).into()))
+    }
+
     /// Drops the next bulk packet, so that its sender slows down. This is for a queue beyond the socket, which CoDel cannot see.
     pub(crate) fn drop_next_bulk(&self) {
         self.queues.lock().drops_next_bulk = true;
@@ -323,9 +337,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         let first_share = if queues.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
         let taken = queues.pop_liveness(first_share, batch);
         queues.paces = false;
-        // A finishing connection is flushed without pacing.
-        let round_trip_us = if queues.finishing { 0 } else { self.round_trip_us.load(Ordering::Relaxed) };
-        let (round_trip, mut dropped) = (Duration::from_micros(round_trip_us.into()), Tally::default());
+        let (round_trip, mut dropped) = (self.round_trip(queues), Tally::default());
         queues.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
         let freed = held - queues.held;
         let waited = batch.waited.take();

@@ -191,10 +191,16 @@ impl Backlog {
     }
 
     /// Takes a sample. `target` is the queueing delay to allow. `network_rtt` is TCP's own RTT, if known, which excludes
-    /// the time in either end's socket buffer.
-    pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, network_rtt: Option<Duration>, now: Instant) {
-        let position = self.unanswered.iter().position(|ping| ping.payload == payload);
-        let Some(ping) = position.and_then(|position| self.unanswered.drain(..=position).next_back()) else { return };
+    /// the time in either end's socket buffer. Returns the ping's RTT, unless the pong answers another's ping.
+    pub(super) fn pong(
+        &mut self,
+        payload: [u8; 8],
+        target: Duration,
+        network_rtt: Option<Duration>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let position = self.unanswered.iter().position(|ping| ping.payload == payload)?;
+        let ping = self.unanswered.drain(..=position).next_back()?;
         let round_trip = now.saturating_duration_since(ping.sent_at);
         let in_flight = self.packets - ping.packets;
         self.answered_at = now;
@@ -223,6 +229,7 @@ impl Backlog {
                 self.signal(round_trip, in_flight, now);
             }
         }
+        Some(round_trip)
     }
 
     /// Takes a late ping. Returns whether the delay has lasted long enough, and drops could end it.

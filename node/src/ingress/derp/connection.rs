@@ -466,9 +466,12 @@ impl ConnectionHandler {
     fn sample_backlogs(&mut self, pong: [u8; 8], now: Instant) {
         let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) else { return };
         let network_rtt = self.connection().traffic().round_trip().filter(|_| !self.server.is_proxied);
-        downlink.pong(pong, target, network_rtt, now);
-        if let Some(backlog) = &mut self.backlog {
-            backlog.pong(pong, target, network_rtt, now);
+        let round_trip =
+            downlink.pong(pong, target, network_rtt, now).or_else(|| self.backlog.as_mut()?.pong(pong, target, network_rtt, now));
+        if let Some(round_trip) = round_trip
+            && self.server.is_proxied
+        {
+            self.connection().outbox().note_proxied_ping(round_trip);
         }
     }
 

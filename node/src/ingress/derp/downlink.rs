@@ -30,9 +30,13 @@ impl Downlink {
         }
     }
 
-    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, network_rtt: Option<Duration>, now: Instant) {
-        if let Some(backlog) = self.0.lock().as_mut() {
-            backlog.pong(payload, target, network_rtt, now);
-        }
+    pub(super) fn pong(
+        &self,
+        payload: [u8; 8],
+        target: Duration,
+        network_rtt: Option<Duration>,
+        now: Instant,
+    ) -> Option<Duration> {
+        self.0.lock().as_mut()?.pong(payload, target, network_rtt, now)
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct Queues<C, P> {
     /// The pacer is holding packets back, and the writer has set a timer for them.
     pub(super) paces: bool,
     pub(super) drops_next_bulk: bool,
+    /// The shortest RTT of a ping, if the client is behind a proxy.
+    pub(super) proxied_round_trip: Option<Duration>,
     /// Packets are held, but control frames are still written.
     pub(super) paused: bool,
     pub(super) finishing: bool,
@@ -54,6 +56,7 @@ impl<C, P: Parcel> Queues<C, P> {
             writer_sleeps: false,
             paces: false,
             drops_next_bulk: false,
+            proxied_round_trip: None,
             paused: false,
             finishing: false,
             closed: false,

@@ -98,7 +98,7 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
         capacity += link.packets;
         for _ in 0..link.packets {
             match queue.pop_front() {
-                Some(Queued::Pong(payload)) => backlog.pong(payload, TARGET, link.network_rtt, now),
+                Some(Queued::Pong(payload)) => assert!(backlog.pong(payload, TARGET, link.network_rtt, now).is_some()),
                 Some(Queued::Packet { flow, sent_at }) => {
                     let mut is_lost = queue.len() > 400;
                     if flow < tunnelled && backlog.takes_drop(now) {

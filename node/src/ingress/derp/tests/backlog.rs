@@ -84,3 +84,26 @@ async fn the_idle_round_trip_is_measured_once_before_a_transfer_but_not_for_keep
         assert_eq!(pings, expected, "{len} bytes");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_behind_a_proxy_is_paced_for_the_round_trip_of_its_pings() {
+    let node = proxied_node(30).await;
+    for (round_trip_ms, expected_ms) in [(0, 0..1), (50, 5..30)] {
+        let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
+        let mut client =
+            node.login_over(Box::new(node.dial_in_memory(None)), NodePrivate::generate(), info).await.expect("logged in");
+        client.send_packet(NodePrivate::generate().public(), wireguard_data(96)).await;
+        let Some(Frame::Ping { data }) = client.next().await else { panic!("expected a ping") };
+        tokio::time::advance(Duration::from_millis(round_trip_ms)).await;
+        client.send(&Frame::Pong { data }).await;
+
+        let start = tokio::time::Instant::now();
+        for _ in 0..40 {
+            client.send_packet(client.key, wireguard_data(96)).await;
+        }
+        for _ in 0..40 {
+            assert!(matches!(client.next().await, Some(Frame::RecvPacket { .. })));
+        }
+        assert!(expected_ms.contains(&start.elapsed().as_millis()), "{:?} at {round_trip_ms} ms", start.elapsed());
+    }
+}
