@@ -90,6 +90,22 @@ impl TokenClient {
         relays
     }
 
+    /// Whether this token's fleet accepts `other` too. Its secret is sent only to a relay that proves to know it.
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn accepts(&self, other: &Ticket) -> bool {
+        let relays = self.relays();
+        let mut dialled = FuturesUnordered::new();
+        for relay in &relays {
+            dialled.push(within(CONNECT_TIMEOUT, token::connect(relay, other.secret())));
+        }
+        while let Some(session) = dialled.next().await {
+            if session.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
     pub(crate) async fn get_map(&self, report: Option<MapReport>) -> Result<Answer, Failure> {
         self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: local_host() })).await
     }

@@ -54,7 +54,7 @@ impl Link {
         let managed = files.manager_settings.exists().then(|| Settings::read(&files.manager_settings)).transpose()?;
 
         let is_tailscale = args.tailscale || args.token.is_none() && publisher.is_tailscale;
-        let other = other_link(&publisher, &fleet.ticket, is_tailscale);
+        let other = other_link(&publisher, &fleet, is_tailscale).await;
         if let Some(other) = other.as_ref().filter(|_| !args.replace) {
             return Err(anyhow!("{} already links {other}. To end that link, add --replace", files.variables.display()).into());
         }
@@ -218,10 +218,11 @@ fn has_token(publisher: &Publisher, ticket: &Ticket) -> bool {
 }
 
 /// What `stored` links, if it is another fleet or another kind of control server.
-fn other_link(stored: &Publisher, ticket: &Ticket, is_tailscale: bool) -> Option<String> {
+async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool) -> Option<String> {
     let old = Ticket::parse(Kind::Link, stored.get(LINK_TOKEN_VARIABLE)?).ok()?;
     let relay = old.address().places().first()?;
     let server = if stored.is_tailscale { "Tailscale" } else { "Headscale" };
-    (old.address().digest != ticket.address().digest || stored.is_tailscale != is_tailscale)
-        .then(|| format!("the fleet at {relay} to {server}"))
+    // A restored fleet has a new ID, but keeps its link tokens.
+    let is_same_fleet = old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await;
+    (!is_same_fleet || stored.is_tailscale != is_tailscale).then(|| format!("the fleet at {relay} to {server}"))
 }

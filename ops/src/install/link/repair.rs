@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
 use causeway_proto::tx3::Place;
+use causeway_rpc::wire::monitor::MapLink;
 
 use super::files::{Dirs, Files};
 use super::publisher::Publisher;
@@ -38,14 +39,20 @@ impl LocalLinks {
     }
 
     /// Makes the fleet's links read the machines' names from Headscale's new URL, or says how. Both URLs end in `/verify`.
-    pub(crate) async fn follow_headscale(&self, fleet_id: &str, old: &str, new: &str) -> anyhow::Result<Vec<String>> {
+    pub(crate) async fn follow_headscale(
+        &self,
+        fleet_id: &str,
+        reporting: &[MapLink],
+        old: &str,
+        new: &str,
+    ) -> anyhow::Result<Vec<String>> {
         let old = old.trim_end_matches("/verify");
         let new = new.trim_end_matches("/verify");
         // A link sends its API key to no other URL.
         if web::secure_url(new).is_none() {
             return Ok(Vec::new());
         }
-        let links: Vec<_> = self.all().filter(|(.., ticket)| ticket.is_of_fleet(fleet_id)).collect();
+        let links: Vec<_> = self.all().filter(|(.., ticket)| belongs_to(ticket, fleet_id, reporting)).collect();
         if links.is_empty() {
             let command = format!("causeway link --names {}", quote::shell(new));
             return Ok(vec![format!("If a link reads the machines' names from the old URL, run `{command}` on its server.")]);
@@ -80,5 +87,29 @@ impl LocalLinks {
         }
         succeed("systemctl", &["restart", &units.link]).await?;
         Ok(format!("{done}."))
+    }
+}
+
+/// After a restore, a link that reports to the fleet still has the previous fleet ID in its token.
+fn belongs_to(ticket: &Ticket, fleet_id: &str, reporting: &[MapLink]) -> bool {
+    let id = token_id(&secret_hash(ticket.secret()));
+    ticket.is_of_fleet(fleet_id) || reporting.iter().any(|link| link.token == id)
+}
+
+#[cfg(test)]
+mod tests {
+    use causeway_proto::tunnel::ticket::SECRET_LEN;
+    use causeway_proto::tx3::{CertDigest, Stack};
+
+    use super::*;
+
+    #[test]
+    fn a_link_belongs_to_the_restored_fleet_that_it_reports_to() {
+        let relay = Place::new(Stack::Relay, "relay.example.com", 443).expect("a relay");
+        let ticket = Ticket::new(Kind::Link, [7; SECRET_LEN], CertDigest::of(b"lost"), &[relay]).expect("a token");
+        let report = MapLink { token: token_id(&secret_hash(ticket.secret())), ..MapLink::default() };
+        assert!(belongs_to(&ticket, "lost", &[]));
+        assert!(belongs_to(&ticket, "restored", &[report]));
+        assert!(!belongs_to(&ticket, "other", &[MapLink::default()]));
     }
 }

@@ -49,7 +49,7 @@ impl Change<'_> {
         let (fleet, health) = operator.cluster_health().await?;
         steps.extend(self.finish_renaming(operator, &own, &fleet).await);
         if let Some((old, new)) = self.policy.as_ref().and_then(|policy| policy.moved_url.as_ref()) {
-            steps.extend(self.request.links.follow_headscale(&fleet.fleet_id, old, new).await?);
+            steps.extend(self.request.links.follow_headscale(&fleet.fleet_id, &health.map_links, old, new).await?);
         }
 
         let is_new_map = self.has_changed_map(&own);
