@@ -39,7 +39,7 @@ pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
 pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let headscale = link.running_headscale().await;
     let mut settings = choose_settings(&link, args, &headscale)?;
-    let choice = public_relays::choose(&link, args, &headscale).await?;
+    let choice = public_relays::choose(&link, args, &settings, &headscale).await?;
     settings.drops_public_relays = choice != PublicRelays::Keep;
     if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && !token.starts_with('@') && link.units.is_none()) {
         return Err(exec(&mut without_token(token, args, choice)?));
@@ -133,6 +133,9 @@ fn choose_settings(link: &Link, args: &LinkArgs, headscale: &Config) -> Result<S
         if Settings::read(&other.manager_settings).is_ok_and(|other| is_same_file(&other.copy(), &settings.copy())) {
             return Err(anyhow!("the link of the network {} already manages this Headscale: omit --manage", other.network).into());
         }
+    }
+    if link.managed.is_none() {
+        settings.adopt_edit(headscale);
     }
     if args.headscale_metrics.is_some() && !args.manage {
         return Err(Failure::Usage("this link manages Headscale, so --headscale-metrics needs --manage".to_owned()));

@@ -22,11 +22,16 @@ What should happen to Tailscale's public relays?
   keep      Clients use whichever relay is nearest. There is no failover between your regions.
 [fallback/drop/KEEP]";
 
-pub(super) async fn choose(link: &Link, args: &LinkArgs, headscale: &Config) -> anyhow::Result<PublicRelays> {
+pub(super) async fn choose(
+    link: &Link,
+    args: &LinkArgs,
+    settings: &Settings,
+    headscale: &Config,
+) -> anyhow::Result<PublicRelays> {
     if let Some(choice) = args.public_relays {
         return Ok(choice);
     }
-    if let Some(settings) = &link.managed {
+    if link.managed.is_some() || settings.drops_public_relays {
         return Ok(match (settings.drops_public_relays, link.publisher.get(PUBLIC_MAP_VARIABLE)) {
             (false, _) => PublicRelays::Keep,
             (true, None) => PublicRelays::Drop,

@@ -84,6 +84,14 @@ impl Derp {
     }
 }
 
+/// What the manager's edit has removed from `original`, and `config` still lacks.
+pub(super) fn recover_undo(original: &Config, config: &Config, settings: &Settings) -> Undo {
+    let drops_public_relays = !config.list(URLS).iter().any(|url| is_public_map(url));
+    let (_, mut undo) = Derp::managed(original, &Settings { drops_public_relays, ..settings.clone() });
+    undo.auto_update &= Derp::of(config).auto_update == Some(false);
+    undo
+}
+
 /// Fails unless Headscale reads the manager's copy.
 pub(super) fn check_paths(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     if config.reads(&settings.copy()) == Some(true) {
@@ -114,4 +122,56 @@ fn overridden(config: &Config, key: &str) -> anyhow::Error {
         config.file.display(),
         variable_name(key)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PUBLIC: &str = "https://controlplane.tailscale.com/derpmap/default";
+
+    fn original() -> String {
+        format!("derp:\n  urls:\n    - {PUBLIC}\n  paths: []\n  auto_update_enabled: true\n")
+    }
+
+    /// The settings of a new installation, beside the backup of an earlier one.
+    fn reinstalled(dir: &Path) -> anyhow::Result<Settings> {
+        let settings = Settings { config: dir.join("config.yaml"), ..Settings::default() };
+        std::fs::write(settings.backup(), original())?;
+        Ok(settings)
+    }
+
+    #[test]
+    fn the_edit_of_a_purged_installation_is_kept_and_can_be_undone() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        for drops_public_relays in [true, false] {
+            let mut settings = reinstalled(dir.path())?;
+            let file = settings.config.clone();
+            let purged = Settings { drops_public_relays, ..settings.clone() };
+            let text = Derp::managed(&Config::parse(&file, &original())?, &purged).0.write(&file, &original())?;
+            let config = Config::parse(&file, &text)?;
+
+            settings.adopt_edit(&config);
+            assert!(settings.has_backup_of(&config));
+            assert_eq!(settings.drops_public_relays, drops_public_relays);
+            let (derp, undo) = Derp::managed(&config, &settings);
+            assert_eq!(derp.write(&file, &text)?, text);
+
+            settings.undo = undo;
+            let restored = Derp::unmanaged(&config, &settings);
+            assert_eq!(restored.urls, [PUBLIC]);
+            assert!(restored.paths.is_empty() && restored.auto_update == Some(true));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_backup_is_ignored_once_the_edit_is_gone() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let mut settings = reinstalled(dir.path())?;
+        let config = Config::parse(&settings.config, "derp:\n  urls: []\n  paths: [own.yaml]\n")?;
+        settings.adopt_edit(&config);
+        assert!(!settings.has_backup_of(&config) && settings.removed_public_map().is_none());
+        Ok(())
+    }
 }

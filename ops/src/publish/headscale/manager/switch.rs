@@ -222,7 +222,7 @@ impl Manager {
     ) -> anyhow::Result<()> {
         let (wanted, _) = self.wanted()?;
         let stored = Settings::read(settings_file).ok();
-        if stored.is_none() && !edit.is_empty() {
+        if stored.is_none() && !edit.is_empty() && !self.settings.has_backup_of(&edit.old) {
             snapshot::write(&self.settings.backup(), edit.old_text.as_bytes(), &edit.old.file.metadata()?, SystemTime::now())?;
         }
         write_atomically(settings_file, &serde_json::to_string_pretty(&self.settings)?, 0o600)?;
