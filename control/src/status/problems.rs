@@ -91,7 +91,11 @@ impl Status {
                 let better = choose_voters(alive.into_iter().filter(|node| node.admitted));
                 let remedy = match better.len() {
                     0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
-                    count => format!("let {count} nodes vote: `causeway cluster voters {}`", nodes.typed(better.iter())),
+                    count => format!(
+                        "{count} nodes will vote automatically once they have been up to date for `raft.settle_seconds` (a minute by \
+                         default). If this warning stays, run `causeway cluster voters {}`",
+                        nodes.typed(better.iter())
+                    ),
                 };
                 Some(format!(
                     "`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen; {remedy}"

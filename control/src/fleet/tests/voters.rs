@@ -175,7 +175,8 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
     all_healthy(&nodes).await;
     let warnings = nodes[2].cluster().warnings;
     assert!(warnings.len() == 1 && warnings[0].contains("`a1` is the only voter"), "{warnings:?}");
-    assert!(warnings[0].ends_with("let 3 nodes vote: `causeway cluster voters a1,b1,c1`"), "{warnings:?}");
+    assert!(warnings[0].contains("3 nodes will vote automatically"), "{warnings:?}");
+    assert!(warnings[0].ends_with("If this warning stays, run `causeway cluster voters a1,b1,c1`"), "{warnings:?}");
     let only = refused(nodes[0].handles.admin.evict_accepting("a1", EvictionCost { alive: true, lose_quorum: false }).await);
     assert!(only.contains("it is the only voter"), "{only}");
 
