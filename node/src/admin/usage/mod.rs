@@ -135,7 +135,9 @@ impl Usage {
     /// What operators should know.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let failure = self.failure.lock().clone();
-        let failure = failure.map(|why| format!("usage is not being saved, and a restart would lose it: {why}"));
+        let failure = failure.map(|why| {
+            format!("usage is not being saved, and a restart would lose it: {why}. Check the disk and its free space")
+        });
         let damaged = store::damaged_copy(&self.file);
         let reset = damaged.exists().then(|| {
             let file = damaged.display();

@@ -161,6 +161,7 @@ fn counts_wait_in_memory_while_the_database_cannot_be_written() {
         assert!(run.usage.rows(0..=u32::MAX).unwrap_err().contains("usage.redb"));
     }
     assert!(run.usage.warnings()[0].starts_with("usage is not being saved"));
+    assert!(run.usage.warnings()[0].ends_with("free space"));
     fs::remove_dir(&file).unwrap();
     assert_eq!((run.by_machine()[0].2, run.usage.warnings()), (200, Vec::new()));
 }

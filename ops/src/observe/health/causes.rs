@@ -42,6 +42,7 @@ impl Cause {
                     | Code::MapBehind
                     | Code::MapLinkProblem
                     | Code::MapWithoutRelay
+                    | Code::UsageLost
             )
         );
         let line = format!("\n{}: {}\n", self.severity, one_line(&self.message));
@@ -181,6 +182,12 @@ mod tests {
             let text = of(&[finding(Code::NodeNotSynced, "a", &format!("node `a` {fault}"))])[0].text();
             assert!(text.contains(remedy), "{text}");
         }
+    }
+
+    #[test]
+    fn a_deleted_usage_database_is_not_blamed_on_a_full_disk() {
+        let text = of(&[finding(Code::UsageLost, "a", "node `a`: the usage database was damaged or deleted")])[0].text();
+        assert!(!text.contains("space"), "{text}");
     }
 
     #[test]
