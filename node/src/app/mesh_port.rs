@@ -1,10 +1,13 @@
 //! The mesh port: mutual TLS, then by ALPN to the taker of the protocol. gRPC is served here.
 
-use std::net::SocketAddr;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use causeway_client::enrolment::is_wanted;
 use causeway_control::{Alpn, MeshTls, MeshTlsError, mesh_server};
+use parking_lot::Mutex;
 use rustls::server::ClientHello;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -27,6 +30,12 @@ const HANDSHAKES_MAX: usize = 256;
 
 /// Accepted gRPC connections that wait for the server.
 const GRPC_QUEUE: usize = 64;
+
+/// How often the same refusal of one address is logged as a warning. A refused node redials several times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The most warnings in one interval.
+const WARNINGS_MAX: usize = 64;
 
 /// The label of this port in metrics.
 pub const LABEL: &str = crate::server::listener::MESH;
@@ -62,6 +71,7 @@ pub struct MeshPort {
     parts: MeshPortParts,
     spoken: Vec<Alpn>,
     handshakes: Arc<Semaphore>,
+    warnings: Mutex<RecentWarnings>,
 }
 
 impl std::fmt::Debug for MeshPort {
@@ -104,7 +114,7 @@ impl MeshPort {
         };
         parts.tasks.spawn_on(&parts.control, serve);
         let spoken = parts.protocols.names();
-        Ok(Arc::new(Self { parts, spoken, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)) }))
+        Ok(Arc::new(Self { parts, spoken, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)), warnings: Mutex::default() }))
     }
 
     /// Takes an accepted socket.
@@ -147,22 +157,36 @@ impl MeshPort {
 
     fn refuse(&self, remote: SocketAddr, error: &MeshTlsError) {
         self.parts.metrics.refused(LABEL, reason(error));
-        log_refused(remote, error);
+        // These need an operator. Any port scanner can cause the others.
+        let is_mistake =
+            matches!(error, MeshTlsError::WrongMeshKey { .. } | MeshTlsError::NotAllowed(_) | MeshTlsError::CertificateTime);
+        if is_mistake && self.warnings.lock().allow(remote.ip(), error, Instant::now()) {
+            tracing::warn!(%remote, %error, "refused a node on the mesh port");
+        } else {
+            tracing::debug!(%remote, %error, "refused a connection on the mesh port");
+        }
+    }
+}
+
+/// When each refusal was last logged as a warning, by address and error.
+#[derive(Default)]
+struct RecentWarnings(HashMap<(IpAddr, String), Instant>);
+
+impl RecentWarnings {
+    /// Whether a warning is due, which is then recorded.
+    fn allow(&mut self, address: IpAddr, error: &MeshTlsError, now: Instant) -> bool {
+        self.0.retain(|_, logged| now.saturating_duration_since(*logged) < WARNING_INTERVAL);
+        let key = (address, error.to_string());
+        let is_due = self.0.len() < WARNINGS_MAX && !self.0.contains_key(&key);
+        if is_due {
+            self.0.insert(key, now);
+        }
+        is_due
     }
 }
 
 fn asks_for_grpc(hello: &ClientHello<'_>) -> bool {
     hello.alpn().is_some_and(|mut names| names.any(|name| name == Alpn::GRPC.0.as_bytes()))
-}
-
-/// A wrong mesh key is an operator's mistake and worth a line; anybody may knock with anything else.
-fn log_refused(remote: SocketAddr, error: &MeshTlsError) {
-    match error {
-        MeshTlsError::WrongMeshKey { .. } | MeshTlsError::NotAllowed(_) | MeshTlsError::CertificateTime => {
-            tracing::warn!(%remote, %error, "refused a node on the mesh port");
-        }
-        _ => tracing::debug!(%remote, %error, "refused a connection on the mesh port"),
-    }
 }
 
 const fn reason(error: &MeshTlsError) -> RefusalReason {
@@ -174,5 +198,25 @@ const fn reason(error: &MeshTlsError) -> RefusalReason {
         MeshTlsError::Protocol => RefusalReason::Protocol,
         MeshTlsError::Timeout => RefusalReason::Timeout,
         _ => RefusalReason::Io,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_refusal_is_one_warning_per_interval() {
+        let (mut warnings, start) = (RecentWarnings::default(), Instant::now());
+        let address = |host: u8| IpAddr::from([192, 0, 2, host]);
+        let wrong_key = MeshTlsError::WrongMeshKey { theirs: None, ours: String::new() };
+        assert!(warnings.allow(address(1), &wrong_key, start));
+        assert!(warnings.allow(address(1), &MeshTlsError::CertificateTime, start));
+        assert!(!warnings.allow(address(1), &wrong_key, start + WARNING_INTERVAL / 2));
+
+        let later = start + WARNING_INTERVAL;
+        assert!(warnings.allow(address(1), &wrong_key, later));
+        let others = (2..=u8::MAX).filter(|host| warnings.allow(address(*host), &wrong_key, later)).count();
+        assert_eq!(others, WARNINGS_MAX - 1);
     }
 }
