@@ -1,5 +1,6 @@
 //! `causeway status`: whether clients can connect, where, and what to do.
 
+use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::checks::Subject;
@@ -11,8 +12,9 @@ use tokio::time::{Instant, sleep};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, one_line};
 use crate::client::api::Operator;
-use crate::client::connection::Settings;
+use crate::client::connection::{DEFAULT_SOCKET, Settings};
 use crate::client::names::node_id_text;
+use crate::install::machine::is_managed_by_terraform;
 use crate::observe::health::causes::{self, Cause};
 use crate::observe::health::links::{fail_without_relay, failover_notes, latest_changes};
 use crate::observe::health::relays::{Relay, displacement_notes, relay};
@@ -40,7 +42,8 @@ pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
     settings.open().await.map_err(|failure| match failure {
         Failure::Unreachable(why) => Failure::Unreachable(format!(
             "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway` or the \
-             container's log; one that is in no fleet needs `causeway init` or `causeway join`"
+             container's log; one that is in no fleet needs {}",
+            if uses_terraform(settings) { "`terraform apply`" } else { "`causeway init` or `causeway join`" }
         )),
         other => other,
     })
@@ -67,7 +70,7 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         relays,
         links: health.map_links,
     };
-    output.one(&view, || view.text())?;
+    output.one(&view, || view.text(uses_terraform(settings)))?;
     #[cfg(target_os = "linux")]
     if let Some(why) = settings.socket().and_then(crate::install::setup::container::failed_edit) {
         let why = one_line(&why);
@@ -76,6 +79,11 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         ));
     }
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
+}
+
+/// Known only for the system's node on this machine.
+fn uses_terraform(settings: &Settings) -> bool {
+    settings.socket() == Some(Path::new(DEFAULT_SOCKET)) && is_managed_by_terraform()
 }
 
 /// Whether some network's clients have no relay of the fleet.
@@ -129,7 +137,7 @@ impl View {
         headline
     }
 
-    fn text(&self) -> String {
+    fn text(&self, uses_terraform: bool) -> String {
         let mut table = Table::new(["REGION", "NODE", "ADDRESS", "STATE", "CLIENTS", "ACCEPTING"]);
         for relay in &self.relays {
             let accepting = match (relay.accepts_clients, relay.is_proven) {
@@ -154,6 +162,10 @@ impl View {
             notes +=
                 "\nnote: no link reports to this fleet, so clients may not have these relays in their map: see `causeway link`\n";
         }
+        // Nodes do not know how they were installed, so their advice assumes `init` and `join`.
+        if uses_terraform && !(findings.is_empty() && notes.is_empty()) {
+            notes += "\nnote: Terraform manages this server: add, replace and remove servers with `terraform apply`\n";
+        }
         format!("{}\n\n{table}{machines}{links}{}{findings}{notes}", self.headline(), latest_changes(&self.links))
     }
 
@@ -169,5 +181,19 @@ impl View {
             table.row([&link.network, &server, &link.address, &link.state, &link.served, failover].map(str::to_owned));
         }
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_on_a_managed_server_points_to_terraform() {
+        let mut view = View { ok: true, open: false, machines: 0, relays: Vec::new(), links: Vec::new(), findings: Vec::new() };
+        assert!(!view.text(true).contains("terraform apply"));
+        view.links.push(MapLink { no_failover_because: "there is one server".to_owned(), ..MapLink::default() });
+        assert!(view.text(true).contains("terraform apply"));
+        assert!(!view.text(false).contains("terraform apply"));
     }
 }

@@ -10,3 +10,8 @@ pub mod spec;
 pub mod ssh;
 pub(crate) mod staging;
 pub mod voucher;
+
+/// Whether Terraform has installed or adopted the node on this machine.
+pub(crate) fn is_managed_by_terraform() -> bool {
+    std::path::Path::new(super::paths::BIRTH).exists()
+}
