@@ -68,8 +68,8 @@ pub(crate) struct LinkArgs {
     /// Headscale's configuration [default: /etc/headscale/config.yaml].
     #[arg(long, value_name = "FILE", conflicts_with = "tailscale")]
     pub(crate) headscale_config: Option<PathBuf>,
-    /// Headscale's metrics listener, whose debug page shows the served map [default: its `metrics_listen_addr`].
-    #[arg(long, value_name = "URL", conflicts_with = "tailscale", value_parser = parse_http_url)]
+    /// Headscale's metrics listener, whose debug page shows the served map [default, or if empty: its `metrics_listen_addr`].
+    #[arg(long, value_name = "URL", conflicts_with = "tailscale", value_parser = parse_metrics_url)]
     pub(crate) headscale_metrics: Option<String>,
     /// List the other regions' nodes in each region; the default for a new link, unless the fleet has map settings.
     #[arg(long)]
@@ -122,9 +122,10 @@ pub(crate) enum FaultRestarts {
     Forbid,
 }
 
-fn parse_http_url(text: &str) -> Result<String, &'static str> {
+fn parse_metrics_url(text: &str) -> Result<String, &'static str> {
     match reqwest::Url::parse(text) {
         Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(url.into()),
+        _ if text.trim().is_empty() => Ok(String::new()),
         _ => Err("expected a URL such as http://127.0.0.1:9090"),
     }
 }

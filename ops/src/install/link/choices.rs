@@ -163,8 +163,10 @@ pub(super) fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyho
     if let Some(file) = &args.headscale_config {
         publisher.set(CONFIG_VARIABLE, std::path::absolute(file)?.display());
     }
-    if let Some(url) = &args.headscale_metrics {
-        publisher.set(METRICS_VARIABLE, url);
+    match args.headscale_metrics.as_deref() {
+        Some("") => publisher.unset(METRICS_VARIABLE),
+        Some(url) => publisher.set(METRICS_VARIABLE, url),
+        None => {}
     }
     match args.fault_restarts {
         Some(FaultRestarts::Allow) => publisher.unset(NO_FAULT_RESTARTS_VARIABLE),
@@ -225,4 +227,26 @@ async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool)
     // A restored fleet has a new ID, but keeps its link tokens.
     let is_same_fleet = old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await;
     (!is_same_fleet || stored.is_tailscale != is_tailscale).then(|| format!("the fleet at {relay} to {server}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn the_metrics_url_stays_until_an_empty_one_clears_it() -> anyhow::Result<()> {
+        let mut publisher = Publisher::default();
+        for (option, stored) in [
+            ("--headscale-metrics=http://127.0.0.1:9191", Some("http://127.0.0.1:9191/")),
+            ("--no-names", Some("http://127.0.0.1:9191/")),
+            ("--headscale-metrics=", None),
+        ] {
+            let matches = LinkArgs::augment_args(Command::new("link")).try_get_matches_from(["link", option])?;
+            set_variables(&mut publisher, &LinkArgs::from_arg_matches(&matches)?)?;
+            assert_eq!(publisher.get(METRICS_VARIABLE), stored, "{option}");
+        }
+        Ok(())
+    }
 }

@@ -112,7 +112,7 @@ fn settings(args: &LinkArgs, config: &Config) -> anyhow::Result<Settings> {
     let dir = std::path::absolute(args.dir.clone().or_else(|| default_dir(config)).context("pass --dir, with a volume")?)?;
     Ok(Settings {
         config: config.file.clone(),
-        metrics_url: args.headscale_metrics.clone(),
+        metrics_url: args.headscale_metrics.clone().filter(|url| !url.is_empty()),
         drops_public_relays: args.public_relays.is_some_and(|choice| choice != PublicRelays::Keep),
         // The process that talks to the fleet may write to the first of these directories, and read the second.
         link_file: dir.join("link/map.yaml"),
