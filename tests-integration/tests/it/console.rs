@@ -122,5 +122,5 @@ async fn the_console_shows_the_fleet_in_chromium() -> anyhow::Result<()> {
         () = keep_sending(&laptop, &mut hostile) => {}
     }
     ui.kill().await?;
-    cluster.finish(&[], &Expected::default()).await
+    cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -69,7 +69,7 @@ async fn headscales_file_follows_any_node_and_keeps_the_last_good_map() -> anyho
     let (code, printed) = outcome(&sync(&cluster, "a-1").arg("--headscale").arg(&file).output().await?);
     ensure!(code == Some(4) && fs::read_to_string(&file)? == last_good, "{printed}");
     drop(watching);
-    Ok(())
+    cluster.finish(&["c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +101,7 @@ async fn an_entry_that_fails_is_held_back_and_an_unreachable_one_is_published() 
     move_to(&causeway_tests_integration::ports::spare(ip)?.to_string()).await?;
     let (code, printed, map) = publish("new.yaml").await?;
     ensure!(code == Some(0) && printed.contains("cannot be verified from here") && map.contains("902:"), "{printed}");
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("previous_entry_served")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,7 +134,13 @@ async fn what_this_machine_cannot_verify_is_published_unless_clients_would_fail(
     let is_mapped =
         async || Ok(outcome(&cluster.causeway("a-1", &["derpmap", "-ojson"]).await?).1.contains("other.test").then_some(()));
     wait_for("the new name", DEADLINE, is_mapped).await?;
-    expect(&[], &[], 1, "is for another name").await
+    expect(&[], &[], 1, "is for another name").await?;
+    let expected = Expected::default()
+        .line("no client can verify this node")
+        .line("under a name that differs")
+        .line("certificate_doubtful")
+        .line("previous_entry_served");
+    cluster.finish(&["a-1"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +154,7 @@ async fn the_map_is_published_while_headscale_is_down() -> anyhow::Result<()> {
     cluster.causeway_json("a-1", &["derpmap", "sync", "--no-verify", "--dry-run", "--headscale", &map]).await?;
     let (code, printed) = outcome(&sync(&cluster, "a-1").args(["--headscale", &map]).output().await?);
     ensure!(code == Some(0), "{printed}");
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default().line("admission_unavailable")).await
 }
 
 /// The policy file endpoints, as Tailscale documents them.

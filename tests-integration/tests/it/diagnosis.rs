@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -78,7 +79,7 @@ async fn a_machine_counts_once_and_is_healthy_silent_or_gone() -> anyhow::Result
         stranger.status.code() == Some(3) && String::from_utf8_lossy(&stranger.stderr).contains("never been seen"),
         "{stranger:?}"
     );
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,5 +111,6 @@ async fn an_expiry_shows_between_two_pushes_until_the_next_login() -> anyhow::Re
 
     let mut phone = TestClient::connect(&cluster, "a-1").await?;
     headscale.send(list(&phone.private(), "0001-01-01T00:00:00Z"))?;
-    during(listen(&mut phone), wait_for_answer(&cluster, "phone", "none", "It is connected")).await
+    during(listen(&mut phone), wait_for_answer(&cluster, "phone", "none", "It is connected")).await?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

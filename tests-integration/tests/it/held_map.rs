@@ -261,5 +261,6 @@ async fn a_previous_entry_counts_as_a_substitute_while_it_is_served() -> anyhow:
     fleet.report(ControlServer::Headscale, &current, Some(&previous)).await?;
     until_status("until clients have the new one").await?;
     let _client = fleet.client().await?;
-    fleet.run("node leave a-1", 0, "has left").await
+    fleet.run("node leave a-1", 0, "has left").await?;
+    fleet.cluster.finish(&["a-2"], &Expected::default().line("previous_entry_served").line("evicted")).await
 }

@@ -215,7 +215,8 @@ async fn every_file_option_refuses_what_is_no_such_file() -> anyhow::Result<()> 
     let failures: Vec<_> =
         verdicts.filter_map(async |verdict| Some(format!("{:#}", verdict.err()?).replace('\n', " "))).collect().await;
     ensure!(failures.is_empty(), "{} of {} runs:\n{}", failures.len(), runs.len(), failures.join("\n"));
-    output_of(in_dir_of(&cluster, "sh")?.args(["-ec", "test -c bad-device; test -p bad-fifo; test -d bad-directory"])).map(drop)
+    output_of(in_dir_of(&cluster, "sh")?.args(["-ec", "test -c bad-device; test -p bad-fifo; test -d bad-directory"]))?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 /// The FIFO has a writer that never writes.
@@ -255,7 +256,7 @@ async fn the_reason_for_a_drain_stays_on_its_line() -> anyhow::Result<()> {
         let said = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(said.contains(r"disk\nhealthy\u{1b}") && !said.contains("disk\nhealthy"), "{line}: {said}");
     }
-    Ok(())
+    cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[test]

@@ -8,6 +8,7 @@ use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{Client, Event, Fleet, GetFleetRequest, ListClientsRequest, ListEventsRequest};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, channel_to, wait_for};
+use causeway_tests_integration::logs::Expected;
 use tonic::transport::Channel;
 
 async fn monitor(cluster: &Cluster, node: &str) -> anyhow::Result<MonitorClient<Channel>> {
@@ -74,7 +75,8 @@ async fn maintenance_is_no_failure_and_the_events_outlive_every_node() -> anyhow
     ensure!(after.iter().any(|event| event.message == "resolved: a node is down or cannot be dialled"), "{after:#?}");
     ensure!(before.iter().all(|event| after.contains(event)), "{before:#?}\n{after:#?}");
     ensure!(after.iter().filter(|event| event.code == "drain_node").count() == 1, "{after:#?}");
-    Ok(())
+    let expected = Expected::default().line("failed to read the event log").line("usage_lost");
+    cluster.finish(&["a-1", "b-1", "c-1"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,5 +122,5 @@ async fn a_slow_client_shows_its_queue_and_its_drops_at_any_node() -> anyhow::Re
     cluster.kill("b-1").await?;
     let page = list(String::new(), 0, 0).await?;
     ensure!(page.total == 2 && page.unanswered.iter().map(|missing| &missing.node).eq(["b-1"]), "{page:#?}");
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default()).await
 }

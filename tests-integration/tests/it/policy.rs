@@ -13,6 +13,7 @@ use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::{TestClient, exchange_all};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::files::files_below;
+use causeway_tests_integration::logs::Expected;
 use serde_json::{Value, json};
 
 use crate::networks::used_by;
@@ -143,7 +144,8 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
         !admits(&cluster, "c-1", &stranger.private()).await
             && finding(&cluster, "c-1", "policy_missing").await?.contains("damaged")
     );
-    Ok(())
+    let expected = Expected::default().line("policy_missing").line("starting without Raft").line("this node cannot join a fleet");
+    cluster.finish(&["c-1"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,5 +181,11 @@ async fn nodes_with_their_own_rules_report_differences_and_adopt_a_policy() -> a
     write(dir.path(), "acme", "# nobody")?;
     let is_reported =
         async || Ok(finding(&cluster, "a-1", "admission_differs").await?.contains("policy overrides").then_some(()));
-    wait_for("the ignored edit", DEADLINE, is_reported).await
+    wait_for("the ignored edit", DEADLINE, is_reported).await?;
+    let expected = Expected::default()
+        .line("admission_unavailable")
+        .line("admission_differs")
+        .line("networks_overlap")
+        .line("policy_missing");
+    cluster.finish(&["a-1", "b-1"], &expected).await
 }

@@ -13,6 +13,7 @@ use causeway_proto::checks::Code;
 use causeway_test_support::{own_loopback, skip};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::ports;
 use causeway_tests_integration::programs::{output_of, repository};
 use serde_json::{Value, json};
@@ -160,7 +161,8 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     waited.await.with_context(|| format!("{empty:#?}"))?;
 
     cluster.kill("b-1").await?;
-    prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await
+    prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await?;
+    cluster.finish(&["a-1"], &Expected::default().line("monthly egress budget")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +174,7 @@ async fn promtool_objects_only_to_three_released_units() -> anyhow::Result<()> {
     let script = format!("curl -s --noproxy '*' {} | promtool check metrics", cluster.node("a-1").listeners.metrics);
     let remarks = String::from_utf8(Command::new("sh").args(["-c", &script]).output()?.stderr)?;
     ensure!(remarks.lines().count() == 3 && remarks.lines().all(|line| line.contains("use base unit")), "{remarks}");
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[test]

@@ -79,5 +79,6 @@ async fn a_guest_is_returned_to_a_node_that_restarts_without_a_mesh() -> anyhow:
         returned(&mut again).await?;
         again = self::guest(&cluster, guest.private()).await?;
     }
-    TestClient::connect_as(&cluster, "a-1", guest.private()).await?.ping().await.map(drop)
+    TestClient::connect_as(&cluster, "a-1", guest.private()).await?.ping().await?;
+    cluster.finish(&["a-1", "a-2"], &Expected::default()).await
 }

@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::logs::Expected;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use serde_json::Value;
@@ -149,7 +150,7 @@ async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Resul
     for client in ["nas", "nobody"] {
         assert_contains(&run(&cluster, &["client", "get", client], 4).await?, &["did not answer: a-2"]);
     }
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 /// A running `causeway events --follow`, with its output in files.
@@ -245,5 +246,6 @@ async fn events_follow_a_fleet_through_the_hang_and_death_of_their_node() -> any
     let mut piped = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     drop(piped.stdout.take());
     assert_eq!(printed(timeout(DEADLINE, piped.wait_with_output()).await??, 0)?, "");
-    Ok(())
+    other_fleet.finish(&["a-1"], &Expected::default()).await?;
+    cluster.finish(&["a-1", "a-2", "a-3"], &Expected::default()).await
 }

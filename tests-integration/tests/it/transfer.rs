@@ -279,5 +279,5 @@ async fn a_link_that_leaves_the_directory_is_reported_or_refused_and_names_stay_
     ensure!(inbox.join("two_lines/out").is_symlink());
     let last = next_line().await?;
     ensure!(last.contains("two\\nlines sent"), "{last}");
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default()).await
 }

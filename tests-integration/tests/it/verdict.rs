@@ -78,7 +78,8 @@ async fn no_probe_verifies_a_certificate_for_another_name() -> anyhow::Result<()
 
     // A proxy might present another certificate, so only the probe can tell.
     restart_with(&cluster, "a-1", r#"http.trusted_proxies=["127.0.0.2"]"#).await?;
-    wait_verdicts(&cluster, &[Verdict::Unverified], &["certificate_wrong_name"]).await.map(drop)
+    wait_verdicts(&cluster, &[Verdict::Unverified], &["certificate_wrong_name"]).await?;
+    cluster.finish(&["a-1"], &Expected::default().line("no client can verify this node")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +97,8 @@ async fn a_spent_node_is_not_counted_and_its_remedy_names_the_policy() -> anyhow
         let said = String::from_utf8(cluster.causeway(node, &["node", "reload"]).await?.stdout)?;
         ensure!(said.contains("reloaded limits.") && said.contains("has no effect") == is_overridden, "{said}");
     }
-    Ok(())
+    let expected = Expected::default().line("monthly egress budget").line("the change has no effect");
+    cluster.finish(&["a-1", "a-2"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +115,8 @@ async fn a_cut_link_fails_no_node_and_keeps_only_the_third_from_a_drain() -> any
 
     let drain = cluster.causeway(&leader, &["node", "drain", &leader]).await?;
     ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("so they depend on"), "{drain:?}");
-    cluster.causeway_json(&leader, &["node", "drain", ends[0]]).await.map(drop)
+    cluster.causeway_json(&leader, &["node", "drain", ends[0]]).await?;
+    cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -249,5 +252,6 @@ async fn an_expiry_that_all_nodes_share_fails_the_status_but_not_servingz() -> a
     ensure!(!status(&cluster).await?.healthy);
     let map = cluster.causeway_json("a-1", &["derpmap"]).await?;
     ensure!(map["Regions"]["901"]["Nodes"][0]["Name"] == "a-1" && map["Regions"]["902"]["Nodes"][0]["Name"] == "b-1", "{map}");
-    Ok(())
+    let expected = Expected::default().line("the DERP certificate expires soon").line("the DERP certificate has expired");
+    cluster.finish(&["a-1", "b-1"], &expected).await
 }

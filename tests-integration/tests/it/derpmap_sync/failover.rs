@@ -130,7 +130,8 @@ async fn a_link_cross_lists_all_regions_but_those_of_other_maps_and_those_with_a
     let settings = site.cluster.dir().join("map.toml").display().to_string();
     fs::write(&settings, "[regions.902]\nmode = 'plain'\n")?;
     site.cluster.causeway_json("a-1", &["derpmap", "apply", &settings]).await?;
-    site.until("a-1 b-1@901 c-1@901 | b-1 | old").await
+    site.until("a-1 b-1@901 c-1@901 | b-1 | old").await?;
+    site.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +166,8 @@ async fn a_frozen_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
     let moved = faults.await;
     signal("a-1", Signal::CONT)?;
     signal("b-1", Signal::CONT)?;
-    moved
+    moved?;
+    site.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,7 +186,8 @@ async fn a_node_that_the_fleet_has_unlisted_stays_until_it_is_evicted() -> anyho
     ensure!(site.entries() == THREE, "{}", site.entries());
 
     site.cluster.causeway_json("a-1", &["node", "evict", "c-1"]).await?;
-    site.until("a-1 b-1@901 | b-1 a-1@902 | a-1@903 b-1@903").await
+    site.until("a-1 b-1@901 | b-1 a-1@902 | a-1@903 b-1@903").await?;
+    site.cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,9 +208,10 @@ async fn a_node_that_fails_the_fleets_probes_moves_last_although_it_answers_the_
         site.until(&THREE.replace("| c-1", "| c-1~1")).await
     };
     tokio::select! {
-        done = scenario => done,
+        done = scenario => done?,
         () = forward_without_packets(listener, derp, || is_lossy.get()) => anyhow::bail!("the proxy has stopped"),
     }
+    site.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default().line("previous_entry_served")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +237,8 @@ async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<(
         let (code, printed) = outcome(&site.sync().args(["--headscale", &map, "--headscale-config", &config]).output().await?);
         Ok((code == Some(0) && printed.contains("regions 902, 905") && !printed.contains("in use")).then_some(()))
     };
-    wait_for("the new ID", DEADLINE, is_resolved).await
+    wait_for("the new ID", DEADLINE, is_resolved).await?;
+    site.cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,8 @@ fn across(wire: Option<Wire>, test: impl AsyncFnOnce(&Cluster, [&Host; 2]) -> an
     network.hub().run(async || {
         let arguments = ["--regions=1", "--nodes-per-region=1", &format!("--bind={}", address(1))].map(str::to_owned);
         let cluster = Cluster::start_with(&arguments).await?;
-        host.run(async || test(&cluster, [network.hub(), &host]).await)
+        host.run(async || test(&cluster, [network.hub(), &host]).await)?;
+        cluster.finish(&["a-1"], &Expected::default()).await
     })
 }
 
@@ -103,6 +104,10 @@ async fn a_limit_or_the_budget_is_named_once_it_is_reached() -> anyhow::Result<(
         let key = client.key();
         during(listen(&mut client), wait_for_answer(&cluster, &key.to_text(), "none", "")).await?;
         during(transfer(&mut client, key), wait_for_answer(&cluster, &key.to_text(), cause, text)).await?;
+        drop(client);
+        let expected =
+            Expected::default().line("has no effect without limits.key_rate_bits_per_second").line("monthly egress budget");
+        cluster.finish(&["a-1"], &expected).await?;
     }
     Ok(())
 }

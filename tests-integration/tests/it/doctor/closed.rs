@@ -61,5 +61,6 @@ async fn only_an_operator_measures_a_closed_relay_and_others_learn_why() -> anyh
     speed_of_b(&["--endpoint", &node.operator, "--cert", &cert, "--key", &key, "--ca", &ca], "a viewer cannot").await?;
 
     cluster.kill("b-1").await?;
-    speed_of_b(&operator, "an earlier check has failed").await
+    speed_of_b(&operator, "an earlier check has failed").await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -191,6 +191,6 @@ fn each_fault_is_named_by_its_code() -> anyhow::Result<()> {
         for (target, code) in [(map_file, "map_invalid"), ("missing.json", "map_unavailable"), (&url, "port_refused")] {
             ensure!(diagnosis(&mut run(&[target])).await?["finding"]["code"] == code, "{target}");
         }
-        Ok(())
+        cluster.finish(&["a-1"], &Expected::default()).await
     })
 }

@@ -189,6 +189,7 @@ fn two_headscale_servers_share_one_fleet() -> anyhow::Result<()> {
         }
         laptop.until(&ping, "via DERP(").await?;
         ensure!(TestClient::connect(&cluster, "a-1").await.is_err(), "a stranger was admitted");
-        back_up(&laptop, &hosts[1]).await
+        back_up(&laptop, &hosts[1]).await?;
+        cluster.finish(&["a-1", "b-1"], &Expected::default().line("monthly egress budget").line("admission_unavailable")).await
     })
 }

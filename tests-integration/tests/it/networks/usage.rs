@@ -99,5 +99,6 @@ async fn usage_and_budget_outlast_their_node_and_a_loss_is_reported() -> anyhow:
     ensure!(code == Some(4) && errors.contains("no other node has") && errors.contains("are missing: c-1"), "{errors}");
     let (code, printed, errors) = outcome(&cluster.causeway("a-1", &["usage", "--csv", "--accept-loss"]).await?);
     ensure!(code == Some(0) && printed.contains("2000000") && errors.contains("are missing: c-1"), "{printed}{errors}");
-    cluster.causeway_json("a-1", &["usage", "--since=2020-01-01", "--until=2020-01-31"]).await.map(drop)
+    cluster.causeway_json("a-1", &["usage", "--since=2020-01-01", "--until=2020-01-31"]).await?;
+    fleet.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default().line("evicted")).await
 }

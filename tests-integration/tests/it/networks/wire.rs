@@ -67,6 +67,7 @@ fn the_budget_is_within_three_percent_of_the_interface() -> anyhow::Result<()> {
                 Ok(socket.recv(&mut [0; 100]).await.map(drop)?)
             };
             compare(&cluster, "STUN", 1_000, ask).await
-        })
+        })?;
+        cluster.finish(&["a-1"], &Expected::default()).await
     })
 }

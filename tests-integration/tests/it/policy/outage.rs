@@ -1,7 +1,6 @@
 //! An admission service fails, and nodes restart or die meanwhile.
 
 use causeway_client::{ClientBuilder, Endpoint};
-use causeway_tests_integration::logs::Expected;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
@@ -51,7 +50,7 @@ async fn approvals_survive_restarts_and_failover_but_not_a_denial() -> anyhow::R
     ensure!(!applied.contains(TOKEN) && !shown.contains(TOKEN));
     let leaked = files_below(&cluster.node_dir("a-1"))?.into_iter().find(|file| has(file, TOKEN.as_bytes()));
     ensure!(leaked.is_none(), "{leaked:?} has the secret");
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable")).await
 }
 
 /// Logs in through a forwarder, so that the node sees another address than usual.

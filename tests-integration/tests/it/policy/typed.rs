@@ -4,11 +4,12 @@ use anyhow::{Context as _, ensure};
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::programs::Programs;
 
 use super::{admits, expect, write};
 
-async fn check_comments_titles_and_units(cluster: &Cluster) -> anyhow::Result<()> {
+async fn check_comments_titles_and_units(cluster: Cluster) -> anyhow::Result<()> {
     let (dir, programs, keys) = (cluster.dir(), Programs::get()?, [(); 4].map(|()| NodePrivate::generate()));
     let run = async |arguments: &[&str]| cluster.causeway_of(&programs, "a-1", arguments).await;
     let [nas, laptop, phone, stolen] = keys.each_ref().map(|key| key.public().to_text());
@@ -30,15 +31,16 @@ async fn check_comments_titles_and_units(cluster: &Cluster) -> anyhow::Result<()
     expect(&applied, 0, "lost.csv: 1 key in a comment is ignored (line 2)")?;
     expect(&applied, 0, "lost.csv: 1 key looks commented out, but is still listed (line 3)")?;
     for (key, expected) in keys.iter().zip([true, false, false, false]) {
-        ensure!(admits(cluster, "a-1", key).await == expected);
+        ensure!(admits(&cluster, "a-1", key).await == expected);
     }
     expect(&run(&["policy", "get"]).await?, 0, "= 1_000_000_000_000 # the plan")?;
-    expect(&run(&["policy", "apply", &file]).await?, 0, "revision 1 is unchanged").map(drop)
+    expect(&run(&["policy", "apply", &file]).await?, 0, "revision 1 is unchanged")?;
+    cluster.finish(&["a-1"], &Expected::default().line("commented out")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn comments_titles_and_units_mean_what_they_say() -> anyhow::Result<()> {
-    check_comments_titles_and_units(&Cluster::start(1, 1, &[]).await?).await
+    check_comments_titles_and_units(Cluster::start(1, 1, &[]).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +48,7 @@ async fn comments_titles_and_units_mean_what_they_say() -> anyhow::Result<()> {
 async fn they_mean_the_same_to_a_node_before_its_upgrade() -> anyhow::Result<()> {
     let released = Programs::released().context("run `make upgrade-test`")?;
     let arguments = ["--regions", "1", "--nodes-per-region", "1"].map(str::to_owned);
-    check_comments_titles_and_units(&Cluster::start_by(released, None, &arguments).await?).await
+    check_comments_titles_and_units(Cluster::start_by(released, None, &arguments).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +66,8 @@ async fn empty_input_replaces_no_settings() -> anyhow::Result<()> {
     expect(&run(&["derpmap", "settings"]).await?, 0, "plain")?;
 
     write(&cluster.node_dir("a-1"), "node.toml", "")?;
-    expect(&run(&["node", "reload"]).await?, 1, "the file is empty").map(drop)
+    expect(&run(&["node", "reload"]).await?, 1, "the file is empty")?;
+    cluster.finish(&["a-1"], &Expected::default().line("the file is empty")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,5 +86,5 @@ async fn a_machine_with_several_connections_is_one_client() -> anyhow::Result<()
     );
     wait_for("two clients", DEADLINE, async || Ok(expect(&cluster.causeway("a-1", &["top"]).await?, 0, "\n2 clients,").ok()))
         .await?;
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

@@ -43,14 +43,16 @@ async fn the_only_node_relays_while_the_command_runs() -> anyhow::Result<()> {
     early.wait_held(&cluster, &["a-1"]).await?;
     Traffic::start(&cluster, &["a-1"]).await.context("a new client")?;
     ensure!(has_lease(&cluster).await?);
-    Ok(rollout.kill().await?)
+    rollout.kill().await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_behind_its_own_proxy_is_not_drained() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 2, &[r#"http.trusted_proxies=["192.0.2.0/24"]"#]).await?;
     let _traffic = Traffic::start(&cluster, &["a-1", "a-2"]).await?;
-    Ok(begin(&cluster, "a-2").await?.kill().await?)
+    begin(&cluster, "a-2").await?.kill().await?;
+    cluster.finish(&["a-1", "a-2"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,5 +88,5 @@ async fn a_node_that_starts_without_asking_the_fleet_rejoins_it() -> anyhow::Res
         traffic.wait_held(&cluster, &nodes).await?;
         cluster.wait_healthy(node, DEADLINE).await?;
     }
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

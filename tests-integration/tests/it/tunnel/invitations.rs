@@ -103,7 +103,8 @@ async fn an_invitation_follows_a_rename_and_ends_with_its_network() -> anyhow::R
     user.reaches(&address).await?;
 
     ensure!(cluster.causeway_json("a-1", &["policy", "undo", "--yes"]).await?["ended_invitations"] == json!(["acme/carol"]));
-    failed_with(&exited(exposed).await?, "invitation")
+    failed_with(&exited(exposed).await?, "invitation")?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +119,8 @@ async fn without_a_policy_it_ends_when_the_last_node_drops_its_network() -> anyh
     let (exposed, address) = user.start(&["expose", &service.address]).await?;
     user.reaches(&address).await?;
     reload_with(&cluster, "b-1", NO_NETWORK).await?;
-    failed_with(&exited(exposed).await?, "invitation")
+    failed_with(&exited(exposed).await?, "invitation")?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_differs")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,7 +140,7 @@ async fn an_invitation_that_is_orphaned_already_works_with_a_warning() -> anyhow
     ensure!(reused["warnings"].to_string().contains("would count for the new one"), "{reused}");
     cluster.causeway_json("a-1", &["tunnel", "revoke", "acme/carol"]).await?;
     ensure!(!has_finding(&cluster, "invitation_orphaned").await?);
-    Ok(())
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -156,6 +158,7 @@ async fn it_ends_if_only_the_node_or_the_cli_is_new() -> anyhow::Result<()> {
         succeeded(&output)?;
         ensure!(String::from_utf8_lossy(&output.stdout).contains("acme/carol"), "{output:?}");
         failed_with(&exited(sender).await?, "invitation")?;
+        cluster.finish(&["a-1"], &Expected::default()).await?;
     }
     Ok(())
 }
@@ -175,5 +178,6 @@ async fn a_relay_that_has_missed_an_invitation_does_not_end_its_service() -> any
     announces(&mut exposed, "cannot confirm").await?;
     cluster.start_node("a-1").await?;
     let (_exposed, address) = started(exposed).await?;
-    user.reaches(&address).await
+    user.reaches(&address).await?;
+    cluster.finish(&["a-1", "c-1"], &Expected::default()).await
 }

@@ -34,7 +34,8 @@ async fn a_running_service_follows_a_login_and_a_new_relay_key_is_the_same_fleet
     user.login(&invite(&cluster, "third", None).await?).await?;
     let _exposed = started(waiting).await?;
     ensure!(fleets(&user, "--list").await?.len() == 1);
-    user.reaches(&address).await
+    user.reaches(&address).await?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,5 +93,8 @@ async fn a_second_fleet_keeps_the_first_invitation_and_its_services() -> anyhow:
 
     std::fs::write(config.join("fleets.json"), "{")?;
     succeeded(&user.run(&["expose", &service.address, "--remove-guest=bob"], b"").await?)?;
-    failed_with(&user.run(&["send", "file"], b"").await?, "fleets.json")
+    failed_with(&user.run(&["send", "file"], b"").await?, "fleets.json")?;
+    let [first, second] = clusters;
+    first.finish(&["a-1"], &Expected::default()).await?;
+    second.finish(&["a-1"], &Expected::default()).await
 }

@@ -103,7 +103,8 @@ async fn an_address_outlives_the_node_that_it_names() -> anyhow::Result<()> {
     announces(&mut exposed, "waiting for a relay").await?;
     cluster.start_node("a-1").await?;
     let _exposed = started(exposed).await?;
-    newcomer.reaches(&address).await
+    newcomer.reaches(&address).await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +127,8 @@ async fn new_codes_and_addresses_name_the_relays_that_work() -> anyhow::Result<(
     both_work("during-a-drain", &["a-1", "b-1"]).await?;
     cluster.kill("c-1").await?;
     cluster.kill("b-1").await?;
-    both_work("without-quorum", &["a-1"]).await
+    both_work("without-quorum", &["a-1"]).await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +167,8 @@ async fn clients_leave_a_spent_budget_or_name_it() -> anyhow::Result<()> {
         succeeded(&output)?;
         ensure!(errors(&output).matches(SPENT).count() == 1, "{output:?}");
     }
-    Ok(())
+    let expected = Expected::default().line("monthly egress budget").line("has no effect without limits.egress_bytes_per_month");
+    cluster.finish(&["a-1", "b-1", "c-1"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,7 +208,8 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
 
     proxies.restore().await;
     announces(&mut exposed, "in full service again").await?;
-    round_trip(&mut open).await
+    round_trip(&mut open).await?;
+    cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,5 +227,6 @@ async fn errors_name_the_limit_of_a_network_and_the_flag_of_receive() -> anyhow:
     let output = bob.run(&["receive", &code], b"").await?;
     failed_with(&output, "`causeway receive --relay HOST[+PORT]`")?;
     ensure!(output.status.code() == Some(4) && !errors(&output).contains("UDP"), "{output:?}");
-    succeeded(&bob.run(&["receive", &code, "--relay", &cluster.node("a-1").listeners.derp.replace(':', "+")], b"").await?)
+    succeeded(&bob.run(&["receive", &code, "--relay", &cluster.node("a-1").listeners.derp.replace(':', "+")], b"").await?)?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -48,6 +48,7 @@ async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<
             }
             continues_after_an_upgrade(alice, bob, &service, &address).await?;
         }
+        cluster.finish(&["a-1"], &Expected::default()).await?;
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ async fn an_earlier_release_takes_over_despite_another_networks_outage() -> anyh
     // The leader comes last, so its client moves to the node that has been rolled back.
     let (succeeded, said) = roll_out(&cluster, &released.causewayd(), "60s").await?;
     ensure!(succeeded && said.matches("installing").count() == 2, "{said}");
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +55,7 @@ async fn one_networks_outage_stops_only_the_drains_that_would_cut_off_its_client
     other_build(&cluster.programs().causewayd(), &new)?;
     let (succeeded, said) = roll_out(&cluster, &new, "60s").await?;
     ensure!(succeeded && said.matches("installing").count() == 2, "{said}");
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +80,8 @@ async fn a_source_that_forgets_its_clients_is_a_failure_and_one_that_is_down_sto
     source.fail();
     wait_verdicts(&cluster, &[Verdict::Failing; 2], &["admission_unavailable"; 2]).await?;
     cluster.causeway_json("a-1", &["node", "drain", "b-1"]).await?;
-    TestClient::connect_as(&cluster, "a-1", keys[0].clone()).await.map(drop)
+    TestClient::connect_as(&cluster, "a-1", keys[0].clone()).await?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("approvals_withdrawn").line("admission_unavailable")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,5 +107,5 @@ async fn the_only_node_with_a_working_source_stays_while_it_has_clients_of_that_
     let drain = cluster.causeway("a-1", &["node", "drain", "b-1", "--wait", "30s"]).await?;
     let has_warned = String::from_utf8_lossy(&drain.stderr).contains("new clients of network acme are refused");
     ensure!(drain.status.success() && has_warned, "{drain:?}");
-    Ok(())
+    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable").line("admission_differs")).await
 }
