@@ -1,5 +1,6 @@
 //! A fleet of real processes: `causeway dev` in a directory of its own, ended by this harness whatever happens.
 
+use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -50,6 +51,8 @@ fn at_own_address(arguments: &[String]) -> Vec<String> {
 }
 
 /// A running fleet. Dropping it ends every process and removes its directory.
+///
+/// A test passes only if [`Self::finish`] has succeeded for each of its fleets. Benchmarks and examples may just drop theirs.
 #[derive(Debug)]
 pub struct Cluster {
     programs: Programs,
@@ -59,6 +62,8 @@ pub struct Cluster {
     stand_in: Option<PathBuf>,
     /// What no output may hold, beside the keys in the fleet's own files.
     secrets: Vec<String>,
+    /// Whether [`Self::finish`] has succeeded.
+    is_checked: bool,
     // Last, so that the directory is removed after the processes have exited.
     dir: TempDir,
 }
@@ -131,7 +136,7 @@ impl Cluster {
         match ready {
             Ok(ready) => {
                 let stand_in = stand_in.map(Path::to_owned);
-                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), dir })
+                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), is_checked: false, dir })
             }
             Err(error) => {
                 end(&mut dev);
@@ -444,15 +449,19 @@ impl Cluster {
         end(&mut self.dev);
         let dev_log = std::fs::read_to_string(self.dir.path().join("dev.log"))?;
         ensure!(!logs::holds_secret(&dev_log, &secrets), "causeway dev printed a secret");
+        let mut unexpected = Vec::new();
         for (log, copy) in kept_logs {
             let text = String::from_utf8_lossy(&std::fs::read(&copy)?).into_owned();
             ensure!(!logs::holds_secret(&text, &secrets), "{} holds a secret", log.display());
-            let unexpected = logs::unexpected_lines(&copy, expected)?;
-            ensure!(unexpected.is_empty(), "{} holds unexpected lines:\n{}", log.display(), unexpected.join("\n"));
+            for line in logs::unexpected_lines(&copy, expected)? {
+                unexpected.push(format!("{}: {line}", log.display()));
+            }
         }
+        ensure!(unexpected.is_empty(), "unexpected log lines:\n{}", unexpected.join("\n"));
         wait_for("all nodes to end", STOP_DEADLINE, async || Ok(pids.iter().all(|pid| !runs_causewayd(*pid)).then_some(())))
             .await?;
         ensure!(!self.fleet_dir().exists(), "the fleet's directory is still there");
+        self.is_checked = true;
         Ok(())
     }
 
@@ -478,6 +487,10 @@ impl Drop for Cluster {
             for node in &self.ready.nodes {
                 tracing::error!(node = node.name, log = tail(&node.log), "end of a node's log");
             }
+        } else if !self.is_checked && std::env::var_os("NEXTEST").is_some() {
+            // `scripts/report` fails a test that passes with this line. A panic would hide an error that the test is returning.
+            let line = b"\nunchecked: a fleet was dropped without a successful Cluster::finish\n";
+            std::io::stderr().write_all(line).expect("failed to report an unchecked fleet");
         }
     }
 }

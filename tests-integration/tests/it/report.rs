@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::process::Command;
 
+use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::files::copy_files;
+use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::programs::{output_of, repository};
 
 use crate::version;
@@ -15,8 +17,9 @@ const SAMPLE: &str = r#"
 /// ```
 pub struct Documented;
 #[test] fn passes() { println!("<failure> <testcase name=\"x\">"); }
-#[test] fn skips() { support::skip("needs <go> &\nroot"); }
-#[test] fn skips_then_fails() { support::skip("one part"); panic!(); }
+#[test] fn omits_checks() { eprintln!("\nunchecked: a fleet"); }
+#[test] fn skips() { omits_checks(); support::skip("needs <go> &\nroot"); }
+#[test] fn skips_then_fails() { support::skip("one part"); omits_checks(); panic!(); }
 #[test] fn crashes() { std::process::exit(3); }
 #[test] #[ignore = "too long"] fn ignored() {}
 "#;
@@ -82,20 +85,46 @@ fn skips_crashes_and_build_errors_never_count_as_passed() -> anyhow::Result<()> 
         run(Command::new(repository().join(".ci/skips")).arg(dir.path().join("log"))).0
     };
 
-    in_suite("main", "", false, "1 passed, 2 failed, 1 skipped");
+    in_suite("main", "", false, "1 passed, 3 failed, 1 skipped");
     let results = dir.path().join("target/test-results");
     assert!(!std::fs::read_to_string(results.join("binaries.json"))?.contains("heavy"));
     assert!(std::fs::read_to_string(results.join("parallel.xml"))?.contains("\ncpu seconds: "));
     in_suite("slow", "", false, "2 passed, 1 failed, 1 skipped");
-    let all = test("", false, "3 passed, 3 failed, 2 skipped");
+    let all = test("", false, "3 passed, 4 failed, 2 skipped");
     for line in ["skipped: sample skips: needs <go> & root", "skipped: ignored: too long", "failed: sample skips_then_fails"] {
         assert!(all.lines().any(|reported| reported == line), "{line}");
     }
     assert!(ci_accepts(&test("test(=passes)", true, "1 passed, 0 failed, 0 skipped")));
     assert!(!ci_accepts(&test("test(=skips)", true, "0 passed, 0 failed, 1 skipped")));
+    let unchecked = test("test(=omits_checks)", false, "0 passed, 1 failed, 0 skipped");
+    assert!(unchecked.contains("failed: sample omits_checks: a fleet"));
     test("test(=misspelt)", false, "0 passed, 1 failed, 0 skipped");
     std::fs::write(dir.path().join("lib.rs"), "not Rust")?;
     test("", false, "0 passed, 1 failed, 0 skipped");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fleet_without_finish_is_reported_and_hides_no_error() -> anyhow::Result<()> {
+    // Tells a copy of this test how to end.
+    const ENDING: &str = "CAUSEWAY_TEST_ENDING";
+    const OWN_ERROR: &str = "the error of the test";
+    if let Ok(ending) = std::env::var(ENDING) {
+        let cluster = Cluster::start(1, 1, &[]).await?;
+        return match ending.as_str() {
+            "finish" => cluster.finish(&["a-1"], &Expected::default()).await,
+            "error" => Err(anyhow::Error::msg(OWN_ERROR)),
+            _ => Ok(()),
+        };
+    }
+    for ending in ["finish", "error", "drop"] {
+        let mut copy = Command::new(std::env::current_exe()?);
+        copy.args(["--nocapture", "--exact", "report::a_fleet_without_finish_is_reported_and_hides_no_error"]);
+        let output = copy.env(ENDING, ending).env("NEXTEST", "1").output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(errors.contains("\nunchecked: "), ending != "finish", "{ending}: {output:?}");
+        assert_eq!(errors.contains(OWN_ERROR), ending == "error", "{ending}: {output:?}");
+    }
     Ok(())
 }
 
