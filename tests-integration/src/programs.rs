@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail, ensure};
+pub use causeway_test_support::repository;
 
 /// Names a folder with ready-made `causeway` and `causewayd`; nothing is built then.
 pub const BIN_DIR_VARIABLE: &str = "CAUSEWAY_BIN_DIR";
@@ -105,12 +106,6 @@ fn profile_dir() -> anyhow::Result<PathBuf> {
     let folder = executable.parent().context("a program lies in a folder")?;
     let profile_dir = if folder.ends_with("deps") { folder.parent().context("TARGET/PROFILE/deps")? } else { folder };
     Ok(profile_dir.to_owned())
-}
-
-/// The root of the repository.
-#[must_use]
-pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is a folder of the repository")
 }
 
 /// Runs `command`, and returns its output.

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 /// Marks the calling test as skipped: `make test` reports it with `reason` and does not count it as passed.
 pub fn skip(reason: impl Display) {
@@ -48,10 +49,28 @@ pub fn supplied_peer(name: &str) -> Option<PathBuf> {
 
 /// Returns the directory of the fixtures.
 fn build_fixture(name: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/fixtures");
+    let script = repository().join("tests-integration/scripts/fixtures");
     let output = Command::new(script).arg(name).output().expect("failed to run the fixtures script");
     assert!(output.status.success(), "failed to build {name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim_end().into()
+}
+
+/// The root of the repository.
+///
+/// It prefers the path that cargo or nextest sets at run time, because a shared target directory may hold another checkout's build.
+///
+/// # Panics
+/// Neither that path nor the one of the build is in a checkout.
+#[must_use]
+pub fn repository() -> &'static Path {
+    static ROOT: OnceLock<PathBuf> = OnceLock::new();
+    ROOT.get_or_init(|| {
+        let built = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| built.to_path_buf(), PathBuf::from);
+        let root = package.ancestors().chain(built.ancestors()).find(|dir| dir.join("tests-integration/support").is_dir());
+        root.expect("failed to find the repository").to_path_buf()
+    })
+    .as_path()
 }
 
 /// Reads a document by its path in the repository. With `include_str!`, each edit of it would recompile the tests.
@@ -60,7 +79,7 @@ fn build_fixture(name: &str) -> PathBuf {
 /// The file cannot be read.
 #[must_use]
 pub fn document(path: &str) -> String {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+    let file = repository().join(path);
     std::fs::read_to_string(file).unwrap_or_else(|error| panic!("failed to read {path}: {error}"))
 }
 
