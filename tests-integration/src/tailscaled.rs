@@ -15,8 +15,9 @@ use crate::cluster::{DEADLINE, wait_for};
 use crate::netns::Host;
 use crate::programs::output_of;
 
-/// It must change neither the machine's DNS settings nor its services.
-const CONFINED: &str = "mount --bind -o ro /etc /etc && mount -t tmpfs none /run && exec \"$@\"";
+/// It must change neither the machine's DNS settings nor its services. Version 1.106 also needs the `/sys` of its own network
+/// namespace, which not every container lets it mount.
+const CONFINED: &str = "mount -t sysfs none /sys; mount --bind -o ro /etc /etc && mount -t tmpfs none /run && exec \"$@\"";
 
 /// A `tailscaled` that is logged in. It is killed on drop.
 #[derive(Debug)]
