@@ -119,7 +119,9 @@ async fn a_restore_yields_to_survivors_and_its_printed_commands_rebuild_the_flee
 
     new.run(&format!("{}; {RESTORE} --node nyc-1", copy_backup(&fra)), 2, "does not seem to lead to this server").await?;
     let (_node, printed) = new.start(&format!("{RESTORE} --node nyc-1 {new_ip}"), "foreground").await?;
-    let _linked = hs.start(&format!("{} --dir .", printed_command(&printed, "causeway link")?), "up to date").await?;
+    // The restored fleet accepts the link's old token, so it is not another fleet.
+    let link = printed_command(&printed, "causeway link")?.replace(" --replace", "");
+    let _linked = hs.start(&format!("{link} --dir ."), "up to date").await?;
     hs.run("cat default.yaml", 0, &new_ip.to_string()).await?;
     new.run(printed_command(&printed, "causeway token revoke")?, 0, "").await?;
     bring_back(&printed, &new).await.map(drop)
