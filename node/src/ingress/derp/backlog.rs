@@ -3,8 +3,12 @@
 //! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and grows until it fills a socket buffer or a modem. All the
 //! client's other packets wait behind it. So do pings or pongs, which lets the node measure that queue, and drop a packet as a router would.
 
+mod rate;
+
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use rate::Rate;
 
 /// A ping needs both this time and this many bulk packets since the last.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
@@ -14,10 +18,7 @@ const PINGS_IN_FLIGHT_MAX: usize = 32;
 /// After this time without a pong, everything is measured anew, because the path may have changed.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// A shorter delay may be a retransmission or a Wi-Fi scan. It must also last for two RTTs.
-pub(super) const STANDING_MIN: Duration = Duration::from_millis(100);
-
-/// The same for a queue in the sender's socket, which grows for a while after each loss on the link.
+/// How long a queue in the sender's socket must last. It grows for a while after each loss on the link.
 const STANDING_IN_SOCKET: Duration = Duration::from_millis(500);
 
 /// The least time that the rest of the tunnel is assumed to need to report a loss to the sender.
@@ -25,16 +26,6 @@ const REACTION_MIN: Duration = Duration::from_millis(150);
 
 /// A slow flow needs this many packets in the queue to stay busy after a drop.
 const QUEUED_MIN: f64 = 16.0;
-
-/// Rates are measured over this time, which evens out bursts. The best one fades with the time constant `RATE_MEMORY`.
-const RATE_INTERVAL: Duration = Duration::from_millis(400);
-const RATE_MEMORY: Duration = Duration::from_secs(20);
-
-/// A transfer that fills its link alone has a steady rate: within this factor of its best.
-const RATE_STEADY: f64 = 0.85;
-
-/// A rate that stays lower for this long starts a pause.
-const SLOWER_MAX: Duration = Duration::from_secs(1);
 
 /// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
 /// flows that take turns, while a single flow takes them for one loss.
@@ -49,7 +40,7 @@ const DROP_SPACING: u64 = 4;
 const ATTEMPTS: u32 = 3;
 const RESPONSE: f64 = 0.9;
 
-/// The time without drops, once they are useless or harmful. It doubles, unless the last pause ended long ago.
+/// The time without drops, once they are useless. It doubles, unless the last pause ended long ago.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
@@ -64,25 +55,21 @@ struct Ping {
     packets: u64,
 }
 
-/// Bulk packets per second.
-#[derive(Debug, Default)]
-struct Rate {
-    latest: f64,
-    /// The highest before the latest.
-    best: f64,
-    /// The ping that began the current interval, and the time of its pong.
-    start: Option<(Ping, Instant)>,
+/// The direction, as the client sees it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Transfer {
+    Upload,
+    Download,
 }
 
-impl Rate {
-    fn update(&mut self, ping: Ping, now: Instant) {
-        let (first, answered_at) = *self.start.get_or_insert((ping, now));
-        // Packets can enter or leave a queue faster than the link carries them, but not both.
-        let elapsed = (ping.sent_at - first.sent_at).max(now - answered_at);
-        if elapsed >= RATE_INTERVAL {
-            self.best = self.latest.max(self.best * (-elapsed.div_duration_f64(RATE_MEMORY)).exp());
-            self.latest = (ping.packets - first.packets) as f64 / elapsed.as_secs_f64();
-            self.start = Some((ping, now));
+impl Transfer {
+    /// How long a queue on the link must last.
+    const fn standing_min(self) -> Duration {
+        match self {
+            // A shorter delay may be a retransmission or a Wi-Fi scan.
+            Self::Upload => Duration::from_millis(100),
+            // BBR holds the node's own socket back for 200 ms to measure the RTT.
+            Self::Download => Duration::from_millis(250),
         }
     }
 }
@@ -107,8 +94,7 @@ struct Signal {
 /// The state of one direction.
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// How long a delay must last.
-    standing_min: Duration,
+    transfer: Transfer,
     unanswered: VecDeque<Ping>,
     last_ping: Option<Ping>,
     /// All bulk packets so far.
@@ -134,9 +120,9 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    fn new(standing_min: Duration, now: Instant) -> Self {
+    fn new(transfer: Transfer, now: Instant) -> Self {
         Self {
-            standing_min,
+            transfer,
             unanswered: VecDeque::new(),
             last_ping: None,
             packets: 0,
@@ -155,9 +141,9 @@ impl Backlog {
     }
 
     /// The backlog in `slot`, or a new one if that is empty or out of date. A client that sends nothing needs none.
-    pub(super) fn current(slot: &mut Option<Box<Self>>, standing_min: Duration, now: Instant) -> &mut Self {
+    pub(super) fn current(slot: &mut Option<Box<Self>>, transfer: Transfer, now: Instant) -> &mut Self {
         slot.take_if(|backlog| now > backlog.answered_at + FORGET_AFTER);
-        slot.get_or_insert_with(|| Box::new(Self::new(standing_min, now)))
+        slot.get_or_insert_with(|| Box::new(Self::new(transfer, now)))
     }
 
     /// Whether to drop a bulk packet now.
@@ -191,7 +177,7 @@ impl Backlog {
     }
 
     /// Takes a sample. `target` is the queueing delay to allow. `network_rtt` is TCP's own RTT, if known, which excludes
-    /// the time in either end's socket buffer. Returns the ping's RTT, unless the pong answers another's ping.
+    /// the time in either end's socket buffer. Returns the ping's RTT, if the ping was this backlog's.
     pub(super) fn pong(
         &mut self,
         payload: [u8; 8],
@@ -214,52 +200,61 @@ impl Backlog {
             self.hold_until = ping.sent_at;
             self.drops = DROPS_MAX;
         }
-        self.rate.update(ping, now);
-        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, rate = self.rate.latest, "measured a backlog");
+        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, rate = ?self.rate, "measured a backlog");
         // A longer path needs a longer queue to stay busy after a drop.
-        let limit = self.base + target.max(self.base / 2);
+        let limit_for = |base: Duration| base + target.max(base / 2);
+        let limit = limit_for(self.base);
+        match self.transfer {
+            _ if round_trip <= limit => self.rate.interrupt(),
+            // The pong has crossed the link among the packets of an upload, and the ping among those of a download.
+            Transfer::Upload => self.rate.update(self.packets, now),
+            Transfer::Download => self.rate.update(ping.packets, now),
+        }
         let queued = in_flight as f64 * (1.0 - self.base.div_duration_f64(round_trip));
         if round_trip <= limit || queued < QUEUED_MIN {
             self.first_late = None;
             self.signal = None;
             self.reset_attempts();
         } else if ping.sent_at >= self.hold_until {
-            let is_in_socket = network_rtt.is_some_and(|network_rtt| network_rtt <= limit);
-            if self.needs_signal(ping, is_in_socket, now) {
+            let needs_signal = match network_rtt {
+                Some(network_rtt) if network_rtt <= limit => self.has_lasted(ping, STANDING_IN_SOCKET, self.base),
+                _ if self.rate.is_steady() => {
+                    self.has_lasted(ping, self.transfer.standing_min(), self.base) && self.keeps_rate(now)
+                }
+                // Other traffic may be filling the link's buffer, and drops would only hand it the link. But it shares no socket.
+                Some(network_rtt) if round_trip > limit_for(network_rtt) => {
+                    self.has_lasted(ping, STANDING_IN_SOCKET, network_rtt)
+                }
+                _ => {
+                    self.first_late = None;
+                    false
+                }
+            };
+            if needs_signal {
                 self.signal(round_trip, in_flight, now);
             }
         }
         Some(round_trip)
     }
 
-    /// Takes a late ping. Returns whether the delay has lasted long enough, and drops could end it.
-    fn needs_signal(&mut self, ping: Ping, is_in_socket: bool, now: Instant) -> bool {
-        let first = *self.first_late.get_or_insert(ping);
-        let lasted = ping.sent_at - first.sent_at;
-        if lasted < self.standing_min.max(2 * self.base) {
-            return false;
-        }
-        // No other traffic shares a socket.
-        if is_in_socket {
-            return lasted >= STANDING_IN_SOCKET;
-        }
-        // A rate that changes while there is a queue is won from other traffic, or lost to it. Drops would hand it the link,
-        // and the delay would stay.
-        let rate_while_late = (self.packets - first.packets) as f64 / (now - first.sent_at).as_secs_f64();
-        let is_slower = rate_while_late < RATE_STEADY * self.rate.best;
-        let is_faster = self.rate.best <= RATE_STEADY * self.rate.latest;
-        if is_slower && lasted >= SLOWER_MAX {
-            self.pause(Duration::MAX, now);
-        }
-        !is_slower && !is_faster
+    /// Takes a late ping. Returns whether pings have been late for `minimum`, and for two RTTs.
+    fn has_lasted(&mut self, ping: Ping, minimum: Duration, round_trip: Duration) -> bool {
+        let first = self.first_late.get_or_insert(ping);
+        ping.sent_at - first.sent_at >= minimum.max(2 * round_trip)
     }
 
-    fn pause(&mut self, round_trip_max: Duration, now: Instant) {
+    /// Whether the rate has held since pings became late. This shows a new flow sooner than the averages do.
+    fn keeps_rate(&self, now: Instant) -> bool {
+        self.first_late.is_some_and(|first| {
+            self.rate.is_near_best((self.packets - first.packets) as f64 / (now - first.sent_at).as_secs_f64())
+        })
+    }
+
+    fn pause(&mut self, now: Instant) {
         let last = self.pause.filter(|last| now < last.end + PAUSE_RESET_AFTER);
         let length = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(2 * last.length));
-        self.pause = Some(Pause { length, end: now + length, round_trip_max });
+        self.pause = Some(Pause { length, end: now + length, round_trip_max: self.peak.mul_f64(PAUSE_GROWTH_MAX) });
         self.hold_until = now + length;
-        self.first_late = None;
         self.reset_attempts();
     }
 
@@ -277,7 +272,7 @@ impl Backlog {
             self.peak = self.peak.max(recent_peak);
         }
         if self.attempts == ATTEMPTS {
-            self.pause(self.peak.mul_f64(PAUSE_GROWTH_MAX), now);
+            self.pause(now);
             return;
         }
         // The sender slows down over one RTT, after it has learned of the loss.

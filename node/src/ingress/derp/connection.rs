@@ -13,7 +13,7 @@ use causeway_proto::packet::{ClientPacket, Payload};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::backlog::{Backlog, STANDING_MIN};
+use super::backlog::{Backlog, Transfer};
 use super::backpressure::Backpressure;
 use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
@@ -409,7 +409,7 @@ impl ConnectionHandler {
         }
         let is_measured = is_tunnel_data(&packet.payload) && self.backlog_target().is_some();
         let is_bulk = is_measured && is_bulk(&packet.payload);
-        if is_bulk && Backlog::current(&mut self.backlog, STANDING_MIN, now).takes_drop(now) {
+        if is_bulk && Backlog::current(&mut self.backlog, Transfer::Upload, now).takes_drop(now) {
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
@@ -459,7 +459,7 @@ impl ConnectionHandler {
     }
 
     fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
-        let ping = Backlog::current(&mut self.backlog, STANDING_MIN, now).count(packets, now);
+        let ping = Backlog::current(&mut self.backlog, Transfer::Upload, now).count(packets, now);
         self.send_ping(ping)
     }
 

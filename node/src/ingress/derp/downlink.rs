@@ -5,12 +5,9 @@ use std::time::{Duration, Instant};
 use causeway_proto::derp::frame::Frame;
 use parking_lot::Mutex;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Transfer};
 use crate::base::lifecycle::clock;
 use crate::dataplane::clients::ClientConnection;
-
-/// Longer than the 200 ms for which BBR holds the node's own socket back to measure the RTT.
-const STANDING_MIN: Duration = Duration::from_millis(250);
 
 /// The backlog is allocated at the first bulk packet.
 #[derive(Default)]
@@ -21,7 +18,7 @@ impl Downlink {
     pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
         let now = clock::now();
         let mut slot = self.0.lock();
-        let backlog = Backlog::current(&mut slot, STANDING_MIN, now);
+        let backlog = Backlog::current(&mut slot, Transfer::Download, now);
         if backlog.takes_drop(now) {
             connection.outbox().drop_next_bulk();
         }

@@ -6,7 +6,7 @@ const TARGET: Duration = Duration::from_millis(30);
 /// far. Returns the times of the drops.
 fn drops(queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
     let start = Instant::now();
-    let (mut backlog, mut pongs, mut drops) = (Backlog::new(STANDING_MIN, start), VecDeque::new(), Vec::new());
+    let (mut backlog, mut pongs, mut drops) = (Backlog::new(Transfer::Upload, start), VecDeque::new(), Vec::new());
     for ms in 0..60_000 {
         let now = start + Duration::from_millis(ms);
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
@@ -72,7 +72,7 @@ struct Outcome {
 /// Simulates two minutes of an uplink that buffers 400 packets, for `tunnelled` flows to a peer 50 ms beyond the node, and `others`.
 fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outcome {
     let start = Instant::now();
-    let mut backlog = Backlog::new(STANDING_MIN, start);
+    let mut backlog = Backlog::new(Transfer::Upload, start);
     let mut flows = vec![Flow { window: 10.0, ..Flow::default() }; tunnelled + others];
     let (mut queue, mut pings, mut acks) = (VecDeque::new(), VecDeque::new(), VecDeque::<(u64, usize, u64, bool)>::new());
     let (mut capacity, mut delays, mut drops) = (0, Vec::new(), Vec::new());
@@ -170,10 +170,30 @@ fn many_flows_on_a_slow_link_do_not_pass_for_unresponsive() {
 fn a_transfer_that_loses_rate_is_spared_unless_the_queue_is_in_its_own_socket() {
     let first_drop_after_slowdown = |network_rtt_ms| {
         let slow = Link { packets: 1, network_rtt: Some(Duration::from_millis(network_rtt_ms)), ..LINK };
-        let outcome = simulate(1, 0, |ms| if ms < 20_000 { LINK } else { slow });
-        outcome.drops.into_iter().find_map(|at| at.checked_sub(20_000))
+        let outcome = simulate(1, 0, |ms| if ms < 50_000 { LINK } else { slow });
+        outcome.drops.into_iter().find_map(|at| at.checked_sub(50_000))
     };
-    let first = first_drop_after_slowdown(150);
-    assert!(matches!(first, Some(15_000..18_000)), "{first:?}");
+    let first = first_drop_after_slowdown(400);
+    assert!(matches!(first, Some(4_000..12_000)), "{first:?}");
     assert!(matches!(first_drop_after_slowdown(50), Some(..2_000)));
+}
+
+/// A link that is unavailable for a third of the time.
+fn with_gaps(ms: u64, gap_ms: u64) -> Link {
+    if (ms / gap_ms).is_multiple_of(3) { Link { packets: 0, ..LINK } } else { LINK }
+}
+
+#[test]
+fn long_gaps_pass_for_other_traffic_and_short_ones_for_jitter() {
+    assert_eq!(simulate(1, 0, |ms| with_gaps(ms, 70)).drops, [0; 0]);
+    let jitter = simulate(1, 0, |ms| with_gaps(ms, 4));
+    assert!(jitter.share > 0.9 && jitter.median_queue_ms < 50, "{jitter:?}");
+}
+
+#[test]
+fn a_queue_in_the_socket_is_shortened_on_a_shared_link_too() {
+    let network_rtt = Some(Duration::from_millis(100));
+    let outcome = simulate(1, 0, |ms| Link { network_rtt, ..with_gaps(ms, 70) });
+    let unlimited = simulate(1, 0, |ms| with_gaps(ms, 70));
+    assert!(outcome.share > 0.85 && outcome.median_queue_ms + 50 < unlimited.median_queue_ms, "{outcome:?}, {unlimited:?}");
 }
