@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
@@ -11,6 +10,7 @@ use causeway_tests_integration::ports;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use super::haproxy::Haproxy;
 use super::process::{cpu_seconds, resident_bytes};
 use super::relay::fleet_with;
 use super::statistics::median;
@@ -24,35 +24,6 @@ const TARGETS: usize = 5_000;
 
 /// A relay with room for all of them.
 const RELAY: [&str; 3] = ["tx3.listen=127.0.0.1:0", "tx3.targets=20000", "tx3.targets_per_source=20000"];
-
-/// HAProxy with one TCP proxy. Ended on drop.
-struct Haproxy {
-    process: Child,
-    listen: SocketAddr,
-    _dir: tempfile::TempDir,
-}
-
-impl Haproxy {
-    fn start(program: &Path, to: SocketAddr, options: &str) -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
-        // It tells nobody which port it was given: another process may take this one in between, and then the start fails.
-        let listen = ports::spare(Ipv4Addr::LOCALHOST)?;
-        let file = dir.path().join("haproxy.cfg");
-        let text = format!(
-            "defaults\n  mode tcp\n  timeout connect 5s\n  timeout client 1h\n  timeout server 1h\n{options}\nlisten proxy\n  bind {listen}\n  server target {to}\n"
-        );
-        std::fs::write(&file, text)?;
-        let process = Command::new(program).arg("-f").arg(&file).args(["-db", "-q"]).stdin(Stdio::null()).spawn();
-        Ok(Self { process: process.with_context(|| program.display().to_string())?, listen, _dir: dir })
-    }
-}
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
 
 /// A target that swallows what it is sent, and then says how much it was.
 async fn swallow(mut inbound: Inbound) {
@@ -132,8 +103,9 @@ pub(crate) async fn run(haproxy: Option<&Path>, rounds: usize) -> anyhow::Result
     let mut proxies = Vec::new();
     for (name, options) in [("haproxy", ""), ("haproxy, option splice-auto", "  option splice-auto")] {
         let Some(program) = haproxy else { break };
-        let proxy = Haproxy::start(program, to, options)?;
-        settings.push(Setting::new(name, at(proxy.listen)?, proxy.process.id()));
+        let listen = ports::spare(Ipv4Addr::LOCALHOST)?;
+        let proxy = Haproxy::start(program, listen, to, options)?;
+        settings.push(Setting::new(name, at(listen)?, proxy.process.id()));
         proxies.push(proxy);
     }
     let tasks = TaskTracker::new();

@@ -16,6 +16,7 @@ mod files;
 mod flood;
 mod flow;
 mod forward;
+mod haproxy;
 mod joined;
 mod latency;
 mod names;

@@ -26,6 +26,8 @@ pub(super) enum Condition {
     OwnCore,
     /// A CUBIC flow outside the tunnel shares the sender's uplink.
     OtherFlow,
+    /// The relay is behind HAProxy in TCP mode, on the same host.
+    Proxy,
     /// The node has spent its egress budget.
     SpentBudget,
 }
@@ -63,6 +65,7 @@ pub(super) const TABLE: &[Case] = &[
     Case { name: "6 ms", round_trip_ms: [6; 2], seconds: 6, ..PLAIN },
     Case { name: "16 ms", round_trip_ms: [16; 2], seconds: 6, ..PLAIN },
     Case { name: "50 ms", ..PLAIN },
+    Case { name: "50 ms, behind a proxy", condition: Some(Condition::Proxy), ..PLAIN },
     Case { name: "50 ms, BBR inside", congestion: ["bbr", "cubic"], ..PLAIN },
     Case { name: "10 ms, BBR", round_trip_ms: [10; 2], congestion: ["bbr"; 2], seconds: 6, ..PLAIN },
     Case { name: "50 ms, 1 % loss, BBR", loss_ppm: 10_000, congestion: ["bbr"; 2], ..PLAIN },

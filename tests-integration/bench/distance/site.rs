@@ -19,9 +19,11 @@ use serde_json::json;
 
 use super::cases::{Case, Condition};
 use super::queues::{self, Queue};
+use crate::haproxy::Haproxy;
 use crate::process::{pin, stolen_seconds};
 
 const STALL_PERIOD: Duration = Duration::from_millis(250);
+const PROXY_PORT: u16 = 443;
 const SENDER_DROPS: &str = "magicsock_send_derp_dropped";
 
 /// What stands between the hosts.
@@ -115,6 +117,7 @@ impl Site {
                     arguments.extend(matches!(relay, Relay::Off).then(|| "--set=limits.sender_backlog_ms=0".to_owned()));
                     arguments
                         .extend(case.has(Condition::SpentBudget).then(|| "--set=limits.egress_bytes_per_month=1".to_owned()));
+                    arguments.extend(case.has(Condition::Proxy).then(|| format!("--set=advertise.derp_port={PROXY_PORT}")));
                     let programs = if let Relay::Released(programs) = relay { programs.clone() } else { Programs::get()? };
                     let cluster = Cluster::start_by(programs, None, &arguments).await?;
                     let (first, last) = (&cluster.nodes()[0], &cluster.nodes()[usize::from(regions) - 1]);
@@ -140,8 +143,17 @@ impl Site {
         relay: &Relay<'_>,
         hub: &Host,
         hosts: &[Host],
-        servers: [SocketAddr; 2],
+        mut servers: [SocketAddr; 2],
     ) -> anyhow::Result<Figures> {
+        let mut proxies = Vec::new();
+        if case.has(Condition::Proxy) {
+            for server in &mut servers {
+                // With a single relay, both proxies share its port.
+                let listen = SocketAddr::new(server.ip(), PROXY_PORT);
+                proxies.push(Haproxy::start(Path::new("haproxy"), listen, *server, "")?);
+                *server = listen;
+            }
+        }
         let (maps, control) = (tempfile::tempdir()?, format!("{}:9911", address(1)));
         let mut command = hub.command(&self.control);
         command.arg(&control).arg(maps.path());
