@@ -20,29 +20,36 @@ async fn clump(from: &TestClient, to: &mut TestClient, packets: u8, len: usize) 
     Ok(())
 }
 
-/// Lets two clients `talk` at the end of a wire; returns what the kernel then says of the node's connections to them.
+/// Lets two clients `talk` at the end of a wire, up to 20 times, until `ss` shows `awaited` for a connection of the node. Returns its output.
 fn far_away(
     loss_ppm: u32,
-    talk: impl AsyncFnOnce(&TestClient, &mut TestClient) -> anyhow::Result<()> + Send,
+    awaited: &str,
+    mut talk: impl AsyncFnMut(&TestClient, &mut TestClient) -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<String> {
     // On the hub nothing can be fetched any more.
     Programs::get()?;
     let mut network = Network::new(1)?;
     let (host, _wire) = Wire { round_trip_ms: 20, loss_ppm, mbit: [0; 2] }.lay(&mut network, "reno", "reno")?;
-    let mut sockets = Vec::new();
+    let mut sockets = String::new();
     network.hub().run(async || {
         let arguments = ["--regions=1", "--nodes-per-region=1", &format!("--bind={}", address(1))].map(str::to_owned);
         let cluster = Cluster::start_with(&arguments).await?;
         host.run(async || {
             let from = TestClient::connect_despite_loss(&cluster, "a-1").await?;
             let mut to = TestClient::connect_despite_loss(&cluster, "a-1").await?;
-            talk(&from, &mut to).await?;
-            sockets = network.hub().command("ss").args(["-tinOH", "dst", "10.90.1.0/24"]).output()?.stdout;
+            for _ in 0..20 {
+                talk(&from, &mut to).await?;
+                sockets =
+                    String::from_utf8(network.hub().command("ss").args(["-tinOH", "dst", "10.90.1.0/24"]).output()?.stdout)?;
+                if sockets.contains(awaited) {
+                    break;
+                }
+            }
             Ok(())
         })?;
         cluster.finish(&["a-1"], &Expected::default()).await
     })?;
-    Ok(String::from_utf8(sockets)?)
+    Ok(sockets)
 }
 
 #[test]
@@ -50,7 +57,7 @@ fn clumps_and_the_packets_of_probers_arrive_whole_and_a_clean_line_keeps_its_con
     if !netns::is_available() {
         return Ok(());
     }
-    let sockets = far_away(0, async |from, to| {
+    let sockets = far_away(0, "", async |from, to| {
         clump(from, to, 30, PACKET_LEN_MAX).await?;
         clump(from, to, 120, 1_300).await
     })?;
@@ -65,8 +72,8 @@ fn a_line_that_loses_packets_gets_bbr_where_the_kernel_has_it() -> anyhow::Resul
     if !netns::is_available() {
         return Ok(());
     }
-    let sockets = far_away(30_000, async |from, to| {
-        for _ in 0..100 {
+    let sockets = far_away(30_000, " bbr ", async |from, to| {
+        for _ in 0..25 {
             clump(from, to, 8, 1_300).await?;
         }
         Ok(())

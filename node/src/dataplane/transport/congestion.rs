@@ -1,12 +1,13 @@
-//! Watches a distant client's socket: reports its RTT, and switches it to BBR after its first retransmission.
+//! Watches a distant client's socket: reports its RTT, and uses BBR while the path loses packets without being congested.
 //!
-//! Not earlier, because BBR holds packets back while it probes the path and releases them in bursts, which defeats the pacer.
+//! Without losses, BBR's bursts would only defeat the pacer. In a buffer that other flows have filled, it would get a fraction of their rate.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Transport;
@@ -16,17 +17,27 @@ use crate::dataplane::pump::tcp_info::TcpInfo;
 /// The number of writes between two reads of `TCP_INFO`.
 const CHECK_EVERY: u8 = 32;
 
+/// Allows for delayed acknowledgements and jitter in the smoothed RTT.
+const RTT_MARGIN: Duration = Duration::from_millis(20);
+
+fn wants_bbr(info: &TcpInfo, uses_bbr: bool) -> bool {
+    // BBR's own queue can triple the RTT while it starts.
+    let factor = if uses_bbr { 3.0 } else { 1.25 };
+    info.has_lost && info.round_trip <= info.distance.mul_f64(factor) + RTT_MARGIN
+}
+
 pub(super) struct Distant {
     io: Transport,
     on_rtt: Box<dyn Fn(Duration) + Send>,
     /// Since the last check.
     writes: u8,
-    has_lost: bool,
+    /// The name of the congestion control that BBR has replaced.
+    replaced: Option<Vec<u8>>,
 }
 
 impl Distant {
     pub(super) const fn new(io: Transport, on_rtt: Box<dyn Fn(Duration) + Send>) -> Self {
-        Self { io, on_rtt, writes: 0, has_lost: false }
+        Self { io, on_rtt, writes: 0, replaced: None }
     }
 
     fn note_write(&mut self) {
@@ -36,8 +47,12 @@ impl Distant {
             && let Some(info) = TcpInfo::of(socket)
         {
             (self.on_rtt)(info.round_trip);
-            if info.has_lost && !self.has_lost {
-                self.has_lost = true;
+            if !wants_bbr(&info, self.replaced.is_some()) {
+                if let Some(name) = self.replaced.take() {
+                    let _unchanged = SockRef::from(socket).set_tcp_congestion(&name);
+                }
+            } else if self.replaced.is_none() {
+                self.replaced = SockRef::from(socket).tcp_congestion().ok();
                 distance::enable_bbr(socket);
             }
         }
@@ -62,5 +77,23 @@ impl AsyncWrite for Distant {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bbr_needs_a_loss_and_no_queue_of_other_flows() {
+        let mut uses_bbr = false;
+        for (has_lost, round_trip_ms, expected) in
+            [(false, 50, false), (true, 400, false), (true, 60, true), (true, 150, true), (true, 400, false), (true, 150, false)]
+        {
+            let info =
+                TcpInfo { round_trip: Duration::from_millis(round_trip_ms), distance: Duration::from_millis(50), has_lost };
+            uses_bbr = wants_bbr(&info, uses_bbr);
+            assert_eq!(uses_bbr, expected, "{info:?}");
+        }
     }
 }
