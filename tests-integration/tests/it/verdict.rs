@@ -79,7 +79,9 @@ async fn no_probe_verifies_a_certificate_for_another_name() -> anyhow::Result<()
     // A proxy might present another certificate, so only the probe can tell.
     restart_with(&cluster, "a-1", r#"http.trusted_proxies=["127.0.0.2"]"#).await?;
     wait_verdicts(&cluster, &[Verdict::Unverified], &["certificate_wrong_name"]).await?;
-    cluster.finish(&["a-1"], &Expected::default().line("no client can verify this node")).await
+    cluster
+        .finish(&["a-1"], &Expected::default().line("no client can verify this node").line("certificate is for other.test"))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
