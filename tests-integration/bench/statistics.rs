@@ -7,7 +7,8 @@ pub(crate) fn percentile(sample: &mut [f64], percent: f64) -> f64 {
     sample.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
 }
 
-/// The middle of the sample.
+/// The middle value, or the mean of the middle two.
 pub(crate) fn median(sample: &mut [f64]) -> f64 {
-    percentile(sample, 50.0)
+    let lower = percentile(sample, 50.0);
+    sample.get(sample.len() / 2).map_or(lower, |upper| lower.midpoint(*upper))
 }
