@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use causeway_secret_file::input;
 
 use super::settings::{Settings, Undo};
 use crate::publish::headscale::config_text::with_setting;
@@ -84,12 +85,20 @@ impl Derp {
     }
 }
 
-/// What the manager's edit has removed from `original`, and `config` still lacks.
-pub(super) fn recover_undo(original: &Config, config: &Config, settings: &Settings) -> Undo {
-    let drops_public_relays = !config.list(URLS).iter().any(|url| is_public_map(url));
-    let (_, mut undo) = Derp::managed(original, &Settings { drops_public_relays, ..settings.clone() });
-    undo.auto_update &= Derp::of(config).auto_update == Some(false);
-    undo
+impl Settings {
+    /// Adopts the edit of an earlier installation. A purge deletes the settings, but leaves the edit and the backup.
+    pub(crate) fn adopt_edit(&mut self, config: &Config) {
+        if !self.has_backup_of(config) {
+            return;
+        }
+        let text = input::read_string(self.backup()).unwrap_or_default();
+        let Ok(original) = Config::parse(&self.config, &text) else { return };
+        // Only what the edit has removed, and `config` still lacks, is to be restored.
+        let drops_public_relays = !config.list(URLS).iter().any(|url| is_public_map(url));
+        self.undo = Derp::managed(&original, &Self { drops_public_relays, ..self.clone() }).1;
+        self.undo.auto_update &= Derp::of(config).auto_update == Some(false);
+        self.drops_public_relays = !self.undo.urls.is_empty();
+    }
 }
 
 /// Fails unless Headscale reads the manager's copy.

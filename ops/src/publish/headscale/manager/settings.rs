@@ -9,7 +9,6 @@ use causeway_secret_file::{atomic_file, input};
 use serde::{Deserialize, Serialize};
 
 use super::child::Child;
-use super::config_edit;
 use crate::publish::headscale::local::{CONFIG_DIR, Config};
 
 pub(crate) const VERSION: u32 = 1;
@@ -111,16 +110,5 @@ impl Settings {
     /// Whether `config` has the manager's edit already, and the backup is the file from before it.
     pub(super) fn has_backup_of(&self, config: &Config) -> bool {
         config.as_written().reads(&self.copy()) == Some(true) && self.backup().exists()
-    }
-
-    /// Adopts the edit of an earlier installation. A purge deletes the settings, but leaves the edit and the backup.
-    pub(crate) fn adopt_edit(&mut self, config: &Config) {
-        if self.has_backup_of(config) {
-            let text = input::read_string(self.backup()).unwrap_or_default();
-            if let Ok(original) = Config::parse(&self.config, &text) {
-                self.undo = config_edit::recover_undo(&original, config, self);
-                self.drops_public_relays = !self.undo.urls.is_empty();
-            }
-        }
     }
 }
