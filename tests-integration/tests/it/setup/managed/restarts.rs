@@ -61,7 +61,9 @@ fn only_a_changed_setting_holds_a_map_back() -> anyhow::Result<()> {
         let prepare = format!(r#"mv default.yaml other.yaml; echo '{{"acls": []}}' >acl; echo "{oidc}" >>config.yaml"#);
         hs.run(&format!("{prepare}; sed -i '{edit}' config.yaml; ./restart"), 0, "").await?;
         let link = server.link(&format!("{MANAGE} --public-relays drop"))?;
-        hs.stop(hs.start(&link, "other.yaml only when it restarts").await?.0).await?;
+        let (linked, printed) = hs.start(&link, "Headscale serves").await?;
+        ensure!(printed.contains("other.yaml only when it restarts"), "{printed}");
+        hs.stop(linked).await?;
 
         // Headscale would start without its issuer, and then offer no OIDC.
         hs.run("mv public gone", 0, "").await?;
