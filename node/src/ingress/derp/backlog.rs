@@ -103,8 +103,8 @@ pub(super) struct Backlog {
     answered_at: Instant,
     /// The RTT without a queue.
     base: Duration,
-    /// The first of the latest run of late pings.
-    first_late: Option<Ping>,
+    /// Every ping since then has waited in a queue of the transfer's own.
+    late_since: Option<Instant>,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -129,7 +129,7 @@ impl Backlog {
             rate: Rate::default(),
             answered_at: now,
             base: Duration::MAX,
-            first_late: None,
+            late_since: None,
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -212,42 +212,23 @@ impl Backlog {
         }
         let queued = in_flight as f64 * (1.0 - self.base.div_duration_f64(round_trip));
         if round_trip <= limit || queued < QUEUED_MIN {
-            self.first_late = None;
             self.signal = None;
             self.reset_attempts();
         } else if ping.sent_at >= self.hold_until {
-            let needs_signal = match network_rtt {
-                Some(network_rtt) if network_rtt <= limit => self.has_lasted(ping, STANDING_IN_SOCKET, self.base),
-                _ if self.rate.is_steady() => {
-                    self.has_lasted(ping, self.transfer.standing_min(), self.base) && self.keeps_rate(now)
+            let is_in_socket = network_rtt.is_some_and(|network_rtt| network_rtt <= limit || round_trip > limit_for(network_rtt));
+            let fills_link = self.rate.fills_link(in_flight as f64 / round_trip.as_secs_f64());
+            if is_in_socket || (fills_link && round_trip > self.base + self.rate.jitter_margin()) {
+                let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
+                let lasted = ping.sent_at - *self.late_since.get_or_insert(ping.sent_at);
+                if lasted >= standing_min.max(2 * self.base) {
+                    self.signal(round_trip, in_flight, now);
                 }
-                // Other traffic may be filling the link's buffer, and drops would only hand it the link. But it shares no socket.
-                Some(network_rtt) if round_trip > limit_for(network_rtt) => {
-                    self.has_lasted(ping, STANDING_IN_SOCKET, network_rtt)
-                }
-                _ => {
-                    self.first_late = None;
-                    false
-                }
-            };
-            if needs_signal {
-                self.signal(round_trip, in_flight, now);
+            } else {
+                // Drops would hand the link to other traffic, or leave it idle.
+                self.reset_attempts();
             }
         }
         Some(round_trip)
-    }
-
-    /// Takes a late ping. Returns whether pings have been late for `minimum`, and for two RTTs.
-    fn has_lasted(&mut self, ping: Ping, minimum: Duration, round_trip: Duration) -> bool {
-        let first = self.first_late.get_or_insert(ping);
-        ping.sent_at - first.sent_at >= minimum.max(2 * round_trip)
-    }
-
-    /// Whether the rate has held since pings became late. This shows a new flow sooner than the averages do.
-    fn keeps_rate(&self, now: Instant) -> bool {
-        self.first_late.is_some_and(|first| {
-            self.rate.is_near_best((self.packets - first.packets) as f64 / (now - first.sent_at).as_secs_f64())
-        })
     }
 
     fn pause(&mut self, now: Instant) {
@@ -259,12 +240,13 @@ impl Backlog {
     }
 
     const fn reset_attempts(&mut self) {
+        self.late_since = None;
         self.attempts = 0;
         self.drops = 1;
     }
 
     fn signal(&mut self, round_trip: Duration, in_flight: u64, now: Instant) {
-        self.first_late = None;
+        self.late_since = None;
         let recent_peak = std::mem::take(&mut self.recent_peak);
         if self.attempts == 0 || recent_peak < self.peak.mul_f64(RESPONSE) {
             (self.attempts, self.peak) = (0, round_trip);

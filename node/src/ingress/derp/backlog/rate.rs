@@ -13,16 +13,21 @@ const INTERVAL_MIN: Duration = Duration::from_millis(40);
 const SAMPLES_MIN: u32 = 8;
 const SAMPLES_MAX: u32 = 32;
 
-/// A rate becomes steady at the first mean deviation, and stays so up to the second. A link that delivers a batch every 8 ms causes about
-/// 0.05, and another flow 0.08 to 0.3.
+/// The most that the first samples of a transfer deviate from their mean, if it has the link to itself. Jitter and a varying capacity cause
+/// 0.05 to 0.2. Slow start is bursty, so a flow that was there first causes 0.25 or more.
+const DEVIATION_AT_START: f64 = 0.2;
+
+/// The same for later samples. Flows become more evenly mixed with time, and then cause as little as 0.08.
 const DEVIATION_STEADY: f64 = 0.07;
-const DEVIATION_MAX: f64 = 0.15;
+
+/// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
+const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(400);
 
 /// The most that one sample counts, so that a single stall passes.
 const OUTLIER: f64 = 0.5;
 
-/// A steady rate stays above this share of its best.
-const SHARE_OF_BEST: f64 = 0.85;
+/// A transfer that gets less of the capacity has been joined by other traffic.
+const SHARE_MIN: f64 = 0.85;
 
 /// Bulk packets per second, while there is a queue.
 #[derive(Debug, Default)]
@@ -30,8 +35,8 @@ pub(super) struct Rate {
     samples: u32,
     mean: f64,
     deviation: f64,
-    /// The highest mean since the rate became steady. `None` while it is not.
-    best: Option<f64>,
+    /// The rate at which the transfer last had the link to itself, if it ever has.
+    capacity: Option<f64>,
     /// The packet count and the time at the start of the current sample.
     start: Option<(u64, Instant)>,
 }
@@ -50,12 +55,12 @@ impl Rate {
         let weight = 1.0 / f64::from(self.samples);
         self.mean += weight * (sample - self.mean);
         self.deviation += weight * (OUTLIER.min((sample / self.mean - 1.0).abs()) - self.deviation);
-        let becomes_steady = self.samples >= SAMPLES_MIN && self.deviation <= DEVIATION_STEADY;
-        let stays_steady = self.is_near_best(self.mean) && self.deviation <= DEVIATION_MAX;
-        self.best = match self.best {
-            None => becomes_steady.then_some(self.mean),
-            Some(best) => stays_steady.then_some(best.max(self.mean)),
-        };
+        let deviation_max = if self.samples == SAMPLES_MIN { DEVIATION_AT_START } else { DEVIATION_STEADY };
+        if self.samples >= SAMPLES_MIN && self.deviation <= deviation_max {
+            // A slight decline may be the start of another flow.
+            let earlier = self.capacity.filter(|_| self.fills_link(self.mean));
+            self.capacity = Some(self.mean.max(earlier.unwrap_or_default()));
+        }
     }
 
     /// Discards the current sample, because the link may have been idle.
@@ -63,11 +68,13 @@ impl Rate {
         self.start = None;
     }
 
-    pub(super) const fn is_steady(&self) -> bool {
-        self.best.is_some()
+    /// The queueing delay to allow for the link's unevenness.
+    pub(super) fn jitter_margin(&self) -> Duration {
+        MARGIN_PER_DEVIATION.mul_f64(self.deviation)
     }
 
-    pub(super) fn is_near_best(&self, current: f64) -> bool {
-        self.best.is_some_and(|best| current >= SHARE_OF_BEST * best)
+    /// Whether the transfer has the link to itself at the rate `current`.
+    pub(super) fn fills_link(&self, current: f64) -> bool {
+        self.capacity.is_some_and(|capacity| current >= SHARE_MIN * capacity)
     }
 }

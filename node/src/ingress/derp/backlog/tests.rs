@@ -186,8 +186,50 @@ fn with_gaps(ms: u64, gap_ms: u64) -> Link {
 #[test]
 fn long_gaps_pass_for_other_traffic_and_short_ones_for_jitter() {
     assert_eq!(simulate(1, 0, |ms| with_gaps(ms, 70)).drops, [0; 0]);
-    let jitter = simulate(1, 0, |ms| with_gaps(ms, 4));
-    assert!(jitter.share > 0.9 && jitter.median_queue_ms < 50, "{jitter:?}");
+    for gap_ms in [4, 12, 40] {
+        let jitter = simulate(1, 0, |ms| with_gaps(ms, gap_ms));
+        assert!(jitter.share > 0.9 && jitter.median_queue_ms < 50, "{gap_ms}: {jitter:?}");
+    }
+}
+
+#[test]
+fn an_uneven_rate_counts_as_the_capacity_only_at_the_start() {
+    // Each phase alternates between two rates for ten seconds.
+    let fills_link_after = |phases: &[[u64; 2]], current| {
+        let (mut rate, mut packets, mut now) = (Rate::default(), 0, Instant::now());
+        for per_second in phases.iter().flat_map(|rates| rates.repeat(100)) {
+            packets += per_second / 20;
+            now += Duration::from_millis(50);
+            rate.update(packets, now);
+        }
+        rate.fills_link(current)
+    };
+    let (alone, bursty, uneven, steady) = ([2_000; 2], [500, 1_500], [840, 1_160], [1_000; 2]);
+    assert!(fills_link_after(&[uneven], 1_000.0));
+    assert!(!fills_link_after(&[bursty, uneven], 1_000.0));
+    assert!(!fills_link_after(&[alone, uneven], 1_000.0));
+    assert!(fills_link_after(&[alone, uneven], 2_000.0));
+    assert!(fills_link_after(&[alone, steady], 1_000.0));
+}
+
+#[test]
+fn a_socket_behind_a_full_buffer_costs_one_drop_after_each_loss_on_the_link() {
+    // Other traffic keeps the link's RTT at 1.2 s. Every 10 s, the socket adds as much for 1.5 s.
+    let link_rtt = Duration::from_millis(1_200);
+    let start = Instant::now();
+    let mut backlog = Backlog::new(Transfer::Upload, start);
+    backlog.base = Duration::from_millis(50);
+    let (mut pongs, mut drops) = (VecDeque::new(), Vec::new());
+    for ms in (0..60_000).step_by(10) {
+        let now = start + Duration::from_millis(ms);
+        while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= now) {
+            backlog.pong(payload, TARGET, Some(link_rtt), now);
+        }
+        drops.extend(backlog.takes_drop(now).then_some(ms / 10_000));
+        let round_trip = if (5_000..6_500).contains(&(ms % 10_000)) { 2 * link_rtt } else { link_rtt };
+        pongs.extend(backlog.count(with_gaps(ms, 70).packets, now).map(|payload| (payload, now + round_trip)));
+    }
+    assert_eq!(drops, [0, 1, 2, 3, 4, 5]);
 }
 
 #[test]
