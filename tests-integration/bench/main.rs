@@ -123,7 +123,7 @@ async fn main() -> anyhow::Result<()> {
             "flood" => flood::run(plan.derper.as_deref(), plan.rounds).await?,
             // It runs each host by itself, and blocks.
             "distance" => tokio::task::block_in_place(|| {
-                distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
+                distance::run(plan.derper.as_deref(), plan.haproxy.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,
             "failover" => tokio::task::block_in_place(|| failover::run(&plan))?,
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,

@@ -20,7 +20,13 @@ use cases::{Case, OTHERS, TABLE};
 use site::{Figures, Relay, Site};
 
 /// Measures the case called `only`, or the table; with the `chosen` relays, or a node and derper.
-pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
+pub(crate) fn run(
+    derper: Option<&Path>,
+    haproxy: Option<&Path>,
+    rounds: usize,
+    only: Option<&str>,
+    chosen: &[String],
+) -> anyhow::Result<()> {
     let mut relays = vec![Relay::Node, Relay::Off, Relay::Link, Relay::Peer, Relay::Line];
     relays.extend(Programs::released().map(Relay::Released));
     relays.extend(derper.map(Relay::Derper));
@@ -36,7 +42,7 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
         if only.is_some() { all.clone().filter(|case| only == Some(case.name)).collect() } else { TABLE.iter().collect() };
     ensure!(!cases.is_empty(), "--case wants one of {:?}", all.map(|case| case.name).collect::<Vec<_>>());
 
-    let site = Site::new()?;
+    let site = Site::new(haproxy)?;
     let mut rows = Vec::new();
     for case in cases {
         println!("\ndistance: {}", case.name);

@@ -1,5 +1,6 @@
 //! The hosts and what lies between them.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -79,13 +80,18 @@ pub(super) struct Figures {
 pub(super) struct Site {
     control: PathBuf,
     bench: PathBuf,
+    haproxy: PathBuf,
 }
 
 impl Site {
-    pub(super) fn new() -> anyhow::Result<Self> {
+    pub(super) fn new(haproxy: Option<&Path>) -> anyhow::Result<Self> {
         // Built here, where the module proxy is in reach.
         fixture("tailscaled").and(fixture("tailscale")).context("needs Go")?;
-        Ok(Self { control: fixture("control").context("needs Go")?, bench: std::env::current_exe()? })
+        Ok(Self {
+            control: fixture("control").context("needs Go")?,
+            bench: std::env::current_exe()?,
+            haproxy: haproxy.unwrap_or_else(|| Path::new("haproxy")).to_owned(),
+        })
     }
 
     pub(super) fn measure(&self, case: &Case, relay: &Relay<'_>) -> anyhow::Result<Figures> {
@@ -147,12 +153,11 @@ impl Site {
     ) -> anyhow::Result<Figures> {
         let mut proxies = Vec::new();
         if case.has(Condition::Proxy) {
-            for server in &mut servers {
-                // With a single relay, both proxies share its port.
-                let listen = SocketAddr::new(server.ip(), PROXY_PORT);
-                proxies.push(Haproxy::start(Path::new("haproxy"), listen, *server, "")?);
-                *server = listen;
+            let listen = |server: SocketAddr| SocketAddr::new(server.ip(), PROXY_PORT);
+            for server in BTreeSet::from(servers) {
+                proxies.push(Haproxy::start(&self.haproxy, listen(server), server, "")?);
             }
+            servers = servers.map(listen);
         }
         let (maps, control) = (tempfile::tempdir()?, format!("{}:9911", address(1)));
         let mut command = hub.command(&self.control);
