@@ -225,8 +225,9 @@ async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool)
     let relay = old.address().places().first()?;
     let server = if stored.is_tailscale { "Tailscale" } else { "Headscale" };
     // A restored fleet has a new ID, but keeps its link tokens.
-    let is_same_fleet = old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await;
-    (!is_same_fleet || stored.is_tailscale != is_tailscale).then(|| format!("the fleet at {relay} to {server}"))
+    let is_same = stored.is_tailscale == is_tailscale
+        && (old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await);
+    (!is_same).then(|| format!("the fleet at {relay} to {server}"))
 }
 
 #[cfg(test)]
