@@ -40,9 +40,7 @@ pub fn replace(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
 #[doc(hidden)]
 pub fn replace_with<T>(path: &Path, mode: Mode, write: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
     let path = &replaceable(path)?;
-    let mut file = stage(parent(path), mode)?;
-    let result = write(file.as_file_mut())?;
-    file.as_file().sync_all()?;
+    let (file, result) = write_beside(path, mode, write)?;
     file.persist(path)?;
     sync_dir(parent(path))?;
     Ok(result)
@@ -53,9 +51,7 @@ pub fn replace_with<T>(path: &Path, mode: Mode, write: impl FnOnce(&mut File) ->
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if it exists, or any other I/O error.
 pub fn create(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
-    let mut file = stage(parent(path), mode)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
+    let (file, ()) = write_beside(path, mode, |file| file.write_all(content))?;
     file.persist_noclobber(path)?;
     sync_dir(parent(path))
 }
@@ -100,6 +96,14 @@ pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
         }
     };
     Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{why}, so it is not replaced")))
+}
+
+/// Writes and syncs a temporary file in the directory of `path`.
+fn write_beside<T>(path: &Path, mode: Mode, write: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<(NamedTempFile, T)> {
+    let mut file = stage(parent(path), mode)?;
+    let result = write(file.as_file_mut())?;
+    file.as_file().sync_all()?;
+    Ok((file, result))
 }
 
 fn stage(dir: &Path, mode: Mode) -> io::Result<NamedTempFile> {
