@@ -12,11 +12,10 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tokio_util::either::Either;
 
-use super::control::Control;
 use super::dial::{Dialed, Hop, Keepalive, Link, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
-use super::registered::Registered;
+use super::registered::{Former, Registered};
 use super::stream::Stream;
 use crate::backoff::{STABLE_AFTER, backoff};
 use crate::tls::offers_alpn;
@@ -76,9 +75,9 @@ impl Peer {
     ///
     /// Returns a [`ConnectError`] if the first attempt fails. Later failures are reported as [`Event::Lost`].
     pub async fn bind(&self, relay: &Address) -> Result<Inbound, ConnectError> {
-        let registered = Box::pin(Registered::new(self.clone(), relay.clone())).await?;
+        let (registered, former) = Box::pin(Registered::new(self.clone(), relay.clone())).await?;
         let state = State::Registered { registered, since: Instant::now() };
-        let source = Source::Relay(Registration { relay: relay.clone(), state, failures: 0, cut_off: None });
+        let source = Source::Relay(Registration { relay: relay.clone(), state, failures: 0, former });
         Ok(Inbound { peer: self.clone(), address: relay.with_digest(self.digest()), source })
     }
 
@@ -108,9 +107,11 @@ impl Inbound {
     /// Continues as `next`. A registration at a relay that is cut off stays, because some addresses may name no other.
     #[doc(hidden)]
     pub fn replace(&mut self, next: Self) {
-        let Source::Relay(old) = std::mem::replace(self, next).source else { return };
-        if let Source::Relay(Registration { state: State::Registered { registered, .. }, .. }) = &mut self.source {
-            registered.adopt(old.state.into_cut_off().or(old.cut_off));
+        let Source::Relay(mut old) = std::mem::replace(self, next).source else { return };
+        if let Source::Relay(new) = &mut self.source {
+            old.former.keep_cut_off(old.state.into_registered());
+            let later = std::mem::replace(&mut new.former, old.former);
+            new.former.merge(later);
         }
     }
 
@@ -145,14 +146,13 @@ struct Registration {
     state: State,
     /// Attempts and short-lived registrations in a row.
     failures: u32,
-    /// While there is no registration: the connection to a relay that is cut off, which the next one keeps.
-    cut_off: Option<Box<Control>>,
+    former: Former,
 }
 
 enum State {
     Registered { registered: Box<Registered>, since: Instant },
     Waiting(Pin<Box<Sleep>>),
-    Registering(BoxFuture<'static, Result<Box<Registered>, ConnectError>>),
+    Registering(BoxFuture<'static, Result<(Box<Registered>, Former), ConnectError>>),
 }
 
 impl std::fmt::Debug for State {
@@ -166,9 +166,9 @@ impl std::fmt::Debug for State {
 }
 
 impl State {
-    fn into_cut_off(self) -> Option<Box<Control>> {
+    fn into_registered(self) -> Option<Box<Registered>> {
         match self {
-            Self::Registered { registered, .. } => registered.into_cut_off(),
+            Self::Registered { registered, .. } => Some(registered),
             Self::Waiting(_) | Self::Registering(_) => None,
         }
     }
@@ -179,7 +179,7 @@ impl Registration {
         loop {
             match &mut self.state {
                 State::Registered { registered, since } => {
-                    let why = match registered.next().await {
+                    let why = match registered.next(&mut self.former).await {
                         Ok((hop, notice)) => {
                             let way = Way::Relay { hop, token: notice.token };
                             return Event::Incoming(Caller { peer: peer.clone(), origin: notice.origin, way });
@@ -196,8 +196,8 @@ impl Registration {
                     self.state = State::Registering(Box::pin(Registered::new(peer.clone(), self.relay.clone())));
                 }
                 State::Registering(attempt) => match attempt.await {
-                    Ok(mut registered) => {
-                        registered.adopt(self.cut_off.take());
+                    Ok((registered, former)) => {
+                        self.former.merge(former);
                         self.state = State::Registered { registered, since: Instant::now() };
                         return Event::Regained;
                     }
@@ -215,7 +215,7 @@ impl Registration {
             _ => backoff(self.failures, jitter),
         };
         let ended = std::mem::replace(&mut self.state, State::Waiting(Box::pin(sleep(retry_in))));
-        self.cut_off = ended.into_cut_off().or(self.cut_off.take());
+        self.former.keep_cut_off(ended.into_registered());
         Event::Lost { why, retry_in }
     }
 }

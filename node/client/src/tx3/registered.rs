@@ -15,19 +15,36 @@ use super::relays::{Relays, SEARCH_INTERVAL, SETTLE_TIME};
 /// How long a new registration waits for a better relay.
 const FIRST_MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The registration before the last move, which its relay ends on learning of the new one. A relay that is cut off cannot,
+/// and so keeps serving the addresses that name no other.
+#[derive(Debug)]
+pub(super) struct Former(Option<Box<Control>>);
+
+impl Former {
+    /// Keeps `later` instead, if there is none yet or its relay is cut off.
+    pub(super) fn merge(&mut self, later: Self) {
+        if self.0.is_none() || later.0.as_ref().is_some_and(|control| control.condition.is_cut_off) {
+            *self = later;
+        }
+    }
+
+    /// Ends this registration and `current`, except the first at a relay that is cut off.
+    pub(super) fn keep_cut_off(&mut self, current: Option<Box<Registered>>) {
+        let current = current.map(|registered| Box::new(registered.control));
+        self.0 = self.0.take().into_iter().chain(current).find(|control| control.condition.is_cut_off);
+    }
+}
+
 pub(super) struct Registered {
     peer: Peer,
     relay: Address,
     control: Control,
-    /// The registration before the last move, which its relay ends on learning of the new one. A relay that is cut off cannot,
-    /// and so keeps serving the addresses that name no other.
-    former: Option<Control>,
     /// The next attempt to move.
     search: Option<BoxFuture<'static, Result<Control, ConnectError>>>,
 }
 
 impl Registered {
-    pub(super) async fn new(peer: Peer, relay: Address) -> Result<Box<Self>, ConnectError> {
+    pub(super) async fn new(peer: Peer, relay: Address) -> Result<(Box<Self>, Former), ConnectError> {
         let known = peer.relays().map(Relays::all).unwrap_or_default();
         let mut control = Control::register(&peer, &relay, None).await?;
         let mut former = None;
@@ -38,23 +55,23 @@ impl Registered {
                 && let Ok(Ok(better)) =
                     timeout(FIRST_MOVE_TIMEOUT, Control::register(&peer, &relay, Some(control.condition))).await
             {
-                former = Some(std::mem::replace(&mut control, better));
+                former = Some(Box::new(std::mem::replace(&mut control, better)));
             }
             relays.report_throttle(&control.hop.place, control.condition);
         }
-        let mut registered = Box::new(Self { peer, relay, control, former, search: None });
+        let mut registered = Box::new(Self { peer, relay, control, search: None });
         registered.plan_search(SETTLE_TIME);
-        Ok(registered)
+        Ok((registered, Former(former)))
     }
 
     /// Waits for an initiator, and returns the way to its relay. Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<(Hop, Notice), LostReason> {
+    pub(super) async fn next(&mut self, former: &mut Former) -> Result<(Hop, Notice), LostReason> {
         loop {
             tokio::select! {
                 // A move makes the relay in use end its registration, which must not count as a loss.
                 biased;
                 Some(found) = OptionFuture::from(self.search.as_mut()) => match found {
-                    Ok(better) => self.move_to(better),
+                    Ok(better) => former.merge(self.move_to(better)),
                     Err(_) => self.stay(),
                 },
                 told = self.control.next(self.peer.relays()) => match told? {
@@ -65,38 +82,22 @@ impl Registered {
                     Told::Condition if self.control.condition.lacks_links => self.plan_search(SEARCH_INTERVAL),
                     Told::Condition => self.plan_search(SETTLE_TIME),
                 },
-                Some(told) = OptionFuture::from(self.former.as_mut().map(|former| former.next(None))) => match (told, &self.former) {
+                Some(told) = OptionFuture::from(former.0.as_mut().map(|former| former.next(None))) => match (told, &former.0) {
                     (Ok(Told::Notice(notice)), Some(former)) => return Ok((former.hop.clone(), notice)),
                     (Ok(Told::Condition), _) => {}
-                    _ => self.former = None,
+                    _ => former.0 = None,
                 },
             }
         }
     }
 
-    /// Ends the registration, except at a relay that is cut off.
-    pub(super) fn into_cut_off(self) -> Option<Box<Control>> {
-        self.former.into_iter().chain([self.control]).find(|control| control.condition.is_cut_off).map(Box::new)
-    }
-
-    /// Keeps serving what [`Self::into_cut_off`] has left of an earlier registration.
-    pub(super) fn adopt(&mut self, cut_off: Option<Box<Control>>) {
-        if let Some(control) = cut_off
-            && !self.former.as_ref().is_some_and(|former| former.condition.is_cut_off)
-        {
-            self.former = Some(*control);
-        }
-    }
-
-    fn move_to(&mut self, better: Control) {
+    fn move_to(&mut self, better: Control) -> Former {
         let former = std::mem::replace(&mut self.control, better);
         if let Some(relays) = self.peer.relays() {
             relays.report_move(&former.hop.place, former.condition, &self.control.hop.place);
         }
-        if self.former.is_none() || former.condition.is_cut_off {
-            self.former = Some(former);
-        }
         self.plan_search(SEARCH_INTERVAL);
+        Former(Some(Box::new(former)))
     }
 
     fn stay(&mut self) {
