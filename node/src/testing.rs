@@ -107,7 +107,7 @@ impl LoneNode {
             pump: pump.clone(),
             announce: Announce::Region,
         };
-        let registry = Registry::with_networks(parts, Arc::new(networks));
+        let registry = Registry::with_networks(parts, Arc::new(networks), CancellationToken::new());
         let derpers = Derpers::new(Arc::clone(&registry), DERPER_KEYS_MAX);
         Self { id, view, log, registry, derpers, pump }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use causeway_control::{Alpn, Handles};
 use causeway_proto::key::NodePrivate;
 use prometheus_client::registry::Registry as MetricsRegistry;
+use tokio_util::sync::CancellationToken;
 
 use super::settings::Config;
 use crate::admin::operator::PacketParts;
@@ -37,7 +38,13 @@ pub(super) struct PacketPath {
 }
 
 impl PacketPath {
-    pub(super) fn start(config: &Config, control: &Handles, runtimes: &Runtimes, tasks: &Tasks) -> Self {
+    pub(super) fn start(
+        config: &Config,
+        control: &Handles,
+        runtimes: &Runtimes,
+        tasks: &Tasks,
+        hurry: CancellationToken,
+    ) -> Self {
         let budget = MemoryBudget::new(config.limits.queue_bytes_total);
         let pump = PumpShared { accounting: Arc::default(), budget: Arc::new(budget) };
         let own = control.identity.node_id;
@@ -48,7 +55,7 @@ impl PacketPath {
             pump: pump.clone(),
             announce: config.derp_mesh.as_ref().map_or(Announce::Region, |mesh| mesh.announce),
         };
-        let registry = Registry::with_networks(parts, Arc::new(Networks::metered()));
+        let registry = Registry::with_networks(parts, Arc::new(Networks::metered()), hurry);
         let derpers = Derpers::new(Arc::clone(&registry), config.derp_mesh.as_ref().map_or(0, |mesh| mesh.keys_max));
         let mesh = Mesh::new(MeshParts {
             own,

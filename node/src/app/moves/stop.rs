@@ -43,7 +43,8 @@ impl Stopper {
             tokio::join!(hand_over, self.doors.drain_all_but_derp());
             self.handover.before_exit().await;
             self.admin.expect_restart();
-            self.surveyor.clients.let_go_in_a_hurry().await;
+            self.surveyor.clients.let_go(Duration::ZERO).await;
+            self.surveyor.clients.all_arrived(Duration::ZERO).await;
         } else {
             tokio::join!(hand_over, self.doors.drain(DrainPlan::default()));
             self.handover.before_exit().await;

@@ -73,7 +73,7 @@ impl Startup<'_> {
         if let Some(entries) = &entries {
             entries.announce_own_port(&control.status);
         }
-        let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
+        let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks, self.hurry.clone());
         packets.dial_derpers(self.config, &identity.server_key, &control, self.tasks);
         let policy = self.policy(&control, &packets.registry);
         let health = health(&control, &identity.certificate, reach, &policy);

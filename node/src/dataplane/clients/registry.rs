@@ -104,7 +104,8 @@ pub struct Registry {
     hasher: KeyHash,
     shards: Vec<Mutex<HashMap<NodePublic, KeyState>>>,
     next_id: AtomicU64,
-    is_hurried: AtomicBool,
+    /// Cancelled if clients are waiting for the next process.
+    hurry: CancellationToken,
     watchers: Watchers,
     behind_derpers: BehindDerpers,
     peer_gone: Arc<PeerGoneIndex>,
@@ -124,11 +125,11 @@ impl Registry {
     /// An empty registry with default limits.
     #[must_use]
     pub fn new(parts: RegistryParts) -> Arc<Self> {
-        Self::with_networks(parts, Arc::default())
+        Self::with_networks(parts, Arc::default(), CancellationToken::new())
     }
 
     /// As [`Self::new`], for the clients of `networks`.
-    pub(crate) fn with_networks(parts: RegistryParts, networks: Arc<Networks>) -> Arc<Self> {
+    pub(crate) fn with_networks(parts: RegistryParts, networks: Arc<Networks>, hurry: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
             limits: ArcSwap::default(),
             sender_backlog_ms: AtomicU32::new(0),
@@ -137,7 +138,7 @@ impl Registry {
             hasher: KeyHash::new(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             next_id: AtomicU64::new(0),
-            is_hurried: AtomicBool::new(false),
+            hurry,
             watchers: Watchers::default(),
             behind_derpers: BehindDerpers::default(),
             peer_gone: Arc::default(),

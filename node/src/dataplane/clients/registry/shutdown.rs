@@ -1,7 +1,6 @@
 //! Disconnects all connections on a drain or shutdown: first the clients, then the derpers that watch them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::derp::frame::Frame;
@@ -27,15 +26,9 @@ impl Registry {
         self.end_all(true, Duration::ZERO).await;
     }
 
-    /// As [`Self::let_go`], but waits neither for clients to close their side, nor for them to arrive elsewhere.
-    pub(crate) async fn let_go_in_a_hurry(&self) {
-        self.is_hurried.store(true, Ordering::Relaxed);
-        self.let_go(Duration::ZERO).await;
-        self.all_arrived(Duration::ZERO).await;
-    }
-
+    /// Whether the node must exit without waiting for clients to close their side.
     pub(crate) fn is_hurried(&self) -> bool {
-        self.is_hurried.load(Ordering::Relaxed)
+        self.hurry.is_cancelled()
     }
 
     /// Closes one connection as a drain does. `reason` is stored with the client's usage.
