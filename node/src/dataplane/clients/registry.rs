@@ -6,6 +6,8 @@
 
 mod check;
 mod departures;
+mod derpers;
+mod home;
 mod notices;
 mod overlap;
 mod shutdown;
@@ -16,11 +18,11 @@ use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use causeway_control::WallClock;
-use causeway_control::presence::{ClaimError, OwnerLog, PresenceView};
+use causeway_control::presence::{OwnerLog, PresenceView};
 use causeway_proto::derp::frame::Frame;
 use causeway_proto::key::NodePublic;
 use causeway_proto::key_hash::KeyHash;
@@ -43,7 +45,7 @@ use super::proven::Proof;
 use super::refusals::Refusals;
 use super::set::ClientSet;
 use super::traffic::Traffic;
-use super::watchers::{Announce, Elsewhere, TooManyWatchers, Watchers};
+use super::watchers::{Announce, Watchers};
 use crate::dataplane::forward::Neighbour;
 use crate::dataplane::limits::bucket::TokenBucket;
 use crate::dataplane::networks::{Client, Membership, Meter, Networks};
@@ -52,9 +54,6 @@ use notices::Notices;
 
 /// The number of locks for changes.
 const SHARDS: usize = 64;
-
-/// A change of home this soon after login counts as part of connecting, not as a move (`derp.md` section 5.4).
-const HOME_MOVE_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a client cannot be registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -266,20 +265,6 @@ impl Registry {
         }
     }
 
-    /// Records whether `connection` is its client's home, and updates the key's claim.
-    pub fn note_preferred(&self, connection: &Arc<ClientConnection>, preferred: bool, now: Instant) {
-        let mut shard = self.shard(&connection.facts.key).lock();
-        let Some(state) = shard.get_mut(&connection.facts.key) else { return };
-        // An evicted connection is no longer in the set.
-        if !state.connections.iter().any(|member| member == connection)
-            || connection.preferred.swap(preferred, Ordering::Relaxed) == preferred
-        {
-            return;
-        }
-        self.metrics.home_changed(preferred, now.saturating_duration_since(connection.connected_at) > HOME_MOVE_AFTER);
-        self.publish_home(connection.facts.key, state);
-    }
-
     /// Closes every connection of `key`. Returns false if it has none.
     pub fn close_peer(&self, key: &NodePublic) -> bool {
         let shard = self.shard(key).lock();
@@ -294,90 +279,8 @@ impl Registry {
         self.active.pin().keys().copied().collect()
     }
 
-    /// Subscribes `watcher` to the clients of this node and of the announced nodes (`derp.md` section 5.7).
-    ///
-    /// # Errors
-    /// [`TooManyWatchers`].
-    pub fn watch(&self, watcher: &Arc<ClientConnection>) -> Result<(), TooManyWatchers> {
-        let everybody_here = |tell: &mut dyn FnMut(&ClientConnection)| {
-            for connection in self.active.pin().values() {
-                tell(connection);
-            }
-        };
-        self.watchers.watch(watcher, &self.elsewhere(), everybody_here, |key| self.is_here(key))
-    }
-
-    /// Updates the watchers after other nodes' claims on `key` changed.
-    pub fn changed_elsewhere(&self, key: &NodePublic) {
-        if self.watchers.changed_elsewhere(*key, &self.elsewhere(), |key| self.is_here(key)) {
-            self.metrics.not_announced.inc();
-        }
-    }
-
-    /// As [`Self::changed_elsewhere`], for all keys: nodes joined or left, or events were missed.
-    pub fn all_changed_elsewhere(&self) {
-        let not_announced = self.watchers.all_changed_elsewhere(&self.elsewhere(), |key| self.is_here(key));
-        self.metrics.not_announced.inc_by(not_announced as u64);
-    }
-
-    /// Claims `key` for a client of a watched derper. A local client takes precedence.
-    ///
-    /// # Errors
-    /// [`RegisterError`]; the registry is unchanged.
-    pub fn derper_has(&self, key: NodePublic) -> Result<(), RegisterError> {
-        let shard = self.shard(&key).lock();
-        let claimed_here = shard.get(&key).is_some_and(|state| state.rank.is_some());
-        let added = self.behind_derpers.add(key, claimed_here, || self.claim_behind_derper(key));
-        added.map_err(|_| RegisterError::OwnerLogFull)
-    }
-
-    /// Releases the claim on `key` after the last watched derper lost it.
-    pub fn derper_lost(&self, key: NodePublic) {
-        let _shard = self.shard(&key).lock();
-        if let Some(rank) = self.behind_derpers.remove(&key) {
-            self.parts.owner_log.release(key.into(), rank, false);
-        }
-    }
-
-    fn elsewhere(&self) -> Elsewhere<'_> {
-        Elsewhere { view: &self.parts.view, announce: self.parts.announce }
-    }
-
     fn is_here(&self, key: &NodePublic) -> bool {
         self.active.pin().contains_key(key)
-    }
-
-    fn claim_behind_derper(&self, key: NodePublic) -> Result<Rank, ClaimError> {
-        self.parts.owner_log.claim_behind_derper(key, self.wall_us())
-    }
-
-    /// Whether a connection of `key` here is its client's home.
-    #[must_use]
-    pub fn is_home(&self, key: &NodePublic) -> bool {
-        self.any_home(key, |_| true)
-    }
-
-    /// Pings the home connections of `key`, without affecting routing.
-    pub fn probe_home(&self, key: &NodePublic) {
-        self.any_home(key, |connection| {
-            connection.probe();
-            false
-        });
-    }
-
-    /// Whether a home connection of `key` sent anything at `at` or later.
-    #[must_use]
-    pub fn is_home_heard_since(&self, key: &NodePublic, at: Instant) -> bool {
-        self.any_home(key, |connection| connection.proof.is_heard_since(at))
-    }
-
-    fn any_home(&self, key: &NodePublic, is_it: impl Fn(&ClientConnection) -> bool) -> bool {
-        if !self.is_here(key) {
-            return false;
-        }
-        let shard = self.shard(key).lock();
-        let mut connections = shard.get(key).into_iter().flat_map(|state| state.connections.iter());
-        connections.any(|connection| connection.preferred.load(Ordering::Relaxed) && is_it(connection))
     }
 
     /// Sends a frame to every connection of `key`.
@@ -514,15 +417,6 @@ impl Registry {
             }
             active = false;
         }
-    }
-
-    fn publish_home(&self, key: NodePublic, state: &mut KeyState) {
-        let home = state.connections.iter().any(|connection| connection.preferred.load(Ordering::Relaxed));
-        if home == state.home || state.rank.is_none() {
-            return;
-        }
-        state.home = home;
-        state.rank = self.parts.owner_log.set_home(key.into(), home, self.wall_us());
     }
 
     fn registrations(&self, of_derpers: bool) -> &watch::Sender<usize> {

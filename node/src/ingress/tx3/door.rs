@@ -30,7 +30,7 @@ use crate::server::listener::tcp::{BindError, Listener};
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// How often the relays' conditions are evaluated.
+/// How often the relays' conditions are evaluated. They also change when nothing arrives, so there is no event to wait for.
 const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What the door needs of the configuration.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Weak;
+use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_control::presence::PresenceView;
