@@ -5,10 +5,13 @@ mod hosted;
 use std::collections::HashMap;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
-use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::task::TaskTracker;
@@ -36,16 +39,20 @@ fn texts(attributes: &[KeyValue]) -> HashMap<String, String> {
     attributes.iter().filter_map(text).collect()
 }
 
-#[tokio::test]
-async fn a_sampled_packet_is_a_span_with_the_node_and_region_it_passed() {
+/// Returns the setting that names the receiver, and its task.
+async fn serve_plain(receiver: impl TraceService) -> (String, AbortHandle) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("otlp.endpoint=http://{}", listener.local_addr().unwrap());
-    let (exports, mut received) = mpsc::channel(64);
     let server = tonic::transport::Server::builder()
-        .add_service(TraceServiceServer::new(Receiver(exports)))
+        .add_service(TraceServiceServer::new(receiver))
         .serve_with_incoming(TcpListenerStream::new(listener));
-    let tracker = TaskTracker::new();
-    let server = tracker.spawn(server);
+    (endpoint, TaskTracker::new().spawn(server).abort_handle())
+}
+
+#[tokio::test]
+async fn a_sampled_packet_is_a_span_with_the_node_and_region_it_passed() {
+    let (exports, mut received) = mpsc::channel(64);
+    let (endpoint, server) = serve_plain(Receiver(exports)).await;
 
     let home = Home::new();
     let node = home.start(&["--set", &endpoint, "--set", "otlp.sample_ratio=1.0"]).await;
@@ -65,6 +72,35 @@ async fn a_sampled_packet_is_a_span_with_the_node_and_region_it_passed() {
     let text = texts(&span.attributes);
     assert!(text["dst"].starts_with('[') && text["dst"].len() == 7, "keys are cut in traces too: {text:?}");
     node.stop().await;
+    server.abort();
+}
+
+/// Rejects one span of every batch.
+struct OverQuota;
+
+#[tonic::async_trait]
+impl TraceService for OverQuota {
+    async fn export(&self, _: Request<ExportTraceServiceRequest>) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        let partial_success = Some(ExportTracePartialSuccess { rejected_spans: 1, error_message: "over quota".to_owned() });
+        Ok(Response::new(ExportTraceServiceResponse { partial_success }))
+    }
+}
+
+#[tokio::test]
+async fn rejected_spans_are_logged_once_with_the_reason() {
+    let (endpoint, server) = serve_plain(OverQuota).await;
+    let home = Home::new();
+    let mut node = home.start(&["--set", &endpoint, "--set", "otlp.sample_ratio=1.0"]).await;
+    let (mut connection, key) = client(&node, false).await;
+    for _ in 0..2 {
+        connection.sender().send(&key, b"traced").await.unwrap();
+        packet(&mut connection).await;
+        node.until_log(&["partial success", "over quota"]).await;
+    }
+    drop(connection);
+    node.signal(rustix::process::Signal::TERM);
+    assert_eq!(node.ended().await.code(), Some(0));
+    assert_eq!(node.log().matches("over quota").count(), 1, "{}", node.log());
     server.abort();
 }
 

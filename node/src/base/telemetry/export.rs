@@ -1,6 +1,6 @@
 //! An exporter that logs each cause of an outage once, and its end. The library would log every batch.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
 use causeway_proto::checks::Code;
@@ -10,6 +10,7 @@ use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::rejections::Rejections;
 use crate::base::lifecycle::job::Job;
 
 /// A process has one exporter, which starts before its node.
@@ -28,12 +29,21 @@ pub(super) struct ToldOnce<E> {
     causes: Mutex<Vec<String>>,
     /// The process is exiting, so a failure says nothing about the collector.
     abandoned: CancellationToken,
+    rejections: Rejections,
+    first_rejection: Once,
 }
 
 impl<E> ToldOnce<E> {
     /// `endpoint` is named in the log.
-    pub(super) fn new(exporter: E, endpoint: &str, abandoned: CancellationToken) -> Self {
-        Self { exporter, endpoint: endpoint.to_owned(), causes: Mutex::default(), abandoned }
+    pub(super) fn new(exporter: E, endpoint: &str, abandoned: CancellationToken, rejections: Rejections) -> Self {
+        Self {
+            exporter,
+            endpoint: endpoint.to_owned(),
+            causes: Mutex::default(),
+            abandoned,
+            rejections,
+            first_rejection: Once::new(),
+        }
     }
 }
 
@@ -44,6 +54,11 @@ impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
             return Ok(());
         }
         EXPORTING_TRACES.record(&exported.as_ref().map_err(|_| "see the node's log"));
+        if let Some(reason) = self.rejections.take() {
+            self.first_rejection.call_once(|| {
+                tracing::warn!(endpoint = self.endpoint, %reason, "otlp.endpoint reports only partial success, so spans may be missing; this is logged once");
+            });
+        }
         let mut causes = self.causes.lock();
         match exported.map_err(|error| error.to_string()) {
             Err(error) if causes.len() < CAUSES_MAX && !causes.contains(&error) => {

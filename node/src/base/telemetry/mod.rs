@@ -13,6 +13,7 @@ pub(crate) mod line;
 pub mod logs;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod process;
+mod rejections;
 pub mod stderr;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod traces;

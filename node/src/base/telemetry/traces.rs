@@ -24,6 +24,7 @@ use tracing_subscriber::registry::LookupSpan;
 use super::collector::Collector;
 use super::config::Otlp;
 use super::export::ToldOnce;
+use super::rejections::{self, Rejections};
 use crate::base::config::{Problem, without_credentials};
 
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
@@ -60,6 +61,7 @@ impl From<ExporterBuildError> for TracesError {
 pub struct Traces {
     provider: SdkTracerProvider,
     abandoned: CancellationToken,
+    rejections: Rejections,
 }
 
 impl Traces {
@@ -79,8 +81,14 @@ impl Traces {
             ])
             .build();
         let abandoned = CancellationToken::new();
+        let rejections = Rejections::default();
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(ToldOnce::new(exporter, &without_credentials(&otlp.endpoint), abandoned.clone()))
+            .with_batch_exporter(ToldOnce::new(
+                exporter,
+                &without_credentials(&otlp.endpoint),
+                abandoned.clone(),
+                rejections.clone(),
+            ))
             .with_resource(resource)
             // Roots are sampled by `sample`, before their span exists.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
@@ -88,7 +96,7 @@ impl Traces {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the ratio is 0 to 1")]
         let threshold = (otlp.sample_ratio * (f64::from(u32::MAX) + 1.0)) as u64;
         THRESHOLD.get_or_init(|| threshold);
-        Ok(Self { provider, abandoned })
+        Ok(Self { provider, abandoned, rejections })
     }
 
     /// The layer that feeds the exporter.
@@ -99,6 +107,7 @@ impl Traces {
         tracing_opentelemetry::layer()
             .with_tracer(self.provider.tracer("causewayd"))
             .with_filter(filter_fn(|metadata| metadata.target() == TARGET))
+            .and_then(self.rejections.clone().with_filter(filter_fn(|metadata| metadata.name() == rejections::EVENT)))
     }
 
     /// Sends what is still waiting. Blocks for at most a few seconds.

@@ -1,0 +1,33 @@
+//! Learns of spans that a collector rejects from a batch that it accepts. The exporter reports these only as a log event.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tracing::field::Field;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::layer::Context;
+
+/// The name of that event. The layer must get no other.
+pub(super) const EVENT: &str = "TonicTracesClient.PartialSuccess";
+
+/// The collector's reason for its latest rejection.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rejections(Arc<Mutex<Option<String>>>);
+
+impl Rejections {
+    pub(super) fn take(&self) -> Option<String> {
+        self.0.lock().take()
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Rejections {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            if field.name() == "error_message" {
+                *self.0.lock() = Some(format!("{value:?}"));
+            }
+        });
+    }
+}
