@@ -85,7 +85,9 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
     expect(&cluster.causeway("a-1", &["cluster", "restore", &backup, "--node=b-1"]).await?, 0, "the certificate of node `b-1`")?;
     ensure!(fs::read(&certificate)? == before && !fs::read_to_string(&backup)?.contains("PRIVATE"));
     cluster.wait_healthy("a-1", DEADLINE).await?;
-    cluster.finish(&["a-1", "b-1"], &Expected::default().line("previous_entry_lost").line("previous_entry_served")).await
+    // A probe with the earlier pin rejects the new certificate.
+    let expected = Expected::default().line("previous_entry_lost").line("previous_entry_served").line("certificate_doubtful");
+    cluster.finish(&["a-1", "b-1"], &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
