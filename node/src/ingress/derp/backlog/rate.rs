@@ -21,7 +21,7 @@ const DEVIATION_AT_START: f64 = 0.2;
 const DEVIATION_STEADY: f64 = 0.07;
 
 /// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
-const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(400);
+const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(700);
 
 /// The most that one sample counts, so that a single stall passes.
 const OUTLIER: f64 = 0.5;
