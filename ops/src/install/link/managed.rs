@@ -44,12 +44,13 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && !token.starts_with('@') && link.units.is_none()) {
         return Err(exec(&mut without_token(token, args, choice)?));
     }
-    let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
     let mut dropped = Vec::new();
-    if let Some(edit) = &mut edit {
-        edit.show();
-        edit.warn(&settings);
-        dropped = edit.dropped_regions(&settings).await;
+    if args.manage {
+        let mut settings = settings.clone();
+        let mut preview = Edit::managing(&mut settings).await?;
+        preview.show();
+        preview.warn(&settings);
+        dropped = preview.dropped_regions(&settings).await;
         public_relays::store(choice, &settings, &mut link.publisher);
     }
     link.publisher.set(CONFIG_VARIABLE, settings.config.display());
@@ -68,6 +69,8 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let stop = interrupted()?;
     let mut retried = None;
     let change = async {
+        // The manager's service may have restarted Headscale since the preview.
+        let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
         let mut manager = Manager::open(settings.clone())?;
         let publish = async { publish(&link, &dropped).await.map(|failure| retried = failure) };
         match &mut edit {
@@ -197,12 +200,13 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
         }
     };
     // Headscale may have been removed.
-    let mut edit = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
-    if let Some(edit) = &edit {
-        edit.show();
+    let has_config = settings.config.exists();
+    if has_config {
+        let preview = Edit::unmanaging(&settings, restores_public_relays).await?;
+        preview.show();
         let has_public_ids = link_file::read(&link.files.map).is_ok_and(|map| fleet_part(map.clone()) != map);
         let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
-        if !edit.lists(&link.files.map) || has_public_ids && !regains_public_map {
+        if !preview.lists(&link.files.map) || has_public_ids && !regains_public_map {
             note(UNMANAGE_PAUSE);
         }
     }
@@ -220,8 +224,10 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     // From here on, a signal must not leave the change half done.
     interrupted()?;
     let change = async {
-        if let Some(edit) = &mut edit {
-            Manager::open(settings.clone())?.release(edit, plain.run_once()).await?;
+        if has_config {
+            // The manager's service may have restarted Headscale since the preview.
+            let mut edit = Edit::unmanaging(&settings, restores_public_relays).await?;
+            Manager::open(settings.clone())?.release(&mut edit, plain.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;
         Ok(remove_files(&settings, &link.files.manager_settings)?)
