@@ -3,12 +3,16 @@
 //! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and grows until it fills a socket buffer or a modem. All the
 //! client's other packets wait behind it. So do pings or pongs, which lets the node measure that queue, and drop a packet as a router would.
 
+mod count;
 mod rate;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+pub(super) use count::BulkCount;
 use rate::Rate;
+
+use crate::dataplane::pump::wireguard::BulkSize;
 
 /// A ping needs both this time and this many bulk packets since the last.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,8 +36,11 @@ const QUEUED_MIN: f64 = 16.0;
 const DROPS_GROWTH: u64 = 4;
 const DROPS_MAX: u64 = 64;
 
-/// A signal drops at most one in so many packets.
+/// A signal drops at most one in so many full-size packets.
 const DROP_SPACING: u64 = 4;
+/// The same for smaller packets. They may belong to a call, which keeps its rate behind another flow's queue, and so resembles a transfer
+/// that fills the link.
+const DROP_SPACING_REDUCED: u64 = 32;
 
 /// So many signals must end the delay, or keep the RTT below this share of its peak from one signal to the next. Otherwise the flow ignores
 /// losses, or other traffic fills the queue. Single samples prove nothing, because a full socket drains in steps.
@@ -52,7 +59,7 @@ struct Ping {
     payload: [u8; 8],
     sent_at: Instant,
     /// The bulk packets before it.
-    packets: u64,
+    packets: BulkCount,
 }
 
 /// The direction, as the client sees it.
@@ -89,6 +96,7 @@ struct Signal {
     next: Instant,
     spacing: Duration,
     left: u64,
+    size_min: BulkSize,
 }
 
 /// The state of one direction.
@@ -98,7 +106,7 @@ pub(super) struct Backlog {
     unanswered: VecDeque<Ping>,
     last_ping: Option<Ping>,
     /// All bulk packets so far.
-    packets: u64,
+    packets: BulkCount,
     rate: Rate,
     answered_at: Instant,
     /// The RTT without a queue.
@@ -125,7 +133,7 @@ impl Backlog {
             transfer,
             unanswered: VecDeque::new(),
             last_ping: None,
-            packets: 0,
+            packets: BulkCount::default(),
             rate: Rate::default(),
             answered_at: now,
             base: Duration::MAX,
@@ -146,27 +154,25 @@ impl Backlog {
         slot.get_or_insert_with(|| Box::new(Self::new(transfer, now)))
     }
 
-    /// Whether to drop a bulk packet now.
-    pub(super) fn takes_drop(&mut self, now: Instant) -> bool {
-        let Some(signal) = &mut self.signal else { return false };
-        if now < signal.next {
-            return false;
-        }
+    /// If a drop is due and a packet of `size` qualifies, returns the least size that does.
+    pub(super) fn take_drop(&mut self, size: BulkSize, now: Instant) -> Option<BulkSize> {
+        let signal = self.signal.as_mut().filter(|signal| now >= signal.next && size >= signal.size_min)?;
+        let size_min = signal.size_min;
         signal.next += signal.spacing;
         signal.left -= 1;
         if signal.left == 0 {
             self.signal = None;
         }
-        true
+        Some(size_min)
     }
 
     /// Counts bulk packets. Returns the payload of a ping, if one is due.
-    pub(super) fn count(&mut self, packets: usize, now: Instant) -> Option<[u8; 8]> {
-        self.packets += packets as u64;
+    pub(super) fn count(&mut self, packets: BulkCount, now: Instant) -> Option<[u8; 8]> {
+        self.packets += packets;
         // The first ping must not wait for the queue to form.
         let is_due = self
             .last_ping
-            .is_none_or(|last| self.packets >= last.packets + PACKETS_PER_PING && now >= last.sent_at + PING_INTERVAL);
+            .is_none_or(|last| self.packets.all >= last.packets.all + PACKETS_PER_PING && now >= last.sent_at + PING_INTERVAL);
         if !is_due || self.unanswered.len() == PINGS_IN_FLIGHT_MAX {
             return None;
         }
@@ -200,23 +206,23 @@ impl Backlog {
             self.hold_until = ping.sent_at;
             self.drops = DROPS_MAX;
         }
-        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, in_flight, rate = ?self.rate, "measured a backlog");
+        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, ?in_flight, rate = ?self.rate, "measured a backlog");
         // A longer path needs a longer queue to stay busy after a drop.
         let limit_for = |base: Duration| base + target.max(base / 2);
         let limit = limit_for(self.base);
         match self.transfer {
             _ if round_trip <= limit => self.rate.interrupt(),
             // The pong has crossed the link among the packets of an upload, and the ping among those of a download.
-            Transfer::Upload => self.rate.update(self.packets, now),
-            Transfer::Download => self.rate.update(ping.packets, now),
+            Transfer::Upload => self.rate.update(self.packets.all, now),
+            Transfer::Download => self.rate.update(ping.packets.all, now),
         }
-        let queued = in_flight as f64 * (1.0 - self.base.div_duration_f64(round_trip));
+        let queued = in_flight.all as f64 * (1.0 - self.base.div_duration_f64(round_trip));
         if round_trip <= limit || queued < QUEUED_MIN {
             self.signal = None;
             self.reset_attempts();
         } else if ping.sent_at >= self.hold_until {
             let is_in_socket = network_rtt.is_some_and(|network_rtt| network_rtt <= limit || round_trip > limit_for(network_rtt));
-            let fills_link = self.rate.fills_link(in_flight as f64 / round_trip.as_secs_f64());
+            let fills_link = self.rate.fills_link(in_flight.all as f64 / round_trip.as_secs_f64());
             if is_in_socket || (fills_link && round_trip > self.base + self.rate.jitter_margin()) {
                 let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
                 let lasted = ping.sent_at - *self.late_since.get_or_insert(ping.sent_at);
@@ -245,7 +251,7 @@ impl Backlog {
         self.drops = 1;
     }
 
-    fn signal(&mut self, round_trip: Duration, in_flight: u64, now: Instant) {
+    fn signal(&mut self, round_trip: Duration, in_flight: BulkCount, now: Instant) {
         self.late_since = None;
         let recent_peak = std::mem::take(&mut self.recent_peak);
         if self.attempts == 0 || recent_peak < self.peak.mul_f64(RESPONSE) {
@@ -259,8 +265,13 @@ impl Backlog {
         }
         // The sender slows down over one RTT, after it has learned of the loss.
         self.hold_until = now + REACTION_MIN.max(2 * self.base) + round_trip;
-        let drops = self.drops.min(in_flight / DROP_SPACING).max(1);
-        self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops });
+        let (size_min, drops_max) = if in_flight.full as f64 >= QUEUED_MIN {
+            (BulkSize::Full, in_flight.full / DROP_SPACING)
+        } else {
+            (BulkSize::Reduced, in_flight.all / DROP_SPACING_REDUCED)
+        };
+        let drops = self.drops.min(drops_max).max(1);
+        self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops, size_min });
         self.attempts += 1;
         if self.attempts == ATTEMPTS {
             // The decision to pause must wait for the effect of the last of these drops.

@@ -13,7 +13,7 @@ use causeway_proto::packet::{ClientPacket, Payload};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::backlog::{Backlog, Transfer};
+use super::backlog::{Backlog, BulkCount, Transfer};
 use super::backpressure::Backpressure;
 use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
@@ -26,7 +26,7 @@ use crate::dataplane::networks::Direction;
 use crate::dataplane::pump::copy;
 use crate::dataplane::pump::distance::NEAR;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
-use crate::dataplane::pump::wireguard::{is_bulk, is_tunnel_data};
+use crate::dataplane::pump::wireguard::{BulkSize, is_tunnel_data};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::transport::{Transport, Writing};
@@ -88,7 +88,7 @@ pub(super) fn start(
         mesh_updates: MeshUpdates::default(),
         unmetered: 0,
         downlink: downlink.clone(),
-        bulk_packets: 0,
+        bulk_packets: BulkCount::default(),
     };
     let keep_alive = server.parts.keep_alive + KEEP_ALIVE_JITTER.mul_f64(rand::random());
     let limits = match (connection.facts().is_derper, is_tunnelled) {
@@ -161,7 +161,7 @@ struct DerpEncode {
     unmetered: u64,
     downlink: Option<Arc<Downlink>>,
     /// Of the current batch.
-    bulk_packets: usize,
+    bulk_packets: BulkCount,
 }
 
 impl Encode for DerpEncode {
@@ -195,7 +195,9 @@ impl Encode for DerpEncode {
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
         self.connection.traffic().packets_sent.add(1, packet.payload.len());
-        self.bulk_packets += usize::from(self.downlink.is_some() && is_bulk(&packet.payload));
+        if self.downlink.is_some() {
+            self.bulk_packets += BulkCount::of(BulkSize::of(&packet.payload), 1);
+        }
         self.unmetered += packet.payload.len() as u64;
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
@@ -211,7 +213,8 @@ impl Encode for DerpEncode {
         self.connection.meter.count(Direction::Received, std::mem::take(&mut self.unmetered));
         self.mesh_updates.batch_ends(&self.server.metrics);
         if let Some(downlink) = &self.downlink
-            && let packets @ 1.. = std::mem::take(&mut self.bulk_packets)
+            && let packets = std::mem::take(&mut self.bulk_packets)
+            && packets.all > 0
             && self.server.parts.registry.sender_backlog_ms() > 0
         {
             downlink.count(packets, &self.connection);
@@ -408,8 +411,10 @@ impl ConnectionHandler {
             return Ok(());
         }
         let is_measured = is_tunnel_data(&packet.payload) && self.backlog_target().is_some();
-        let is_bulk = is_measured && is_bulk(&packet.payload);
-        if is_bulk && Backlog::current(&mut self.backlog, Transfer::Upload, now).takes_drop(now) {
+        let bulk_size = if is_measured { BulkSize::of(&packet.payload) } else { None };
+        if let Some(size) = bulk_size
+            && Backlog::current(&mut self.backlog, Transfer::Upload, now).take_drop(size, now).is_some()
+        {
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
@@ -425,8 +430,7 @@ impl ConnectionHandler {
         }
         if is_measured {
             // A transfer begins with small packets. A ping at its first bulk packet would already wait behind the rest of the burst.
-            let bulk_packets = if is_bulk { 1 + followers.taken() } else { 0 };
-            self.measure_backlog(bulk_packets, now)?;
+            self.measure_backlog(BulkCount::of(bulk_size, 1 + followers.taken()), now)?;
         }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),
@@ -458,7 +462,7 @@ impl ConnectionHandler {
         (target_ms > 0).then(|| Duration::from_millis(target_ms.into()))
     }
 
-    fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
+    fn measure_backlog(&mut self, packets: BulkCount, now: Instant) -> Result<(), Violation> {
         let ping = Backlog::current(&mut self.backlog, Transfer::Upload, now).count(packets, now);
         self.send_ping(ping)
     }

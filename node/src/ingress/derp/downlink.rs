@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use causeway_proto::derp::frame::Frame;
 use parking_lot::Mutex;
 
-use super::backlog::{Backlog, Transfer};
+use super::backlog::{Backlog, BulkCount, Transfer};
 use crate::base::lifecycle::clock;
 use crate::dataplane::clients::ClientConnection;
 
@@ -15,12 +15,12 @@ pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
 
 impl Downlink {
     /// Counts the bulk packets of one write.
-    pub(super) fn count(&self, packets: usize, connection: &ClientConnection) {
+    pub(super) fn count(&self, packets: BulkCount, connection: &ClientConnection) {
         let now = clock::now();
         let mut slot = self.0.lock();
         let backlog = Backlog::current(&mut slot, Transfer::Download, now);
-        if backlog.takes_drop(now) {
-            connection.outbox().drop_next_bulk();
+        if let Some(size_min) = backlog.take_drop(packets.largest(), now) {
+            connection.outbox().drop_next_bulk(size_min);
         }
         if let Some(data) = backlog.count(packets, now) {
             let _closed = connection.send(Frame::Ping { data });

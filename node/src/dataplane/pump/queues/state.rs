@@ -11,7 +11,7 @@ use super::{Batch, UNCOPIED_MAX};
 use crate::dataplane::forward::accounting::Tally;
 use crate::dataplane::pump::pacer::Pacer;
 use crate::dataplane::pump::wake;
-use crate::dataplane::pump::wireguard::is_bulk;
+use crate::dataplane::pump::wireguard::BulkSize;
 
 pub(super) struct Queues<C, P> {
     pub(super) control: VecDeque<C>,
@@ -31,7 +31,8 @@ pub(super) struct Queues<C, P> {
     pub(super) writer_sleeps: bool,
     /// The pacer is holding packets back, and the writer has set a timer for them.
     pub(super) paces: bool,
-    pub(super) drops_next_bulk: bool,
+    /// The next packet of at least this size is dropped.
+    pub(super) drops_next_bulk: Option<BulkSize>,
     /// The shortest RTT of a ping, if the client is behind a proxy.
     pub(super) proxied_round_trip: Option<Duration>,
     /// Packets are held, but control frames are still written.
@@ -55,7 +56,7 @@ impl<C, P: Parcel> Queues<C, P> {
             control_max,
             writer_sleeps: false,
             paces: false,
-            drops_next_bulk: false,
+            drops_next_bulk: None,
             proxied_round_trip: None,
             paused: false,
             finishing: false,
@@ -105,8 +106,8 @@ impl<C, P: Parcel> Queues<C, P> {
             && let Some((waiting, drops)) = self.data.pop(round_trip, now)
         {
             self.left(&waiting);
-            if drops || (self.drops_next_bulk && is_bulk(waiting.packet.payload())) {
-                self.drops_next_bulk = false;
+            if drops || self.drops_next_bulk.is_some_and(|size_min| BulkSize::of(waiting.packet.payload()) >= Some(size_min)) {
+                self.drops_next_bulk = None;
                 dropped.add(waiting.packet.payload());
                 continue;
             }

@@ -24,7 +24,7 @@ fn wireguard_data(len: usize) -> Vec<u8> {
 /// Sends bulk and small packets every 50 ms. The `slow` client answers all pings but the first 300 ms late. Returns how many bulk
 /// packets are lost.
 #[expect(deprecated, reason = "also checks `books`")]
-async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
+async fn lost(slow: Slow, bulk_len: usize, sender_backlog_ms: u32) -> u64 {
     let node = proxied_node(sender_backlog_ms).await;
     let login = async |can_ack_pings| {
         let info = ClientInfo { can_ack_pings, ..ClientInfo::current() };
@@ -33,7 +33,7 @@ async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
     let (mut from, mut to, mut lost) = (login(slow == Slow::Sender).await, login(slow == Slow::Receiver).await, 0);
     let mut pings = VecDeque::new();
     for round in 0..30 {
-        for len in [1_312, 1_312, 1_312, 1_312, 1_312, 100] {
+        for len in [bulk_len; 5].into_iter().chain([100]) {
             from.send_packet(to.key, wireguard_data(len)).await;
         }
         lost += 5;
@@ -64,8 +64,9 @@ async fn lost(slow: Slow, sender_backlog_ms: u32) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn drops_are_counted_and_follow_the_setting() {
     for slow in [Slow::Sender, Slow::Receiver] {
-        assert!((1..=7).contains(&lost(slow, 30).await));
-        assert_eq!([lost(slow, 1_000).await, lost(slow, 0).await], [0, 0]);
+        assert!((1..=7).contains(&lost(slow, 1_312, 30).await));
+        assert!((1..=2).contains(&lost(slow, 1_232, 30).await));
+        assert_eq!([lost(slow, 1_312, 1_000).await, lost(slow, 1_312, 0).await], [0, 0]);
     }
 }
 
