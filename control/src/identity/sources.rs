@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::presence::OWNERS_MAX;
@@ -16,28 +17,44 @@ use crate::presence::OWNERS_MAX;
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct Sources(Mutex<BTreeMap<NodeId, IpAddr>>);
+pub(crate) struct Sources {
+    addresses: Mutex<BTreeMap<NodeId, IpAddr>>,
+    recorded: Notify,
+}
 
 impl Sources {
     /// `node` has authenticated a connection from `source`.
     pub(super) fn record(&self, node: NodeId, source: IpAddr) {
-        let mut sources = self.0.lock();
+        let mut sources = self.addresses.lock();
         if sources.len() >= OWNERS_MAX && !sources.contains_key(&node) {
             sources.pop_first();
         }
         sources.insert(node, source.to_canonical());
+        drop(sources);
+        self.recorded.notify_waiters();
     }
 
     /// The address from which `node` connects, if it advertises another IP address of that family. It has moved, or is behind a NAT.
     pub(crate) fn other_than(&self, node: NodeId, advertised: &str) -> Option<IpAddr> {
         let advertised = advertised.parse::<SocketAddr>().ok()?.ip();
-        let source = *self.0.lock().get(&node)?;
+        let source = *self.addresses.lock().get(&node)?;
         (source != advertised && source.is_ipv4() == advertised.is_ipv4() && !source.is_loopback()).then_some(source)
     }
 
     fn fallback(&self, node: NodeId, addr: &str) -> Option<SocketAddr> {
         let (_, port) = addr.rsplit_once(':').filter(|_| addr.parse::<SocketAddr>().is_err())?;
-        Some(SocketAddr::new(*self.0.lock().get(&node)?, port.parse().ok()?))
+        Some(SocketAddr::new(*self.addresses.lock().get(&node)?, port.parse().ok()?))
+    }
+
+    /// Waits until the fallback address differs from `tried`.
+    async fn moved(&self, node: NodeId, addr: &str, tried: SocketAddr) {
+        loop {
+            let recorded = self.recorded.notified();
+            if self.fallback(node, addr) != Some(tried) {
+                return;
+            }
+            recorded.await;
+        }
     }
 
     pub(super) async fn dial<T, E, F: Future<Output = Result<T, E>>>(
@@ -47,7 +64,18 @@ impl Sources {
         connect: impl Fn(String) -> F,
     ) -> Result<T, E> {
         let mut advertised = pin!(connect(addr.to_owned()));
-        let fallback = async { connect(self.fallback(node?, addr)?.to_string()).await.ok() };
+        let fallback = async {
+            let node = node?;
+            loop {
+                let source = self.fallback(node, addr)?;
+                tokio::select! {
+                    biased;
+                    result = connect(source.to_string()) => return result.ok(),
+                    // The old address would stay silent until the dial times out.
+                    () = self.moved(node, addr, source) => {}
+                }
+            }
+        };
         match timeout(HEAD_START, &mut advertised).await {
             Ok(Ok(connected)) => Ok(connected),
             // The error of a dead node must not wait for an address that does not answer.
@@ -86,5 +114,17 @@ mod tests {
         ] {
             assert_eq!(sources.dial(Some(NodeId(node)), addr, connect).await.as_deref().map_err(String::as_str), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dial_in_progress_follows_a_node_to_its_new_address() {
+        let sources = Sources::default();
+        sources.record(NodeId(1), IpAddr::from([127, 0, 0, 8]));
+        let connect =
+            |addr: String| async move { if addr == "127.0.0.9:7443" { Ok::<_, ()>(addr) } else { std::future::pending().await } };
+        let mut dial = pin!(sources.dial(Some(NodeId(1)), "stale:7443", connect));
+        assert!(timeout(2 * HEAD_START, &mut dial).await.is_err());
+        sources.record(NodeId(1), IpAddr::from([127, 0, 0, 9]));
+        assert_eq!(timeout(Duration::ZERO, dial).await, Ok(Ok("127.0.0.9:7443".to_owned())));
     }
 }

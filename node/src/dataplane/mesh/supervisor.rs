@@ -84,6 +84,8 @@ async fn keep_stripe(
 ) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
+        // The peer may return while a dial is still timing out.
+        let retry = link.retry.notified();
         let attempt = async {
             let (io, _) = dial(&mesh.parts.tls, node, &addr, Alpn::LINK).await.map_err(|error| error.to_string())?;
             tracing::debug!(%node, stripe, "link connected");
@@ -112,7 +114,7 @@ async fn keep_stripe(
         tokio::select! {
             () = cancel.cancelled() => return,
             () = sleep(backoff.delay().mul_f64(rand::random_range(0.5..1.5))) => backoff.advance(),
-            () = link.retry.notified() => backoff.reset(),
+            () = retry => backoff.reset(),
         }
     }
 }
