@@ -44,14 +44,14 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && !token.starts_with('@') && link.units.is_none()) {
         return Err(exec(&mut without_token(token, args, choice)?));
     }
+    let mut previewed = settings.clone();
+    let mut preview = if args.manage { Some(Edit::managing(&mut previewed).await?) } else { None };
     let mut dropped = Vec::new();
-    if args.manage {
-        let mut settings = settings.clone();
-        let mut preview = Edit::managing(&mut settings).await?;
+    if let Some(preview) = &mut preview {
         preview.show();
-        preview.warn(&settings);
-        dropped = preview.dropped_regions(&settings).await;
-        public_relays::store(choice, &settings, &mut link.publisher);
+        preview.warn(&previewed);
+        dropped = preview.dropped_regions(&previewed).await;
+        public_relays::store(choice, &previewed, &mut link.publisher);
     }
     link.publisher.set(CONFIG_VARIABLE, settings.config.display());
     if args.dry_run {
@@ -70,7 +70,10 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     let mut retried = None;
     let change = async {
         // The manager's service may have restarted Headscale since the preview.
-        let mut edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
+        let mut edit = match &preview {
+            Some(preview) => Some(Edit::managing(&mut settings).await?.matching(preview)?),
+            None => None,
+        };
         let mut manager = Manager::open(settings.clone())?;
         let publish = async { publish(&link, &dropped).await.map(|failure| retried = failure) };
         match &mut edit {
@@ -200,9 +203,8 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
         }
     };
     // Headscale may have been removed.
-    let has_config = settings.config.exists();
-    if has_config {
-        let preview = Edit::unmanaging(&settings, restores_public_relays).await?;
+    let preview = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
+    if let Some(preview) = &preview {
         preview.show();
         let has_public_ids = link_file::read(&link.files.map).is_ok_and(|map| fleet_part(map.clone()) != map);
         let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
@@ -224,9 +226,9 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     // From here on, a signal must not leave the change half done.
     interrupted()?;
     let change = async {
-        if has_config {
+        if let Some(preview) = &preview {
             // The manager's service may have restarted Headscale since the preview.
-            let mut edit = Edit::unmanaging(&settings, restores_public_relays).await?;
+            let mut edit = Edit::unmanaging(&settings, restores_public_relays).await?.matching(preview)?;
             Manager::open(settings.clone())?.release(&mut edit, plain.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;

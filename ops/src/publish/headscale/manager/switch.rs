@@ -85,6 +85,13 @@ impl Edit {
         Ok(Self { new: old.edited(&new_text, &config_edit::KEYS)?, old_text, new_text, old, server })
     }
 
+    /// Fails unless this is the edit that `preview` has shown.
+    pub(crate) fn matching(self, preview: &Self) -> anyhow::Result<Self> {
+        let is_same = self.old_text == preview.old_text && self.new_text == preview.new_text;
+        ensure!(is_same, "{} was edited meanwhile: try again", self.old.file.display());
+        Ok(self)
+    }
+
     fn is_empty(&self) -> bool {
         self.old_text == self.new_text
     }
