@@ -20,7 +20,6 @@ use causeway_proto::packet::{Class, RoutedPacket};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::wireguard::BulkSize;
 use super::{buffers, wake};
 use crate::dataplane::forward::accounting::{Accounting, Neighbour, Tally};
 use crate::dataplane::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
@@ -283,8 +282,8 @@ impl<C, P: Parcel> Outbox<C, P> {
     }
 
     /// Drops the next bulk packet, so that its sender slows down. This is for a queue beyond the socket, which CoDel cannot see.
-    pub(crate) fn drop_next_bulk(&self, size_min: BulkSize) {
-        self.queues.lock().drops_next_bulk = Some(size_min);
+    pub(crate) fn drop_next_bulk(&self) {
+        self.queues.lock().drops_next_bulk = true;
     }
 
     pub(crate) fn queue(&self) -> Queue {

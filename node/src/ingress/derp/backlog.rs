@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 pub(super) use count::BulkCount;
 use rate::Rate;
 
-use crate::dataplane::pump::wireguard::BulkSize;
-
 /// A ping needs both this time and this many bulk packets since the last.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
 const PACKETS_PER_PING: u64 = 4;
@@ -96,7 +94,6 @@ struct Signal {
     next: Instant,
     spacing: Duration,
     left: u64,
-    size_min: BulkSize,
 }
 
 /// The state of one direction.
@@ -154,16 +151,18 @@ impl Backlog {
         slot.get_or_insert_with(|| Box::new(Self::new(transfer, now)))
     }
 
-    /// If a drop is due and a packet of `size` qualifies, returns the least size that does.
-    pub(super) fn take_drop(&mut self, size: BulkSize, now: Instant) -> Option<BulkSize> {
-        let signal = self.signal.as_mut().filter(|signal| now >= signal.next && size >= signal.size_min)?;
-        let size_min = signal.size_min;
+    /// Whether to drop a bulk packet now.
+    pub(super) fn takes_drop(&mut self, now: Instant) -> bool {
+        let Some(signal) = &mut self.signal else { return false };
+        if now < signal.next {
+            return false;
+        }
         signal.next += signal.spacing;
         signal.left -= 1;
         if signal.left == 0 {
             self.signal = None;
         }
-        Some(size_min)
+        true
     }
 
     /// Counts bulk packets. Returns the payload of a ping, if one is due.
@@ -265,13 +264,10 @@ impl Backlog {
         }
         // The sender slows down over one RTT, after it has learned of the loss.
         self.hold_until = now + REACTION_MIN.max(2 * self.base) + round_trip;
-        let (size_min, drops_max) = if in_flight.full as f64 >= QUEUED_MIN {
-            (BulkSize::Full, in_flight.full / DROP_SPACING)
-        } else {
-            (BulkSize::Reduced, in_flight.all / DROP_SPACING_REDUCED)
-        };
+        // The sizes only limit the number of drops. If smaller packets were spared, their transfers would starve the others.
+        let drops_max = in_flight.full / DROP_SPACING + (in_flight.all - in_flight.full) / DROP_SPACING_REDUCED;
         let drops = self.drops.min(drops_max).max(1);
-        self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops, size_min });
+        self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops });
         self.attempts += 1;
         if self.attempts == ATTEMPTS {
             // The decision to pause must wait for the effect of the last of these drops.

@@ -26,7 +26,7 @@ use crate::dataplane::networks::Direction;
 use crate::dataplane::pump::copy;
 use crate::dataplane::pump::distance::NEAR;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
-use crate::dataplane::pump::wireguard::{BulkSize, is_tunnel_data};
+use crate::dataplane::pump::wireguard::{is_bulk, is_tunnel_data};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::transport::{Transport, Writing};
@@ -195,8 +195,8 @@ impl Encode for DerpEncode {
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
         self.connection.traffic().packets_sent.add(1, packet.payload.len());
-        if self.downlink.is_some() {
-            self.bulk_packets += BulkCount::of(BulkSize::of(&packet.payload), 1);
+        if self.downlink.is_some() && is_bulk(&packet.payload) {
+            self.bulk_packets += BulkCount::new(1, packet.payload.len());
         }
         self.unmetered += packet.payload.len() as u64;
         self.counted(out, |out| {
@@ -411,10 +411,8 @@ impl ConnectionHandler {
             return Ok(());
         }
         let is_measured = is_tunnel_data(&packet.payload) && self.backlog_target().is_some();
-        let bulk_size = if is_measured { BulkSize::of(&packet.payload) } else { None };
-        if let Some(size) = bulk_size
-            && Backlog::current(&mut self.backlog, Transfer::Upload, now).take_drop(size, now).is_some()
-        {
+        let is_bulk = is_measured && is_bulk(&packet.payload);
+        if is_bulk && Backlog::current(&mut self.backlog, Transfer::Upload, now).takes_drop(now) {
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
@@ -430,7 +428,8 @@ impl ConnectionHandler {
         }
         if is_measured {
             // A transfer begins with small packets. A ping at its first bulk packet would already wait behind the rest of the burst.
-            self.measure_backlog(BulkCount::of(bulk_size, 1 + followers.taken()), now)?;
+            let bulk_packets = if is_bulk { 1 + followers.taken() } else { 0 };
+            self.measure_backlog(BulkCount::new(bulk_packets, len), now)?;
         }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),

@@ -19,8 +19,8 @@ impl Downlink {
         let now = clock::now();
         let mut slot = self.0.lock();
         let backlog = Backlog::current(&mut slot, Transfer::Download, now);
-        if let Some(size_min) = backlog.take_drop(packets.largest(), now) {
-            connection.outbox().drop_next_bulk(size_min);
+        if backlog.takes_drop(now) {
+            connection.outbox().drop_next_bulk();
         }
         if let Some(data) = backlog.count(packets, now) {
             let _closed = connection.send(Frame::Ping { data });

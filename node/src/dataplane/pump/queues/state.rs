@@ -11,7 +11,7 @@ use super::{Batch, UNCOPIED_MAX};
 use crate::dataplane::forward::accounting::Tally;
 use crate::dataplane::pump::pacer::Pacer;
 use crate::dataplane::pump::wake;
-use crate::dataplane::pump::wireguard::BulkSize;
+use crate::dataplane::pump::wireguard::is_bulk;
 
 pub(super) struct Queues<C, P> {
     pub(super) control: VecDeque<C>,
@@ -31,8 +31,7 @@ pub(super) struct Queues<C, P> {
     pub(super) writer_sleeps: bool,
     /// The pacer is holding packets back, and the writer has set a timer for them.
     pub(super) paces: bool,
-    /// The next packet of at least this size is dropped.
-    pub(super) drops_next_bulk: Option<BulkSize>,
+    pub(super) drops_next_bulk: bool,
     /// The shortest RTT of a ping, if the client is behind a proxy.
     pub(super) proxied_round_trip: Option<Duration>,
     /// Packets are held, but control frames are still written.
@@ -56,7 +55,7 @@ impl<C, P: Parcel> Queues<C, P> {
             control_max,
             writer_sleeps: false,
             paces: false,
-            drops_next_bulk: None,
+            drops_next_bulk: false,
             proxied_round_trip: None,
             paused: false,
             finishing: false,
@@ -106,8 +105,8 @@ impl<C, P: Parcel> Queues<C, P> {
             && let Some((waiting, drops)) = self.data.pop(round_trip, now)
         {
             self.left(&waiting);
-            if drops || self.drops_next_bulk.is_some_and(|size_min| BulkSize::of(waiting.packet.payload()) >= Some(size_min)) {
-                self.drops_next_bulk = None;
+            if drops || (self.drops_next_bulk && is_bulk(waiting.packet.payload())) {
+                self.drops_next_bulk = false;
                 dropped.add(waiting.packet.payload());
                 continue;
             }

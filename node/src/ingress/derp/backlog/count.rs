@@ -1,8 +1,9 @@
-//! Counts bulk packets by size class.
+//! Counts bulk packets by size.
 
 use std::ops::{AddAssign, Sub};
 
-use crate::dataplane::pump::wireguard::BulkSize;
+/// WireGuard data that fills Tailscale's MTU of 1,280 bytes. Video calls stay below it, as do QUIC and TCP with a reduced MSS.
+pub(super) const FULL_LEN: usize = 1_312;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BulkCount {
@@ -12,18 +13,10 @@ pub(crate) struct BulkCount {
 }
 
 impl BulkCount {
-    /// Packets without a size class do not count.
-    pub(crate) const fn of(size: Option<BulkSize>, packets: usize) -> Self {
-        let packets = packets as u64;
-        match size {
-            None => Self { all: 0, full: 0 },
-            Some(BulkSize::Reduced) => Self { all: packets, full: 0 },
-            Some(BulkSize::Full) => Self { all: packets, full: packets },
-        }
-    }
-
-    pub(crate) const fn largest(self) -> BulkSize {
-        if self.full > 0 { BulkSize::Full } else { BulkSize::Reduced }
+    /// So many packets of `len` bytes each.
+    pub(crate) const fn new(packets: usize, len: usize) -> Self {
+        let all = packets as u64;
+        Self { all, full: if len >= FULL_LEN { all } else { 0 } }
     }
 }
 

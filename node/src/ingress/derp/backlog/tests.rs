@@ -1,14 +1,12 @@
+use super::count::FULL_LEN;
 use super::*;
 
+const REDUCED_LEN: usize = 1_264;
 const TARGET: Duration = Duration::from_millis(30);
 
-/// A sender that ignores losses, for a minute at a base RTT of 50 ms. `sent` gives its packet at a time, and `queue` the delay after
+/// A sender that ignores losses, for a minute at a base RTT of 50 ms. `sent` gives the length of its packet at a time, and `queue` the delay after
 /// the drops so far. Returns the times of the drops.
-fn drops_of(
-    sent: impl Fn(u64) -> Option<BulkSize>,
-    network_rtt: Option<Duration>,
-    queue: impl Fn(u64, &[u64]) -> u64,
-) -> Vec<u64> {
+fn drops_of(sent: impl Fn(u64) -> Option<usize>, network_rtt: Option<Duration>, queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
     let start = Instant::now();
     let (mut backlog, mut pongs, mut drops) = (Backlog::new(Transfer::Upload, start), VecDeque::new(), Vec::new());
     backlog.base = Duration::from_millis(50);
@@ -17,15 +15,16 @@ fn drops_of(
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
             backlog.pong(payload, TARGET, network_rtt, now);
         }
-        drops.extend(sent(ms).and_then(|size| backlog.take_drop(size, now)).map(|_| ms));
-        pongs.extend(backlog.count(BulkCount::of(sent(ms), 1), now).map(|payload| (payload, ms + 50 + queue(ms, &drops))));
+        let Some(len) = sent(ms) else { continue };
+        drops.extend(backlog.takes_drop(now).then_some(ms));
+        pongs.extend(backlog.count(BulkCount::new(1, len), now).map(|payload| (payload, ms + 50 + queue(ms, &drops))));
     }
     drops
 }
 
 /// The same for a full-size packet every millisecond.
 fn drops(queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
-    drops_of(|_| Some(BulkSize::Full), None, queue)
+    drops_of(|_| Some(FULL_LEN), None, queue)
 }
 
 #[test]
@@ -52,15 +51,16 @@ fn drops_stop_if_they_do_not_help() {
 fn a_call_behind_the_queue_of_another_flow_loses_little() {
     // 10,000 packets. The other flow backs off every 4 s, which looks like a response to drops.
     let lost = |size| drops_of(|ms| ms.is_multiple_of(6).then_some(size), None, |ms, _| 200 + ms % 4_000 / 20).len();
-    let (reduced, full) = (lost(BulkSize::Reduced), lost(BulkSize::Full));
+    let (reduced, full) = (lost(REDUCED_LEN), lost(FULL_LEN));
     assert!(reduced < 60 && full > 5 * reduced, "{reduced}, {full}");
 }
 
 #[test]
-fn a_call_beside_a_transfer_in_the_tunnel_loses_nothing() {
-    let sent = |ms: u64| Some(if ms.is_multiple_of(3) { BulkSize::Reduced } else { BulkSize::Full });
+fn packets_of_either_size_share_the_drops() {
+    let sent = |ms: u64| Some(if ms % 7 < 3 { REDUCED_LEN } else { FULL_LEN });
     let drops = drops_of(sent, None, |ms, _| ms.min(200));
-    assert!(drops.len() > 20 && drops.iter().all(|ms| sent(*ms) == Some(BulkSize::Full)), "{drops:?}");
+    let reduced = drops.iter().filter(|ms| sent(**ms) == Some(REDUCED_LEN)).count();
+    assert!((drops.len() / 4..drops.len() * 3 / 4).contains(&reduced), "{reduced} of {drops:?}");
 }
 
 /// A TCP flow that grows by one packet per RTT, and backs off like CUBIC.
@@ -80,12 +80,12 @@ enum Queued {
 #[derive(Clone, Copy)]
 struct Link {
     packets: usize,
-    size: BulkSize,
+    size: usize,
     base_ms: u64,
     network_rtt: Option<Duration>,
 }
 
-const LINK: Link = Link { packets: 2, size: BulkSize::Full, base_ms: 50, network_rtt: None };
+const LINK: Link = Link { packets: 2, size: FULL_LEN, base_ms: 50, network_rtt: None };
 
 #[derive(Debug)]
 struct Outcome {
@@ -127,14 +127,13 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
                 Some(Queued::Pong(payload)) => assert!(backlog.pong(payload, TARGET, link.network_rtt, now).is_some()),
                 Some(Queued::Packet { flow, sent_at }) => {
                     let mut is_lost = queue.len() > 400;
-                    if flow < tunnelled && backlog.take_drop(link.size, now).is_some() {
+                    if flow < tunnelled && backlog.takes_drop(now) {
                         is_lost = true;
                         drops.push(ms);
                     } else if flow < tunnelled {
                         delays.push(ms - sent_at);
-                        pings.extend(
-                            backlog.count(BulkCount::of(Some(link.size), 1), now).map(|payload| (ms + link.base_ms, payload)),
-                        );
+                        pings
+                            .extend(backlog.count(BulkCount::new(1, link.size), now).map(|payload| (ms + link.base_ms, payload)));
                     }
                     acks.push_back((ms + link.base_ms + 50, flow, sent_at, is_lost));
                 }
@@ -148,10 +147,10 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
 
 #[test]
 fn one_flow_or_several_fill_the_link_but_not_its_buffer() {
-    for size in [BulkSize::Full, BulkSize::Reduced] {
+    for size in [FULL_LEN, REDUCED_LEN] {
         for flows in [1, 2, 4, 8] {
             let outcome = simulate(flows, 0, |_| Link { size, ..LINK });
-            assert!(outcome.share > 0.9 && outcome.median_queue_ms < 50, "{flows}, {size:?}: {outcome:?}");
+            assert!(outcome.share > 0.9 && outcome.median_queue_ms < 50, "{flows}, {size}: {outcome:?}");
         }
     }
 }
@@ -245,7 +244,7 @@ fn an_uneven_rate_counts_as_the_capacity_only_at_the_start() {
 #[test]
 fn a_socket_behind_a_full_buffer_costs_one_drop_after_each_loss_on_the_link() {
     // Other traffic keeps the link's RTT at 1.2 s. Every 10 s, the socket adds as much for 1.5 s.
-    let sent = |ms: u64| (ms.is_multiple_of(5) && with_gaps(ms, 70).packets > 0).then_some(BulkSize::Full);
+    let sent = |ms: u64| (ms.is_multiple_of(5) && with_gaps(ms, 70).packets > 0).then_some(FULL_LEN);
     let queue = |ms, _: &[u64]| if (5_000..6_500).contains(&(ms % 10_000)) { 2_350 } else { 1_150 };
     let drops = drops_of(sent, Some(Duration::from_millis(1_200)), queue);
     assert!(drops.iter().map(|ms| ms / 10_000).eq(0..6), "{drops:?}");
