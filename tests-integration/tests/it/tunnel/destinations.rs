@@ -91,7 +91,9 @@ impl Case<'_> {
         ensure!(output.status.code() == Some(code), "{output:?}");
         ensure!(self.run(list).await? == before, "the destination has changed");
         announces(&mut self.sender, "the peer closed the connection").await?;
-        Ok(errors(&output).split('`').skip(1).step_by(2).map(str::to_owned).collect())
+        // On a slow machine, a progress message that quotes a command precedes the refusal.
+        let refusal: String = errors(&output).lines().filter(|line| !line.contains("waiting for")).collect();
+        Ok(refusal.split('`').skip(1).step_by(2).map(str::to_owned).collect())
     }
 
     /// Checks that both ends succeed, that the receiver prints `message`, and that no staging directory is left.
