@@ -190,12 +190,12 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
-STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) sim cargo-install black-box failover arm64 windows dist soak
+STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) managed-link sim cargo-install black-box failover arm64 windows dist soak
 
 .PHONY: release-check
 release-check: ## Builds the artifacts and runs each; a rerun repeats the stages that failed or whose inputs changed (STAGES="arm64 soak"; needs root)
 	@RELEASE_DIR=$(abspath $(TARGET_DIR))/release-check/$$(git rev-parse HEAD)
-	export RELEASE_DIR
+	export RELEASE_DIR LAST_RELEASE=$(lastword $(RELEASED))
 	$(SCRIPTS)/stages $(TARGET_DIR)/release-check $(SCRIPTS)/release-stage amd64 $(filter-out amd64,$(STAGES))
 
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
