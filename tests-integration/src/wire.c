@@ -1,9 +1,9 @@
 /* A wire with delay, bandwidth, a finite buffer and chance losses between two network namespaces: one tap device in each.
  *
- *   wire NS_A DEV_A NS_B DEV_B DELAY_US MBIT_TO_A MBIT_TO_B BUFFER_BYTES LOSS_PPM
+ *   wire NS_A DEV_A NS_B DEV_B DELAY_US MBIT_TO_A MBIT_TO_B BUFFER_BYTES LOSS_PPM SPREAD_PERCENT PERIOD_MS
  *
  * NS: file of a namespace. DELAY: one way. MBIT 0: no limit. LOSS: frames of a million, both ways. Prints a line when the devices are there;
- * ends with its standard input.
+ * ends with its standard input. In each PERIOD, the bandwidth takes a random value within SPREAD of MBIT.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -23,7 +23,7 @@
 #define FRAME 1600
 
 struct slot { long long due; int len; char data[FRAME]; };
-struct way { int in, out; unsigned head, tail; double mbit; long long busy; struct slot *ring; };
+struct way { int in, out; unsigned head, tail; double mbit, factor; long long busy, period_end; struct slot *ring; };
 
 static long long now(void) {
 	struct timespec t;
@@ -42,10 +42,11 @@ static int tap(const char *ns, const char *dev) {
 }
 
 int main(int n, char **v) {
-	if (n != 10) { fprintf(stderr, "usage: see wire.c\n"); return 2; }
+	if (n != 12) { fprintf(stderr, "usage: see wire.c\n"); return 2; }
 	prctl(PR_SET_TIMERSLACK, 1000UL);
 	int a = tap(v[1], v[2]), b = tap(v[3], v[4]);
-	long long delay = atoll(v[5]) * 1000, buffer = atoll(v[8]), loss = atoll(v[9]);
+	long long delay = atoll(v[5]) * 1000, buffer = atoll(v[8]), loss = atoll(v[9]), period = atoll(v[11]) * 1000000;
+	double spread = atof(v[10]) / 100;
 	struct way w[2] = { { .in = a, .out = b, .mbit = atof(v[7]) }, { .in = b, .out = a, .mbit = atof(v[6]) } };
 	for (int i = 0; i < 2; i++)
 		if (!(w[i].ring = malloc(sizeof(struct slot) * SLOTS))) return 1;
@@ -66,7 +67,11 @@ int main(int n, char **v) {
 				if (ns_per_byte) {
 					if (q->busy < t) q->busy = t;
 					if ((q->busy - t) / ns_per_byte > buffer) continue;       /* the bottleneck's buffer is full */
-					q->busy += s->len * ns_per_byte;
+					if (q->busy >= q->period_end) {
+						q->factor = 1 + spread * (2.0 * random() / RAND_MAX - 1);
+						q->period_end = q->busy + period;
+					}
+					q->busy += s->len * ns_per_byte / q->factor;
 				}
 				s->due = (ns_per_byte ? q->busy : t) + delay;
 				q->head++;

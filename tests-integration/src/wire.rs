@@ -11,7 +11,7 @@ use crate::talking::Talking;
 const BUFFER_BYTES: u32 = 1 << 20;
 
 /// What a wire is like, both ways.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Wire {
     /// There and back.
     pub round_trip_ms: u32,
@@ -19,6 +19,17 @@ pub struct Wire {
     pub loss_ppm: u32,
     /// The bandwidth from and to the host; 0: no limit.
     pub mbit: [u32; 2],
+    /// How the bandwidth varies, as on a radio link.
+    pub variation: Variation,
+}
+
+/// In each period, the bandwidth takes a random value around its mean.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Variation {
+    /// The most that it differs from the mean; below 100.
+    pub percent: u32,
+    /// How long each value lasts.
+    pub period_ms: u32,
 }
 
 impl Wire {
@@ -56,6 +67,7 @@ impl Wire {
         wire.args(
             [self.round_trip_ms * 500, self.mbit[0], self.mbit[1], BUFFER_BYTES, self.loss_ppm].map(|number| number.to_string()),
         );
+        wire.args([self.variation.percent, self.variation.period_ms].map(|number| number.to_string()));
         Talking::start(wire, "up")
     }
 }

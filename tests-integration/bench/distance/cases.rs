@@ -1,5 +1,7 @@
 //! The links and transfers that are measured.
 
+use causeway_tests_integration::wire::Variation;
+
 /// What lies between the hosts and their relay, and what the hosts do.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Case {
@@ -10,6 +12,7 @@ pub(super) struct Case {
     pub(super) loss_ppm: u32,
     /// The bandwidth from and to each host; 0: no limit.
     pub(super) mbit: [u32; 2],
+    pub(super) variation: Variation,
     pub(super) flows: u32,
     /// Congestion control of the flows, and of the hosts' own connections to the relay.
     pub(super) congestion: [&'static str; 2],
@@ -53,11 +56,14 @@ const PLAIN: Case = Case {
     round_trip_ms: [50; 2],
     loss_ppm: 0,
     mbit: [0; 2],
+    variation: Variation { percent: 0, period_ms: 0 },
     flows: 1,
     congestion: ["cubic"; 2],
     seconds: 12,
     condition: None,
 };
+
+const UNEVEN: Case = Case { variation: Variation { percent: 80, period_ms: 100 }, seconds: 60, ..PLAIN };
 
 /// The table in `docs/benchmarks.md`.
 pub(super) const TABLE: &[Case] = &[
@@ -72,6 +78,9 @@ pub(super) const TABLE: &[Case] = &[
     Case { name: "50 ms, 1 % loss", loss_ppm: 10_000, seconds: 60, ..PLAIN },
     Case { name: "50 ms, 0.1 % loss", loss_ppm: 1_000, ..PLAIN },
     Case { name: "50 ms, 6 up, another flow", mbit: [6, 50], seconds: 60, condition: Some(Condition::OtherFlow), ..PLAIN },
+    Case { name: "50 ms, 1 up", mbit: [1, 50], seconds: 30, ..PLAIN },
+    Case { name: "50 ms, 5 up, uneven", mbit: [5, 50], ..UNEVEN },
+    Case { name: "50 ms, 5 down, uneven", mbit: [50, 5], ..UNEVEN },
     Case { name: "50 ms, 5 up, 50 down", mbit: [5, 50], ..PLAIN },
     Case { name: "50 ms, 5 up, 8 flows", mbit: [5, 50], flows: 8, ..PLAIN },
     Case { name: "50 ms, 100 up, 20 down", mbit: [100, 20], ..PLAIN },
@@ -90,6 +99,7 @@ pub(super) const OTHERS: &[Case] = &[
     Case { name: "20 + 60 ms", round_trip_ms: [20, 60], ..PLAIN },
     Case { name: "50 ms, 4 flows", flows: 4, ..PLAIN },
     Case { name: "50 ms, 20 Mbit/s", mbit: [20; 2], ..PLAIN },
+    Case { name: "50 ms, 5 up, fading", mbit: [5, 50], variation: Variation { percent: 60, period_ms: 1_000 }, ..UNEVEN },
     Case { name: "50 ms, 100 Mbit/s", mbit: [100; 2], ..PLAIN },
     Case { name: "50 ms, 0.1 % loss, BBR", loss_ppm: 1_000, congestion: ["bbr"; 2], ..PLAIN },
     Case {

@@ -100,7 +100,7 @@ impl Site {
         let mut network = Network::new(2).context("needs the right to make networks")?;
         let (mut hosts, mut wires) = (Vec::new(), Vec::new());
         for round_trip_ms in case.round_trip_ms {
-            let wire = Wire { round_trip_ms, loss_ppm: case.loss_ppm, mbit: case.mbit };
+            let wire = Wire { round_trip_ms, loss_ppm: case.loss_ppm, mbit: case.mbit, variation: case.variation };
             // Cubic is what most servers have; a relay may choose for itself.
             let (host, wire) = wire.lay(&mut network, "cubic", case.congestion[1])?;
             wires.push(wire);

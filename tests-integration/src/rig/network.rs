@@ -124,7 +124,7 @@ impl Network {
             network.block(&Filter { city, priority: 5, selectors })?;
         }
         for (a, b, round_trip_ms) in ROUND_TRIPS {
-            let wire = Wire { round_trip_ms, loss_ppm: 0, mbit: [0; 2] };
+            let wire = Wire { round_trip_ms, ..Wire::default() };
             let wire = wire.connect((network.host(a.router()), b.code), (network.host(b.router()), a.code))?;
             network.wires.push(wire);
             for (here, there) in [(a, b), (b, a)] {

@@ -29,7 +29,7 @@ fn far_away(
     // On the hub nothing can be fetched any more.
     Programs::get()?;
     let mut network = Network::new(1)?;
-    let (host, _wire) = Wire { round_trip_ms: 20, loss_ppm, mbit: [0; 2] }.lay(&mut network, "reno", "reno")?;
+    let (host, _wire) = Wire { round_trip_ms: 20, loss_ppm, ..Wire::default() }.lay(&mut network, "reno", "reno")?;
     let mut sockets = String::new();
     network.hub().run(async || {
         let arguments = ["--regions=1", "--nodes-per-region=1", &format!("--bind={}", address(1))].map(str::to_owned);

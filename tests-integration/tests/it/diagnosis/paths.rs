@@ -43,17 +43,13 @@ fn idle_client_gets(wire: Wire, cause: &str, text: &str) -> anyhow::Result<()> {
 
 #[test]
 fn distance_is_named_but_an_ordinary_one_is_not() -> anyhow::Result<()> {
-    idle_client_gets(
-        Wire { round_trip_ms: 200, loss_ppm: 0, mbit: [0; 2] },
-        "distance",
-        "far from its relay a-1: a round trip takes 2",
-    )?;
-    idle_client_gets(Wire { round_trip_ms: 40, loss_ppm: 0, mbit: [0; 2] }, "none", "nothing that slows it")
+    idle_client_gets(Wire { round_trip_ms: 200, ..Wire::default() }, "distance", "far from its relay a-1: a round trip takes 2")?;
+    idle_client_gets(Wire { round_trip_ms: 40, ..Wire::default() }, "none", "nothing that slows it")
 }
 
 #[test]
 fn loss_is_named() -> anyhow::Result<()> {
-    idle_client_gets(Wire { round_trip_ms: 20, loss_ppm: 50_000, mbit: [0; 2] }, "loss", "% of the packets")
+    idle_client_gets(Wire { round_trip_ms: 20, loss_ppm: 50_000, ..Wire::default() }, "loss", "% of the packets")
 }
 
 #[test]
