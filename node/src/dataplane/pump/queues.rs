@@ -273,6 +273,11 @@ impl<C, P: Parcel> Outbox<C, P> {
         *shortest = Some(shortest.map_or(round_trip, |shortest| shortest.min(round_trip)));
     }
 
+    /// The shortest RTT to the client, through any proxy.
+    pub(crate) fn min_round_trip(&self) -> Duration {
+        self.round_trip(&self.queues.lock())
+    }
+
     /// The RTT to pace for. A finishing connection is flushed without pacing.
     fn round_trip(&self, queues: &Queues<C, P>) -> Duration {
         if queues.finishing {

@@ -28,6 +28,8 @@ const REACTION_MIN: Duration = Duration::from_millis(150);
 
 /// A slow flow needs this many packets in the queue to stay busy after a drop.
 const QUEUED_MIN: f64 = 16.0;
+/// In the link's buffer, they may take at most this multiple of the target.
+const TARGET_FACTOR_MAX: u32 = 3;
 
 /// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
 /// flows that take turns, while a single flow takes them for one loss.
@@ -58,6 +60,15 @@ struct Ping {
     sent_at: Instant,
     /// The bulk packets before it.
     packets: BulkCount,
+}
+
+/// What the connection knows of the path to the client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Path {
+    /// Its shortest RTT, which may be from long before the transfer.
+    pub(super) min_rtt: Duration,
+    /// TCP's own RTT, which excludes the time in either end's socket buffer. A proxy hides it.
+    pub(super) network_rtt: Option<Duration>,
 }
 
 /// The direction, as the client sees it.
@@ -108,8 +119,8 @@ pub(super) struct Backlog {
     answered_at: Instant,
     /// The RTT without a queue.
     base: Duration,
-    /// Every ping since then has waited in a queue of the transfer's own.
-    late_since: Option<Instant>,
+    /// The first of the current run of late pings.
+    first_late: Option<Ping>,
     /// Earlier pings cannot show the effect of the last drop.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
@@ -134,7 +145,7 @@ impl Backlog {
             rate: Rate::default(),
             answered_at: now,
             base: Duration::MAX,
-            late_since: None,
+            first_late: None,
             hold_until: now,
             attempts: 0,
             peak: Duration::ZERO,
@@ -181,15 +192,8 @@ impl Backlog {
         Some(ping.payload)
     }
 
-    /// Takes a sample. `target` is the queueing delay to allow. `network_rtt` is TCP's own RTT, if known, which excludes
-    /// the time in either end's socket buffer. Returns the ping's RTT, if the ping was this backlog's.
-    pub(super) fn pong(
-        &mut self,
-        payload: [u8; 8],
-        target: Duration,
-        network_rtt: Option<Duration>,
-        now: Instant,
-    ) -> Option<Duration> {
+    /// Takes a sample. `target` is the queueing delay to allow. Returns the ping's RTT, if the ping was this backlog's.
+    pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, path: Path, now: Instant) -> Option<Duration> {
         let position = self.unanswered.iter().position(|ping| ping.payload == payload)?;
         let ping = self.unanswered.drain(..=position).next_back()?;
         let round_trip = now.saturating_duration_since(ping.sent_at);
@@ -205,35 +209,50 @@ impl Backlog {
             self.hold_until = ping.sent_at;
             self.drops = DROPS_MAX;
         }
-        tracing::trace!(?round_trip, ?network_rtt, base = ?self.base, ?in_flight, rate = ?self.rate, "measured a backlog");
+        tracing::trace!(?round_trip, ?path, base = ?self.base, ?in_flight, rate = ?self.rate, "measured a backlog");
         // A longer path needs a longer queue to stay busy after a drop.
         let limit_for = |base: Duration| base + target.max(base / 2);
         let limit = limit_for(self.base);
         match self.transfer {
-            _ if round_trip <= limit => self.rate.interrupt(),
+            // Sampling starts below the limit, so that the capacity is known by then.
+            _ if round_trip <= self.base + target / 2 => self.rate.interrupt(),
             // The pong has crossed the link among the packets of an upload, and the ping among those of a download.
             Transfer::Upload => self.rate.update(self.packets.all, now),
             Transfer::Download => self.rate.update(ping.packets.all, now),
         }
-        let queued = in_flight.all as f64 * (1.0 - self.base.div_duration_f64(round_trip));
-        if round_trip <= limit || queued < QUEUED_MIN {
+        // `base` includes any queue that was there at the first ping.
+        if in_flight.all > 0 && round_trip <= limit_for(path.min_rtt.min(self.base)) + self.first_burst() {
+            self.rate.note_short_queue(now);
+        }
+        let has_few_queued = in_flight.all as f64 * (1.0 - self.base.div_duration_f64(round_trip)) < QUEUED_MIN;
+        let is_in_socket =
+            path.network_rtt.is_some_and(|network_rtt| network_rtt <= limit || round_trip > limit_for(network_rtt));
+        if round_trip <= limit || (has_few_queued && (is_in_socket || round_trip <= self.base + TARGET_FACTOR_MAX * target)) {
             self.signal = None;
             self.reset_attempts();
+        } else if !is_in_socket && round_trip <= self.base + self.rate.jitter_margin() {
+            // Drops would leave the link idle.
+            self.reset_attempts();
         } else if ping.sent_at >= self.hold_until {
-            let is_in_socket = network_rtt.is_some_and(|network_rtt| network_rtt <= limit || round_trip > limit_for(network_rtt));
-            let fills_link = self.rate.fills_link(in_flight.all as f64 / round_trip.as_secs_f64());
-            if is_in_socket || (fills_link && round_trip > self.base + self.rate.jitter_margin()) {
-                let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
-                let lasted = ping.sent_at - *self.late_since.get_or_insert(ping.sent_at);
-                if lasted >= standing_min.max(2 * self.base) {
+            let first = *self.first_late.get_or_insert(ping);
+            let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
+            if ping.sent_at >= first.sent_at + standing_min.max(2 * self.base) {
+                let rate = (self.packets - first.packets).all as f64 / (now - first.sent_at).as_secs_f64();
+                if is_in_socket || self.rate.fills_link(rate, now) {
                     self.signal(round_trip, in_flight, now);
+                } else {
+                    // Drops would hand the link to other traffic.
+                    self.reset_attempts();
                 }
-            } else {
-                // Drops would hand the link to other traffic, or leave it idle.
-                self.reset_attempts();
             }
         }
         Some(round_trip)
+    }
+
+    /// How long the first late pong has waited behind the transfer's own packets, as when several flows start at once. Pings follow
+    /// packets, so their number tells. Behind another flow's queue, a transfer's first burst is followed by silence.
+    fn first_burst(&self) -> Duration {
+        if self.rate.has_samples() { Duration::ZERO } else { PING_INTERVAL.mul_f64(self.unanswered.len() as f64) }
     }
 
     fn pause(&mut self, now: Instant) {
@@ -245,13 +264,13 @@ impl Backlog {
     }
 
     const fn reset_attempts(&mut self) {
-        self.late_since = None;
+        self.first_late = None;
         self.attempts = 0;
         self.drops = 1;
     }
 
     fn signal(&mut self, round_trip: Duration, in_flight: BulkCount, now: Instant) {
-        self.late_since = None;
+        self.first_late = None;
         let recent_peak = std::mem::take(&mut self.recent_peak);
         if self.attempts == 0 || recent_peak < self.peak.mul_f64(RESPONSE) {
             (self.attempts, self.peak) = (0, round_trip);

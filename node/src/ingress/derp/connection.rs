@@ -13,7 +13,7 @@ use causeway_proto::packet::{ClientPacket, Payload};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::backlog::{Backlog, BulkCount, Transfer};
+use super::backlog::{Backlog, BulkCount, Path, Transfer};
 use super::backpressure::Backpressure;
 use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
@@ -469,8 +469,8 @@ impl ConnectionHandler {
     fn sample_backlogs(&mut self, pong: [u8; 8], now: Instant) {
         let Some((target, downlink)) = self.backlog_target().zip(self.downlink.as_ref()) else { return };
         let network_rtt = self.connection().traffic().round_trip().filter(|_| !self.server.is_proxied);
-        let round_trip =
-            downlink.pong(pong, target, network_rtt, now).or_else(|| self.backlog.as_mut()?.pong(pong, target, network_rtt, now));
+        let path = Path { min_rtt: self.connection().outbox().min_round_trip(), network_rtt };
+        let round_trip = downlink.pong(pong, target, path, now).or_else(|| self.backlog.as_mut()?.pong(pong, target, path, now));
         if let Some(round_trip) = round_trip
             && self.server.is_proxied
         {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use causeway_proto::derp::frame::Frame;
 use parking_lot::Mutex;
 
-use super::backlog::{Backlog, BulkCount, Transfer};
+use super::backlog::{Backlog, BulkCount, Path, Transfer};
 use crate::base::lifecycle::clock;
 use crate::dataplane::clients::ClientConnection;
 
@@ -27,13 +27,7 @@ impl Downlink {
         }
     }
 
-    pub(super) fn pong(
-        &self,
-        payload: [u8; 8],
-        target: Duration,
-        network_rtt: Option<Duration>,
-        now: Instant,
-    ) -> Option<Duration> {
-        self.0.lock().as_mut()?.pong(payload, target, network_rtt, now)
+    pub(super) fn pong(&self, payload: [u8; 8], target: Duration, path: Path, now: Instant) -> Option<Duration> {
+        self.0.lock().as_mut()?.pong(payload, target, path, now)
     }
 }

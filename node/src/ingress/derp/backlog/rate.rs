@@ -1,42 +1,63 @@
 //! Tells from a transfer's rate whether it fills its link alone.
 //!
-//! A link that has a queue sends without pause. If all its packets are one transfer's, they arrive at a constant rate. Flows that share it
-//! take turns in bursts, so the rate of each varies from one pong to the next. This shows before any packet is dropped, which matters:
-//! a flow that leaves slow start early needs minutes to regain its share of a large buffer.
+//! That needs the link's capacity, which shows in two situations:
+//!
+//! - The queue has just been short. Another bulk flow would have kept it long.
+//! - The rate is steady. Flows that share a link take turns in bursts, so the rate of each varies from one pong to the next.
+//!
+//! Neither needs a drop, which matters: a flow that leaves slow start early needs minutes to regain its share of a large buffer.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// A shorter sample would mostly measure jitter.
 const INTERVAL_MIN: Duration = Duration::from_millis(40);
 
-/// The averages need this many samples, and cover about that many at most.
-const SAMPLES_MIN: u32 = 8;
+/// The averages cover about this many samples.
 const SAMPLES_MAX: u32 = 32;
 
-/// The most that the first samples of a transfer deviate from their mean, if it has the link to itself. Jitter and a varying capacity cause
-/// 0.05 to 0.2. Slow start is bursty, so a flow that was there first causes 0.25 or more.
-const DEVIATION_AT_START: f64 = 0.2;
+/// The first samples count as the capacity for this long after a short queue. Later ones need a short queue after them, because
+/// another flow may have joined.
+const ALONE_FOR: Duration = Duration::from_secs(1);
+const SAMPLES_FIRST: u32 = 16;
 
-/// The same for later samples. Flows become more evenly mixed with time, and then cause as little as 0.08.
+/// A rate is steady if at least so many samples deviate this little from their mean. Evenly mixed flows cause 0.08.
+const SAMPLES_STEADY: u32 = 8;
 const DEVIATION_STEADY: f64 = 0.07;
 
 /// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
-const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(700);
+const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(300);
 
 /// The most that one sample counts, so that a single stall passes.
 const OUTLIER: f64 = 0.5;
 
-/// A transfer that gets less of the capacity has been joined by other traffic.
-const SHARE_MIN: f64 = 0.85;
+/// A transfer that loses more of the capacity, and more than the link's own deviation, has been joined by other traffic.
+const TOLERANCE: f64 = 0.15;
 
-/// Bulk packets per second, while there is a queue.
+/// An uneven link that has become slower looks like a shared one, and only drops can tell them apart. They are tried during these
+/// seconds of each minute since the queue was last short, for as long as the transfer keeps its lower rate.
+const PROBE_SECONDS: Range<u64> = 5..15;
+
+/// In bulk packets per second.
+#[derive(Clone, Copy, Debug)]
+struct Capacity {
+    rate: f64,
+    deviation: f64,
+}
+
+/// The rate of bulk packets while there is a queue.
 #[derive(Debug, Default)]
 pub(super) struct Rate {
     samples: u32,
-    mean: f64,
+    /// The average sample. An average of rates would overrate short bursts.
+    packets: f64,
+    seconds: f64,
     deviation: f64,
-    /// The rate at which the transfer last had the link to itself, if it ever has.
-    capacity: Option<f64>,
+    /// From when the transfer last had the link to itself, if it ever has.
+    capacity: Option<Capacity>,
+    /// The rate at the start of the current probe.
+    probed: Option<f64>,
+    short_queue_at: Option<Instant>,
     /// The packet count and the time at the start of the current sample.
     start: Option<(u64, Instant)>,
 }
@@ -51,21 +72,48 @@ impl Rate {
         }
         self.start = Some((packets, now));
         self.samples = SAMPLES_MAX.min(self.samples + 1);
-        let sample = (packets - packets_before) as f64 / elapsed.as_secs_f64();
+        let (packets, seconds) = ((packets - packets_before) as f64, elapsed.as_secs_f64());
         let weight = 1.0 / f64::from(self.samples);
-        self.mean += weight * (sample - self.mean);
-        self.deviation += weight * (OUTLIER.min((sample / self.mean - 1.0).abs()) - self.deviation);
-        let deviation_max = if self.samples == SAMPLES_MIN { DEVIATION_AT_START } else { DEVIATION_STEADY };
-        if self.samples >= SAMPLES_MIN && self.deviation <= deviation_max {
-            // A slight decline may be the start of another flow.
-            let earlier = self.capacity.filter(|_| self.fills_link(self.mean));
-            self.capacity = Some(self.mean.max(earlier.unwrap_or_default()));
+        self.packets += weight * (packets - self.packets);
+        self.seconds += weight * (seconds - self.seconds);
+        self.deviation += weight * (OUTLIER.min((packets / seconds / self.mean() - 1.0).abs()) - self.deviation);
+
+        let is_steady = self.samples >= SAMPLES_STEADY && self.deviation <= DEVIATION_STEADY;
+        let began_alone = self.samples <= SAMPLES_FIRST && self.short_queue_at.is_some_and(|at| now - at < ALONE_FOR);
+        if is_steady || began_alone {
+            self.set_capacity();
         }
+    }
+
+    pub(super) const fn has_samples(&self) -> bool {
+        self.samples > 0
+    }
+
+    fn mean(&self) -> f64 {
+        self.packets / self.seconds
+    }
+
+    fn set_capacity(&mut self) {
+        let rate = match self.capacity {
+            // A slight decline may be the start of another flow.
+            Some(earlier) if self.mean() >= (1.0 - TOLERANCE) * earlier.rate => self.mean().max(earlier.rate),
+            _ => self.mean(),
+        };
+        self.capacity = Some(Capacity { rate, deviation: self.deviation });
     }
 
     /// Discards the current sample, because the link may have been idle.
     pub(super) const fn interrupt(&mut self) {
         self.start = None;
+    }
+
+    /// Notes that the transfer has met a short queue, so that no other flow fills the link.
+    pub(super) fn note_short_queue(&mut self, now: Instant) {
+        self.short_queue_at = Some(now);
+        self.probed = None;
+        if self.has_samples() {
+            self.set_capacity();
+        }
     }
 
     /// The queueing delay to allow for the link's unevenness.
@@ -74,7 +122,21 @@ impl Rate {
     }
 
     /// Whether the transfer has the link to itself at the rate `current`.
-    pub(super) fn fills_link(&self, current: f64) -> bool {
-        self.capacity.is_some_and(|capacity| current >= SHARE_MIN * capacity)
+    pub(super) fn fills_link(&mut self, current: f64, now: Instant) -> bool {
+        let Some(capacity) = self.capacity else { return false };
+        let queue_seconds = self.short_queue_at.map(|at| (now - at).as_secs());
+        // A link that was steady has more likely been joined by another flow, and an early probe would cost the most.
+        let probes_from = if capacity.deviation <= DEVIATION_STEADY { 60 } else { 0 };
+        let is_probing = queue_seconds.is_some_and(|seconds| seconds >= probes_from && PROBE_SECONDS.contains(&(seconds % 60)));
+        self.probed = is_probing.then(|| self.probed.unwrap_or(current));
+        let tolerance = if capacity.deviation <= TOLERANCE {
+            TOLERANCE
+        } else if queue_seconds.is_some_and(|seconds| seconds < PROBE_SECONDS.end) {
+            capacity.deviation
+        } else {
+            // Drops have not shortened the queue, so the deviation may come from a flow that started at the same time.
+            0.0
+        };
+        current >= (1.0 - tolerance) * capacity.rate || self.probed.is_some_and(|rate| current >= (1.0 - TOLERANCE) * rate)
     }
 }

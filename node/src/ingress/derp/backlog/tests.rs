@@ -3,17 +3,18 @@ use super::*;
 
 const REDUCED_LEN: usize = 1_264;
 const TARGET: Duration = Duration::from_millis(30);
+const MIN_RTT: Duration = Duration::from_millis(50);
 
 /// A sender that ignores losses, for a minute at a base RTT of 50 ms. `sent` gives the length of its packet at a time, and `queue` the delay after
 /// the drops so far. Returns the times of the drops.
 fn drops_of(sent: impl Fn(u64) -> Option<usize>, network_rtt: Option<Duration>, queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
     let start = Instant::now();
     let (mut backlog, mut pongs, mut drops) = (Backlog::new(Transfer::Upload, start), VecDeque::new(), Vec::new());
-    backlog.base = Duration::from_millis(50);
+    backlog.base = MIN_RTT;
     for ms in 0..60_000 {
         let now = start + Duration::from_millis(ms);
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
-            backlog.pong(payload, TARGET, network_rtt, now);
+            backlog.pong(payload, TARGET, Path { min_rtt: MIN_RTT, network_rtt }, now);
         }
         let Some(len) = sent(ms) else { continue };
         drops.extend(backlog.takes_drop(now).then_some(ms));
@@ -105,6 +106,7 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
     for ms in 0..120_000 {
         let now = start + Duration::from_millis(ms);
         let link = link(ms);
+        let path = Path { min_rtt: MIN_RTT, network_rtt: link.network_rtt };
         while let Some((_, flow, sent_at, is_lost)) = acks.pop_front_if(|(due, ..)| *due <= ms) {
             let flow = &mut flows[flow];
             flow.in_flight -= 1.0;
@@ -124,7 +126,7 @@ fn simulate(tunnelled: usize, others: usize, link: impl Fn(u64) -> Link) -> Outc
         capacity += link.packets;
         for _ in 0..link.packets {
             match queue.pop_front() {
-                Some(Queued::Pong(payload)) => assert!(backlog.pong(payload, TARGET, link.network_rtt, now).is_some()),
+                Some(Queued::Pong(payload)) => assert!(backlog.pong(payload, TARGET, path, now).is_some()),
                 Some(Queued::Packet { flow, sent_at }) => {
                     let mut is_lost = queue.len() > 400;
                     if flow < tunnelled && backlog.takes_drop(now) {
@@ -213,32 +215,68 @@ fn with_gaps(ms: u64, gap_ms: u64) -> Link {
 }
 
 #[test]
-fn long_gaps_pass_for_other_traffic_and_short_ones_for_jitter() {
-    assert_eq!(simulate(1, 0, |ms| with_gaps(ms, 70)).drops, [0; 0]);
-    for gap_ms in [4, 12, 40] {
-        let jitter = simulate(1, 0, |ms| with_gaps(ms, gap_ms));
-        assert!(jitter.share > 0.9 && jitter.median_queue_ms < 50, "{gap_ms}: {jitter:?}");
+fn an_uneven_link_keeps_a_short_queue() {
+    for (flows, gap_ms, queue_ms) in [(1, 4, 50), (1, 12, 50), (1, 40, 50), (1, 70, 100), (4, 70, 130)] {
+        let outcome = simulate(flows, 0, |ms| with_gaps(ms, gap_ms));
+        assert!(outcome.share > 0.9 && outcome.median_queue_ms < queue_ms, "{flows}, {gap_ms}: {outcome:?}");
     }
 }
 
 #[test]
-fn an_uneven_rate_counts_as_the_capacity_only_at_the_start() {
-    // Each phase alternates between two rates for ten seconds.
-    let fills_link_after = |phases: &[[u64; 2]], current| {
-        let (mut rate, mut packets, mut now) = (Rate::default(), 0, Instant::now());
-        for per_second in phases.iter().flat_map(|rates| rates.repeat(100)) {
-            packets += per_second / 20;
-            now += Duration::from_millis(50);
-            rate.update(packets, now);
-        }
-        rate.fills_link(current)
+fn an_uneven_link_that_stays_slower_gets_a_short_queue_again() {
+    let outcome =
+        simulate(1, 0, |ms| if ms < 40_000 || ms.is_multiple_of(4) { with_gaps(ms, 40) } else { Link { packets: 0, ..LINK } });
+    let first_drop = outcome.drops.iter().find_map(|at| at.checked_sub(42_000));
+    assert!(matches!(first_drop, Some(..10_000)) && outcome.share > 0.8 && outcome.median_queue_ms < 100, "{outcome:?}");
+}
+
+#[test]
+fn a_slow_link_keeps_fewer_packets_queued() {
+    // At 1 Mbit/s, `QUEUED_MIN` packets would take 176 ms.
+    let outcome = simulate(1, 0, |ms| Link { packets: usize::from(ms.is_multiple_of(11)), ..LINK });
+    assert!(outcome.share > 0.75 && outcome.median_queue_ms < 150, "{outcome:?}");
+}
+
+#[test]
+fn a_transfer_is_spared_if_the_queue_was_there_before_its_first_burst() {
+    // An uneven rate behind a queue of 300 ms. The first burst takes either all of that time, or little of it.
+    let drops_after_burst = |burst_ms| {
+        let sent = |ms| (ms < burst_ms || (ms > 350 && with_gaps(ms, 70).packets > 0)).then_some(FULL_LEN);
+        drops_of(sent, None, |_, _| 300).len()
     };
-    let (alone, bursty, uneven, steady) = ([2_000; 2], [500, 1_500], [840, 1_160], [1_000; 2]);
-    assert!(fills_link_after(&[uneven], 1_000.0));
-    assert!(!fills_link_after(&[bursty, uneven], 1_000.0));
-    assert!(!fills_link_after(&[alone, uneven], 1_000.0));
-    assert!(fills_link_after(&[alone, uneven], 2_000.0));
-    assert!(fills_link_after(&[alone, steady], 1_000.0));
+    assert_eq!(drops_after_burst(20), 0);
+    assert_ne!(drops_after_burst(350), 0);
+}
+
+#[test]
+fn an_uneven_rate_counts_as_the_capacity_only_next_to_a_short_queue() {
+    // Each phase alternates between two rates for 10 s, or is a short queue.
+    let fills_link_after = |phases: &[Option<[u64; 2]>], current| {
+        let (mut rate, mut packets, mut now) = (Rate::default(), 0, Instant::now());
+        for phase in phases {
+            let Some(rates) = phase else {
+                rate.note_short_queue(now);
+                continue;
+            };
+            for per_second in rates.repeat(100) {
+                packets += per_second / 20;
+                now += Duration::from_millis(50);
+                rate.update(packets, now);
+            }
+        }
+        rate.fills_link(current, now)
+    };
+    let (short_queue, fast, uneven, steady) = (None, Some([2_000; 2]), Some([700, 1_300]), Some([1_000; 2]));
+    assert!(!fills_link_after(&[uneven], 1_000.0));
+    assert!(fills_link_after(&[short_queue, uneven], 1_000.0));
+    assert!(fills_link_after(&[uneven, short_queue], 1_000.0));
+    assert!(!fills_link_after(&[fast, short_queue, uneven], 1_000.0));
+    assert!(fills_link_after(&[fast, short_queue, uneven], 2_000.0));
+    // The first probe of a link that was steady, and the end of the tolerance for one that was not.
+    assert!(fills_link_after(&[&[fast, short_queue][..], &[uneven; 7]].concat(), 1_000.0));
+    assert!(fills_link_after(&[uneven, short_queue], 800.0));
+    assert!(!fills_link_after(&[uneven, short_queue, uneven, uneven], 800.0));
+    assert!(fills_link_after(&[fast, steady], 1_000.0));
 }
 
 #[test]
@@ -252,8 +290,9 @@ fn a_socket_behind_a_full_buffer_costs_one_drop_after_each_loss_on_the_link() {
 
 #[test]
 fn a_queue_in_the_socket_is_shortened_on_a_shared_link_too() {
-    let network_rtt = Some(Duration::from_millis(100));
-    let outcome = simulate(1, 0, |ms| Link { network_rtt, ..with_gaps(ms, 70) });
-    let unlimited = simulate(1, 0, |ms| with_gaps(ms, 70));
-    assert!(outcome.share > 0.85 && outcome.median_queue_ms + 50 < unlimited.median_queue_ms, "{outcome:?}, {unlimited:?}");
+    // The link is steady at first, so that the gaps pass for another flow.
+    let link = |ms, network_rtt| if ms < 30_000 { LINK } else { Link { network_rtt, ..with_gaps(ms, 70) } };
+    let outcome = simulate(1, 0, |ms| link(ms, Some(Duration::from_millis(100))));
+    let in_link = simulate(1, 0, |ms| link(ms, None));
+    assert!(outcome.share > 0.85 && outcome.median_queue_ms < in_link.median_queue_ms, "{outcome:?}, {in_link:?}");
 }
