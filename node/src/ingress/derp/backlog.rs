@@ -62,6 +62,16 @@ struct Ping {
     packets: BulkCount,
 }
 
+/// What a pong shows.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    ping: Ping,
+    round_trip: Duration,
+    /// The bulk packets since the ping.
+    in_flight: BulkCount,
+    path: Path,
+}
+
 /// What the connection knows of the path to the client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
@@ -197,22 +207,21 @@ impl Backlog {
         let position = self.unanswered.iter().position(|ping| ping.payload == payload)?;
         let ping = self.unanswered.drain(..=position).next_back()?;
         let round_trip = now.saturating_duration_since(ping.sent_at);
-        let in_flight = self.packets - ping.packets;
+        let sample = Sample { ping, round_trip, in_flight: self.packets - ping.packets, path };
+        self.measure(sample, target, now);
+        self.control(sample, target, now);
+        Some(round_trip)
+    }
+
+    /// Updates what is known of the link.
+    fn measure(&mut self, Sample { ping, round_trip, in_flight, path }: Sample, target: Duration, now: Instant) {
         self.answered_at = now;
         self.base = self.base.min(round_trip);
         // An earlier ping cannot show the effect of the last signal.
         if ping.sent_at >= self.hold_until {
             self.recent_peak = self.recent_peak.max(round_trip);
         }
-        if self.pause.is_some_and(|pause| now < pause.end && round_trip > pause.round_trip_max) {
-            self.pause = None;
-            self.hold_until = ping.sent_at;
-            self.drops = DROPS_MAX;
-        }
         tracing::trace!(?round_trip, ?path, base = ?self.base, ?in_flight, rate = ?self.rate, "measured a backlog");
-        // A longer path needs a longer queue to stay busy after a drop.
-        let limit_for = |base: Duration| base + target.max(base / 2);
-        let limit = limit_for(self.base);
         match self.transfer {
             // Sampling starts below the limit, so that the capacity is known by then.
             _ if round_trip <= self.base + target / 2 => self.rate.interrupt(),
@@ -221,12 +230,23 @@ impl Backlog {
             Transfer::Download => self.rate.update(ping.packets.all, now),
         }
         // `base` includes any queue that was there at the first ping.
-        if in_flight.all > 0 && round_trip <= limit_for(path.min_rtt.min(self.base)) + self.first_burst() {
+        if in_flight.all > 0 && round_trip <= round_trip_limit(path.min_rtt.min(self.base), target) + self.first_burst() {
             self.rate.note_short_queue(now);
         }
+    }
+
+    /// Decides whether to drop packets.
+    fn control(&mut self, Sample { ping, round_trip, in_flight, path }: Sample, target: Duration, now: Instant) {
+        if self.pause.is_some_and(|pause| now < pause.end && round_trip > pause.round_trip_max) {
+            self.pause = None;
+            self.hold_until = ping.sent_at;
+            self.drops = DROPS_MAX;
+        }
+        let limit = round_trip_limit(self.base, target);
         let has_few_queued = in_flight.all as f64 * (1.0 - self.base.div_duration_f64(round_trip)) < QUEUED_MIN;
-        let is_in_socket =
-            path.network_rtt.is_some_and(|network_rtt| network_rtt <= limit || round_trip > limit_for(network_rtt));
+        let is_in_socket = path
+            .network_rtt
+            .is_some_and(|network_rtt| network_rtt <= limit || round_trip > round_trip_limit(network_rtt, target));
         if round_trip <= limit || (has_few_queued && (is_in_socket || round_trip <= self.base + TARGET_FACTOR_MAX * target)) {
             self.signal = None;
             self.reset_attempts();
@@ -238,7 +258,7 @@ impl Backlog {
             let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
             if ping.sent_at >= first.sent_at + standing_min.max(2 * self.base) {
                 let rate = (self.packets - first.packets).all as f64 / (now - first.sent_at).as_secs_f64();
-                if is_in_socket || self.rate.fills_link(rate, now) {
+                if is_in_socket || self.rate.probe(rate, now) || self.rate.fills_link(rate, now) {
                     self.signal(round_trip, in_flight, now);
                 } else {
                     // Drops would hand the link to other traffic.
@@ -246,7 +266,6 @@ impl Backlog {
                 }
             }
         }
-        Some(round_trip)
     }
 
     /// How long the first late pong has waited behind the transfer's own packets, as when several flows start at once. Pings follow
@@ -294,6 +313,11 @@ impl Backlog {
         }
         self.drops = DROPS_MAX.min(DROPS_GROWTH * self.drops);
     }
+}
+
+/// The longest RTT that counts as a short queue. A longer path needs a longer queue to stay busy after a drop.
+fn round_trip_limit(base: Duration, target: Duration) -> Duration {
+    base + target.max(base / 2)
 }
 
 #[cfg(test)]

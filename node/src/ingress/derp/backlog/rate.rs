@@ -35,14 +35,23 @@ const OUTLIER: f64 = 0.5;
 const TOLERANCE: f64 = 0.15;
 
 /// An uneven link that has become slower looks like a shared one, and only drops can tell them apart. They are tried during these
-/// seconds of each minute since the queue was last short, for as long as the transfer keeps its lower rate.
+/// seconds of each period since the queue was last short, for as long as the transfer keeps its lower rate.
 const PROBE_SECONDS: Range<u64> = 5..15;
+const PROBE_PERIOD_SECONDS: u64 = 60;
 
 /// In bulk packets per second.
 #[derive(Clone, Copy, Debug)]
 struct Capacity {
     rate: f64,
     deviation: f64,
+}
+
+/// A time in which drops are tried although the rate is below the capacity.
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    /// The number of its period, counted from the last short queue.
+    period: u64,
+    rate_at_start: f64,
 }
 
 /// The rate of bulk packets while there is a queue.
@@ -55,8 +64,8 @@ pub(super) struct Rate {
     deviation: f64,
     /// From when the transfer last had the link to itself, if it ever has.
     capacity: Option<Capacity>,
-    /// The rate at the start of the current probe.
-    probed: Option<f64>,
+    /// The latest, which may be over.
+    probe: Option<Probe>,
     short_queue_at: Option<Instant>,
     /// The packet count and the time at the start of the current sample.
     start: Option<(u64, Instant)>,
@@ -110,7 +119,7 @@ impl Rate {
     /// Notes that the transfer has met a short queue, so that no other flow fills the link.
     pub(super) fn note_short_queue(&mut self, now: Instant) {
         self.short_queue_at = Some(now);
-        self.probed = None;
+        self.probe = None;
         if self.has_samples() {
             self.set_capacity();
         }
@@ -122,21 +131,38 @@ impl Rate {
     }
 
     /// Whether the transfer has the link to itself at the rate `current`.
-    pub(super) fn fills_link(&mut self, current: f64, now: Instant) -> bool {
+    pub(super) fn fills_link(&self, current: f64, now: Instant) -> bool {
         let Some(capacity) = self.capacity else { return false };
-        let queue_seconds = self.short_queue_at.map(|at| (now - at).as_secs());
-        // A link that was steady has more likely been joined by another flow, and an early probe would cost the most.
-        let probes_from = if capacity.deviation <= DEVIATION_STEADY { 60 } else { 0 };
-        let is_probing = queue_seconds.is_some_and(|seconds| seconds >= probes_from && PROBE_SECONDS.contains(&(seconds % 60)));
-        self.probed = is_probing.then(|| self.probed.unwrap_or(current));
         let tolerance = if capacity.deviation <= TOLERANCE {
             TOLERANCE
-        } else if queue_seconds.is_some_and(|seconds| seconds < PROBE_SECONDS.end) {
+        } else if self.queue_seconds(now).is_some_and(|seconds| seconds < PROBE_SECONDS.end) {
             capacity.deviation
         } else {
             // Drops have not shortened the queue, so the deviation may come from a flow that started at the same time.
             0.0
         };
-        current >= (1.0 - tolerance) * capacity.rate || self.probed.is_some_and(|rate| current >= (1.0 - TOLERANCE) * rate)
+        current >= (1.0 - tolerance) * capacity.rate
+    }
+
+    /// Starts a probe at the rate `current`, if one is due. Returns whether one is running, and has cost little of the rate.
+    pub(super) fn probe(&mut self, current: f64, now: Instant) -> bool {
+        let Some(period) = self.probe_period(now) else { return false };
+        self.probe.take_if(|probe| probe.period != period);
+        let probe = self.probe.get_or_insert(Probe { period, rate_at_start: current });
+        current >= (1.0 - TOLERANCE) * probe.rate_at_start
+    }
+
+    /// The number of the current period, if it is time for its probe.
+    fn probe_period(&self, now: Instant) -> Option<u64> {
+        let seconds = self.queue_seconds(now)?;
+        let period = seconds / PROBE_PERIOD_SECONDS;
+        // A link that was steady has more likely been joined by another flow, and an early probe would cost the most.
+        let is_too_early = self.capacity?.deviation <= DEVIATION_STEADY && period == 0;
+        (!is_too_early && PROBE_SECONDS.contains(&(seconds % PROBE_PERIOD_SECONDS))).then_some(period)
+    }
+
+    /// The time since the queue was last short.
+    fn queue_seconds(&self, now: Instant) -> Option<u64> {
+        self.short_queue_at.map(|at| (now - at).as_secs())
     }
 }

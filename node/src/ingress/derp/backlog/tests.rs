@@ -8,13 +8,23 @@ const MIN_RTT: Duration = Duration::from_millis(50);
 /// A sender that ignores losses, for a minute at a base RTT of 50 ms. `sent` gives the length of its packet at a time, and `queue` the delay after
 /// the drops so far. Returns the times of the drops.
 fn drops_of(sent: impl Fn(u64) -> Option<usize>, network_rtt: Option<Duration>, queue: impl Fn(u64, &[u64]) -> u64) -> Vec<u64> {
+    let backlog = Backlog { base: MIN_RTT, ..Backlog::new(Transfer::Upload, Instant::now()) };
+    drops_from(backlog, Path { min_rtt: MIN_RTT, network_rtt }, sent, queue)
+}
+
+/// The same for any initial state.
+fn drops_from(
+    mut backlog: Backlog,
+    path: Path,
+    sent: impl Fn(u64) -> Option<usize>,
+    queue: impl Fn(u64, &[u64]) -> u64,
+) -> Vec<u64> {
     let start = Instant::now();
-    let (mut backlog, mut pongs, mut drops) = (Backlog::new(Transfer::Upload, start), VecDeque::new(), Vec::new());
-    backlog.base = MIN_RTT;
+    let (mut pongs, mut drops) = (VecDeque::new(), Vec::new());
     for ms in 0..60_000 {
         let now = start + Duration::from_millis(ms);
         while let Some((payload, _)) = pongs.pop_front_if(|(_, due)| *due <= ms) {
-            backlog.pong(payload, TARGET, Path { min_rtt: MIN_RTT, network_rtt }, now);
+            backlog.pong(payload, TARGET, path, now);
         }
         let Some(len) = sent(ms) else { continue };
         drops.extend(backlog.takes_drop(now).then_some(ms));
@@ -272,11 +282,15 @@ fn an_uneven_rate_counts_as_the_capacity_only_next_to_a_short_queue() {
     assert!(fills_link_after(&[uneven, short_queue], 1_000.0));
     assert!(!fills_link_after(&[fast, short_queue, uneven], 1_000.0));
     assert!(fills_link_after(&[fast, short_queue, uneven], 2_000.0));
-    // The first probe of a link that was steady, and the end of the tolerance for one that was not.
-    assert!(fills_link_after(&[&[fast, short_queue][..], &[uneven; 7]].concat(), 1_000.0));
+    // The tolerance for an uneven link ends.
     assert!(fills_link_after(&[uneven, short_queue], 800.0));
     assert!(!fills_link_after(&[uneven, short_queue, uneven, uneven], 800.0));
     assert!(fills_link_after(&[fast, steady], 1_000.0));
+}
+
+/// A sender that takes turns with another flow, and waits behind it after its first burst.
+fn in_turns(ms: u64) -> Option<usize> {
+    (ms < 20 || (ms > 600 && with_gaps(ms, 70).packets > 0)).then_some(FULL_LEN)
 }
 
 #[test]
@@ -290,9 +304,36 @@ fn a_socket_behind_a_full_buffer_costs_one_drop_after_each_loss_on_the_link() {
 
 #[test]
 fn a_queue_in_the_socket_is_shortened_on_a_shared_link_too() {
-    // The link is steady at first, so that the gaps pass for another flow.
-    let link = |ms, network_rtt| if ms < 30_000 { LINK } else { Link { network_rtt, ..with_gaps(ms, 70) } };
-    let outcome = simulate(1, 0, |ms| link(ms, Some(Duration::from_millis(100))));
-    let in_link = simulate(1, 0, |ms| link(ms, None));
-    assert!(outcome.share > 0.85 && outcome.median_queue_ms < in_link.median_queue_ms, "{outcome:?}, {in_link:?}");
+    // Other traffic keeps the link's RTT at 300 ms. Pongs that take 600 ms have waited in the socket, too.
+    let first_drop = |queue_ms| drops_of(in_turns, Some(Duration::from_millis(300)), |_, _| queue_ms).first().copied();
+    assert_eq!(first_drop(250), None);
+    assert!(matches!(first_drop(550), Some(..2_000)));
+}
+
+#[test]
+fn a_queue_at_the_first_ping_is_not_short_if_the_path_has_been_faster() {
+    // The first pong takes 300 ms, and later ones up to 700 ms.
+    let drops_for = |min_rtt_ms| {
+        let path = Path { min_rtt: Duration::from_millis(min_rtt_ms), network_rtt: None };
+        drops_from(Backlog::new(Transfer::Upload, Instant::now()), path, in_turns, |ms, _| 250 + ms.min(4_000) / 10).len()
+    };
+    assert_eq!(drops_for(50), 0);
+    assert_ne!(drops_for(300), 0);
+}
+
+#[test]
+fn each_probe_lasts_while_the_transfer_keeps_the_rate_of_its_start() {
+    let (mut rate, start) = (Rate::default(), Instant::now());
+    rate.note_short_queue(start);
+    for sample in 0..20 {
+        rate.update(100 * sample, start + Duration::from_millis(50 * sample));
+    }
+    let mut probe = |current, seconds| rate.probe(current, start + Duration::from_secs(seconds));
+    assert!(!probe(1_000.0, 6), "the link was steady");
+    assert!(probe(1_000.0, 66));
+    assert!(probe(900.0, 68));
+    assert!(!probe(800.0, 70));
+    // A pause has covered the time between two probes.
+    assert!(probe(500.0, 126));
+    assert!(!probe(500.0, 135));
 }
