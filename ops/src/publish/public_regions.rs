@@ -20,7 +20,9 @@ use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
 use self::arrange::{COPY_AGE_MAX, Situation, Source};
-pub(crate) use self::kinds::{copy_ids, fleet_part, is_public_id, without_copies};
+#[cfg(target_os = "linux")]
+pub(crate) use self::kinds::is_public_id;
+pub(crate) use self::kinds::{copy_ids, fleet_part, without_copies};
 use self::public_map::PublicMap;
 use super::other_regions::OtherRegion;
 use crate::base::files::write_atomically;
