@@ -82,6 +82,8 @@ pub(super) const TABLE: &[Case] = &[
     Case { name: "50 ms, 5 up, 8 flows", mbit: [5, 50], flows: 8, ..PLAIN },
     Case { name: "50 ms, 100 up, 20 down", mbit: [100, 20], ..PLAIN },
     Case { name: "50 ms, 20 Mbit/s, 4 flows", mbit: [20; 2], flows: 4, ..PLAIN },
+    Case { name: "50 ms, 1 up", mbit: [1, 50], seconds: 30, ..PLAIN },
+    Case { name: "50 ms, 5 up, uneven", mbit: [5, 50], ..UNEVEN },
 ];
 
 /// Measured only when named.
@@ -96,8 +98,6 @@ pub(super) const OTHERS: &[Case] = &[
     Case { name: "20 + 60 ms", round_trip_ms: [20, 60], ..PLAIN },
     Case { name: "50 ms, 4 flows", flows: 4, ..PLAIN },
     Case { name: "50 ms, 20 Mbit/s", mbit: [20; 2], ..PLAIN },
-    Case { name: "50 ms, 1 up", mbit: [1, 50], seconds: 30, ..PLAIN },
-    Case { name: "50 ms, 5 up, uneven", mbit: [5, 50], ..UNEVEN },
     Case { name: "50 ms, 5 down, uneven", mbit: [50, 5], ..UNEVEN },
     Case { name: "50 ms, 5 up, fading", mbit: [5, 50], variation: Variation { percent: 60, period_ms: 1_000 }, ..UNEVEN },
     Case { name: "50 ms, 100 Mbit/s", mbit: [100; 2], ..PLAIN },
