@@ -125,6 +125,8 @@ pub(super) struct Backlog {
     last_ping: Option<Ping>,
     /// All bulk packets so far.
     packets: BulkCount,
+    /// Whether any of them has crossed the link between a ping and its pong.
+    has_measured_bulk: bool,
     rate: Rate,
     answered_at: Instant,
     /// The RTT without a queue.
@@ -152,6 +154,7 @@ impl Backlog {
             unanswered: VecDeque::new(),
             last_ping: None,
             packets: BulkCount::default(),
+            has_measured_bulk: false,
             rate: Rate::default(),
             answered_at: now,
             base: Duration::MAX,
@@ -229,10 +232,12 @@ impl Backlog {
             Transfer::Upload => self.rate.update(self.packets.all, now),
             Transfer::Download => self.rate.update(ping.packets.all, now),
         }
-        // `base` includes any queue that was there at the first ping.
-        if in_flight.all > 0 && round_trip <= round_trip_limit(path.min_rtt.min(self.base), target) + self.first_burst() {
+        // `base` includes any queue that was there at the first ping. A download's first ping waits behind a few of its own packets.
+        let empty = self.base.min(path.min_rtt + target);
+        if in_flight.all > 0 && round_trip <= round_trip_limit(empty, target) + self.first_burst() {
             self.rate.note_short_queue(now);
         }
+        self.has_measured_bulk |= in_flight.all > 0;
     }
 
     /// Decides whether to drop packets.
@@ -258,7 +263,8 @@ impl Backlog {
             let standing_min = if is_in_socket { STANDING_IN_SOCKET } else { self.transfer.standing_min() };
             if ping.sent_at >= first.sent_at + standing_min.max(2 * self.base) {
                 let rate = (self.packets - first.packets).all as f64 / (now - first.sent_at).as_secs_f64();
-                if is_in_socket || self.rate.probe(rate, now) || self.rate.fills_link(rate, now) {
+                self.rate.note_standing_queue(now);
+                if is_in_socket || self.rate.fills_link(rate) {
                     self.signal(round_trip, in_flight, now);
                 } else {
                     // Drops would hand the link to other traffic.
@@ -268,10 +274,10 @@ impl Backlog {
         }
     }
 
-    /// How long the first late pong has waited behind the transfer's own packets, as when several flows start at once. Pings follow
+    /// How long a transfer's first pong has waited behind its own packets, as when several flows start at once. Pings follow
     /// packets, so their number tells. Behind another flow's queue, a transfer's first burst is followed by silence.
     fn first_burst(&self) -> Duration {
-        if self.rate.has_samples() { Duration::ZERO } else { PING_INTERVAL.mul_f64(self.unanswered.len() as f64) }
+        if self.has_measured_bulk { Duration::ZERO } else { PING_INTERVAL.mul_f64((self.unanswered.len() + 1) as f64) }
     }
 
     fn pause(&mut self, now: Instant) {

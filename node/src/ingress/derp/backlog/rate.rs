@@ -2,56 +2,53 @@
 //!
 //! That needs the link's capacity, which shows in two situations:
 //!
-//! - The queue has just been short. Another bulk flow would have kept it long.
+//! - The queue becomes short again. Another bulk flow would have kept it long.
 //! - The rate is steady. Flows that share a link take turns in bursts, so the rate of each varies from one pong to the next.
 //!
 //! Neither needs a drop, which matters: a flow that leaves slow start early needs minutes to regain its share of a large buffer.
+//!
+//! Otherwise an uneven link looks like a shared one, and only drops can tell them apart. A probe assumes that the present rate is the
+//! capacity. On a shared link, the first drops lower the rate, which disproves that.
 
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// A shorter sample would mostly measure jitter.
 const INTERVAL_MIN: Duration = Duration::from_millis(40);
 
-/// The averages cover about this many samples.
+/// The averages need this many samples, and cover about that many.
+const SAMPLES_MIN: u32 = 8;
 const SAMPLES_MAX: u32 = 32;
 
-/// The first samples count as the capacity for this long after a short queue. Later ones need a short queue after them, because
-/// another flow may have joined.
-const ALONE_FOR: Duration = Duration::from_secs(1);
-const SAMPLES_FIRST: u32 = 16;
-
-/// A rate is steady if at least so many samples deviate this little from their mean. Evenly mixed flows cause 0.08.
-const SAMPLES_STEADY: u32 = 8;
+/// A rate is steady if its samples deviate this little from their mean. Evenly mixed flows cause 0.08.
 const DEVIATION_STEADY: f64 = 0.07;
 
 /// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
-const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(300);
+const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(250);
 
 /// The most that one sample counts, so that a single stall passes.
 const OUTLIER: f64 = 0.5;
 
-/// A transfer that loses more of the capacity, and more than the link's own deviation, has been joined by other traffic.
-const TOLERANCE: f64 = 0.15;
+/// A transfer that keeps less of the capacity shares its link, or the link has become slower.
+const KEPT_MIN: f64 = 0.85;
 
-/// An uneven link that has become slower looks like a shared one, and only drops can tell them apart. They are tried during these
-/// seconds of each period since the queue was last short, for as long as the transfer keeps its lower rate.
-const PROBE_SECONDS: Range<u64> = 5..15;
-const PROBE_PERIOD_SECONDS: u64 = 60;
+/// The wait for a probe after a short queue, or on a link that has become slower. By then, flows that started together have left slow start.
+const PROBE_SOON: Duration = Duration::from_secs(3);
+/// The wait beside another flow.
+const PROBE_LATER: Duration = Duration::from_secs(60);
 
-/// In bulk packets per second.
+/// Why a transfer has lost rate.
 #[derive(Clone, Copy, Debug)]
-struct Capacity {
-    rate: f64,
-    deviation: f64,
+enum Cause {
+    SlowerLink,
+    OtherFlow,
 }
 
-/// A time in which drops are tried although the rate is below the capacity.
 #[derive(Clone, Copy, Debug)]
-struct Probe {
-    /// The number of its period, counted from the last short queue.
-    period: u64,
-    rate_at_start: f64,
+struct Capacity {
+    /// In bulk packets per second.
+    rate: f64,
+    /// What a lower rate would most likely mean.
+    if_lost: Cause,
 }
 
 /// The rate of bulk packets while there is a queue.
@@ -62,11 +59,10 @@ pub(super) struct Rate {
     packets: f64,
     seconds: f64,
     deviation: f64,
-    /// From when the transfer last had the link to itself, if it ever has.
+    /// Forgotten when the average rate falls below it.
     capacity: Option<Capacity>,
-    /// The latest, which may be over.
-    probe: Option<Probe>,
-    short_queue_at: Option<Instant>,
+    /// None if the transfer has never had the link to itself.
+    next_probe: Option<Instant>,
     /// The packet count and the time at the start of the current sample.
     start: Option<(u64, Instant)>,
 }
@@ -86,29 +82,42 @@ impl Rate {
         self.packets += weight * (packets - self.packets);
         self.seconds += weight * (seconds - self.seconds);
         self.deviation += weight * (OUTLIER.min((packets / seconds / self.mean() - 1.0).abs()) - self.deviation);
-
-        let is_steady = self.samples >= SAMPLES_STEADY && self.deviation <= DEVIATION_STEADY;
-        let began_alone = self.samples <= SAMPLES_FIRST && self.short_queue_at.is_some_and(|at| now - at < ALONE_FOR);
-        if is_steady || began_alone {
-            self.set_capacity();
+        if self.is_steady() {
+            self.set_capacity(Cause::OtherFlow);
         }
-    }
-
-    pub(super) const fn has_samples(&self) -> bool {
-        self.samples > 0
     }
 
     fn mean(&self) -> f64 {
         self.packets / self.seconds
     }
 
-    fn set_capacity(&mut self) {
+    fn is_steady(&self) -> bool {
+        self.deviation <= DEVIATION_STEADY
+    }
+
+    /// Takes the average rate for the capacity, if there are enough samples.
+    fn set_capacity(&mut self, if_lost: Cause) {
+        if self.samples < SAMPLES_MIN {
+            return;
+        }
         let rate = match self.capacity {
             // A slight decline may be the start of another flow.
-            Some(earlier) if self.mean() >= (1.0 - TOLERANCE) * earlier.rate => self.mean().max(earlier.rate),
+            Some(earlier) if self.mean() >= KEPT_MIN * earlier.rate => self.mean().max(earlier.rate),
             _ => self.mean(),
         };
-        self.capacity = Some(Capacity { rate, deviation: self.deviation });
+        self.capacity = Some(Capacity { rate, if_lost });
+    }
+
+    fn forget_capacity(&mut self, cause: Cause, now: Instant) {
+        self.capacity = None;
+        match cause {
+            Cause::SlowerLink => {
+                // The probe would fail against an average that includes the earlier rate.
+                self.samples = 0;
+                self.next_probe = Some(now + PROBE_SOON);
+            }
+            Cause::OtherFlow => self.next_probe = Some(now + PROBE_LATER),
+        }
     }
 
     /// Discards the current sample, because the link may have been idle.
@@ -118,11 +127,8 @@ impl Rate {
 
     /// Notes that the transfer has met a short queue, so that no other flow fills the link.
     pub(super) fn note_short_queue(&mut self, now: Instant) {
-        self.short_queue_at = Some(now);
-        self.probe = None;
-        if self.has_samples() {
-            self.set_capacity();
-        }
+        self.next_probe = Some(now + PROBE_SOON);
+        self.set_capacity(if self.is_steady() { Cause::OtherFlow } else { Cause::SlowerLink });
     }
 
     /// The queueing delay to allow for the link's unevenness.
@@ -130,39 +136,17 @@ impl Rate {
         MARGIN_PER_DEVIATION.mul_f64(self.deviation)
     }
 
+    /// Notes that the queue has lasted. Starts a probe if one is due, or forgets a capacity that the transfer no longer reaches.
+    pub(super) fn note_standing_queue(&mut self, now: Instant) {
+        match self.capacity {
+            None if self.next_probe.is_some_and(|due| now >= due) => self.set_capacity(Cause::OtherFlow),
+            Some(capacity) if self.mean() < KEPT_MIN * capacity.rate => self.forget_capacity(capacity.if_lost, now),
+            _ => {}
+        }
+    }
+
     /// Whether the transfer has the link to itself at the rate `current`.
-    pub(super) fn fills_link(&self, current: f64, now: Instant) -> bool {
-        let Some(capacity) = self.capacity else { return false };
-        let tolerance = if capacity.deviation <= TOLERANCE {
-            TOLERANCE
-        } else if self.queue_seconds(now).is_some_and(|seconds| seconds < PROBE_SECONDS.end) {
-            capacity.deviation
-        } else {
-            // Drops have not shortened the queue, so the deviation may come from a flow that started at the same time.
-            0.0
-        };
-        current >= (1.0 - tolerance) * capacity.rate
-    }
-
-    /// Starts a probe at the rate `current`, if one is due. Returns whether one is running, and has cost little of the rate.
-    pub(super) fn probe(&mut self, current: f64, now: Instant) -> bool {
-        let Some(period) = self.probe_period(now) else { return false };
-        self.probe.take_if(|probe| probe.period != period);
-        let probe = self.probe.get_or_insert(Probe { period, rate_at_start: current });
-        current >= (1.0 - TOLERANCE) * probe.rate_at_start
-    }
-
-    /// The number of the current period, if it is time for its probe.
-    fn probe_period(&self, now: Instant) -> Option<u64> {
-        let seconds = self.queue_seconds(now)?;
-        let period = seconds / PROBE_PERIOD_SECONDS;
-        // A link that was steady has more likely been joined by another flow, and an early probe would cost the most.
-        let is_too_early = self.capacity?.deviation <= DEVIATION_STEADY && period == 0;
-        (!is_too_early && PROBE_SECONDS.contains(&(seconds % PROBE_PERIOD_SECONDS))).then_some(period)
-    }
-
-    /// The time since the queue was last short.
-    fn queue_seconds(&self, now: Instant) -> Option<u64> {
-        self.short_queue_at.map(|at| (now - at).as_secs())
+    pub(super) fn fills_link(&self, current: f64) -> bool {
+        self.capacity.is_some_and(|capacity| current >= KEPT_MIN * capacity.rate)
     }
 }

@@ -1,3 +1,4 @@
+use self::Phase::{ShortQueue, Steady, Uneven};
 use super::count::FULL_LEN;
 use super::*;
 
@@ -258,34 +259,62 @@ fn a_transfer_is_spared_if_the_queue_was_there_before_its_first_burst() {
     assert_ne!(drops_after_burst(350), 0);
 }
 
-#[test]
-fn an_uneven_rate_counts_as_the_capacity_only_next_to_a_short_queue() {
-    // Each phase alternates between two rates for 10 s, or is a short queue.
-    let fills_link_after = |phases: &[Option<[u64; 2]>], current| {
-        let (mut rate, mut packets, mut now) = (Rate::default(), 0, Instant::now());
-        for phase in phases {
-            let Some(rates) = phase else {
+#[derive(Clone, Copy)]
+enum Phase {
+    ShortQueue,
+    /// A standing queue at a constant rate, in packets per second, for so many seconds.
+    Steady(u64, usize),
+    /// The same with a rate that varies by 30%.
+    Uneven(u64, usize),
+}
+
+/// Whether a transfer fills its link at the rate of its last standing queue.
+fn fills_link_after(phases: &[Phase]) -> bool {
+    let (mut rate, mut packets, mut now, mut current) = (Rate::default(), 0, Instant::now(), 0);
+    for phase in phases {
+        let (mean, percents) = match *phase {
+            ShortQueue => {
                 rate.note_short_queue(now);
                 continue;
-            };
-            for per_second in rates.repeat(100) {
-                packets += per_second / 20;
-                now += Duration::from_millis(50);
-                rate.update(packets, now);
             }
+            Steady(mean, seconds) => (mean, [100, 100].repeat(10 * seconds)),
+            Uneven(mean, seconds) => (mean, [70, 130].repeat(10 * seconds)),
+        };
+        current = mean;
+        for percent in percents {
+            packets += mean * percent / 100 / 20;
+            now += Duration::from_millis(50);
+            rate.update(packets, now);
+            rate.note_standing_queue(now);
         }
-        rate.fills_link(current, now)
-    };
-    let (short_queue, fast, uneven, steady) = (None, Some([2_000; 2]), Some([700, 1_300]), Some([1_000; 2]));
-    assert!(!fills_link_after(&[uneven], 1_000.0));
-    assert!(fills_link_after(&[short_queue, uneven], 1_000.0));
-    assert!(fills_link_after(&[uneven, short_queue], 1_000.0));
-    assert!(!fills_link_after(&[fast, short_queue, uneven], 1_000.0));
-    assert!(fills_link_after(&[fast, short_queue, uneven], 2_000.0));
-    // The tolerance for an uneven link ends.
-    assert!(fills_link_after(&[uneven, short_queue], 800.0));
-    assert!(!fills_link_after(&[uneven, short_queue, uneven, uneven], 800.0));
-    assert!(fills_link_after(&[fast, steady], 1_000.0));
+    }
+    rate.fills_link(current as f64)
+}
+
+#[test]
+fn the_capacity_is_a_rate_that_is_steady_or_ends_in_a_short_queue() {
+    assert!(!fills_link_after(&[Uneven(1_000, 100)]));
+    assert!(fills_link_after(&[Uneven(1_000, 1), ShortQueue]));
+    assert!(fills_link_after(&[Steady(1_000, 1)]));
+    assert!(fills_link_after(&[Steady(2_000, 10), Steady(1_000, 10)]));
+}
+
+#[test]
+fn a_transfer_that_starts_together_with_another_flow_is_probed_once_a_minute() {
+    assert!(!fills_link_after(&[ShortQueue, Uneven(1_000, 2)]));
+    let after_first_probe = |phases: &[Phase]| fills_link_after(&[&[ShortQueue, Uneven(1_000, 4)], phases].concat());
+    assert!(after_first_probe(&[]));
+    // The drops have cost rate, so the transfer may grow beyond the share that it had.
+    assert!(!after_first_probe(&[Uneven(700, 3), Uneven(1_500, 55)]));
+    assert!(after_first_probe(&[Uneven(700, 3), Uneven(1_500, 60)]));
+}
+
+#[test]
+fn a_loss_of_rate_is_probed_sooner_on_an_uneven_link() {
+    assert!(!fills_link_after(&[Uneven(2_000, 10), ShortQueue, Uneven(1_200, 2)]));
+    assert!(fills_link_after(&[Uneven(2_000, 10), ShortQueue, Uneven(1_200, 5)]));
+    assert!(!fills_link_after(&[Steady(2_000, 10), ShortQueue, Uneven(1_200, 55)]));
+    assert!(fills_link_after(&[Steady(2_000, 10), ShortQueue, Uneven(1_200, 65)]));
 }
 
 /// A sender that takes turns with another flow, and waits behind it after its first burst.
@@ -319,21 +348,4 @@ fn a_queue_at_the_first_ping_is_not_short_if_the_path_has_been_faster() {
     };
     assert_eq!(drops_for(50), 0);
     assert_ne!(drops_for(300), 0);
-}
-
-#[test]
-fn each_probe_lasts_while_the_transfer_keeps_the_rate_of_its_start() {
-    let (mut rate, start) = (Rate::default(), Instant::now());
-    rate.note_short_queue(start);
-    for sample in 0..20 {
-        rate.update(100 * sample, start + Duration::from_millis(50 * sample));
-    }
-    let mut probe = |current, seconds| rate.probe(current, start + Duration::from_secs(seconds));
-    assert!(!probe(1_000.0, 6), "the link was steady");
-    assert!(probe(1_000.0, 66));
-    assert!(probe(900.0, 68));
-    assert!(!probe(800.0, 70));
-    // A pause has covered the time between two probes.
-    assert!(probe(500.0, 126));
-    assert!(!probe(500.0, 135));
 }
