@@ -23,6 +23,10 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// How long a queue in the sender's socket must last. It grows for a while after each loss on the link.
 const STANDING_IN_SOCKET: Duration = Duration::from_millis(500);
 
+/// A queue this far above the limit is still too short for another bulk flow. On a slow link, or with a transfer in the other
+/// direction, it rarely gets shorter.
+const ALONE_MARGIN: Duration = Duration::from_millis(20);
+
 /// The least time that the rest of the tunnel is assumed to need to report a loss to the sender.
 const REACTION_MIN: Duration = Duration::from_millis(150);
 
@@ -232,9 +236,9 @@ impl Backlog {
             Transfer::Upload => self.rate.update(self.packets.all, now),
             Transfer::Download => self.rate.update(ping.packets.all, now),
         }
-        // `base` includes any queue that was there at the first ping. A download's first ping waits behind a few of its own packets.
-        let empty = self.base.min(path.min_rtt + target);
-        if in_flight.all > 0 && round_trip <= round_trip_limit(empty, target) + self.first_burst() {
+        // `base` includes any queue that was there at the first ping.
+        let limit = round_trip_limit(path.min_rtt.min(self.base), target);
+        if in_flight.all > 0 && round_trip <= limit + ALONE_MARGIN.max(self.first_burst()) {
             self.rate.note_short_queue(now);
         }
         self.has_measured_bulk |= in_flight.all > 0;

@@ -31,10 +31,15 @@ const OUTLIER: f64 = 0.5;
 /// A transfer that keeps less of the capacity shares its link, or the link has become slower.
 const KEPT_MIN: f64 = 0.85;
 
-/// The wait for a probe after a short queue, or on a link that has become slower. By then, flows that started together have left slow start.
-const PROBE_SOON: Duration = Duration::from_secs(3);
+/// An uneven link regains its rate within this time. A flow that has lost part of its share to drops needs longer.
+const DIP_MAX: Duration = Duration::from_secs(3);
+
+/// The wait for a probe after a short queue. By then, flows that started together have left slow start.
+const PROBE_DELAY: Duration = Duration::from_secs(3);
+/// The wait on a link that has become slower.
+const REMEASURE: Duration = Duration::from_secs(1);
 /// The wait beside another flow.
-const PROBE_LATER: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a transfer has lost rate.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +52,8 @@ enum Cause {
 struct Capacity {
     /// In bulk packets per second.
     rate: f64,
+    /// When the average rate was last close to it.
+    reached_at: Instant,
     /// What a lower rate would most likely mean.
     if_lost: Cause,
 }
@@ -59,7 +66,7 @@ pub(super) struct Rate {
     packets: f64,
     seconds: f64,
     deviation: f64,
-    /// Forgotten when the average rate falls below it.
+    /// Forgotten when the average rate stays below it.
     capacity: Option<Capacity>,
     /// None if the transfer has never had the link to itself.
     next_probe: Option<Instant>,
@@ -83,7 +90,7 @@ impl Rate {
         self.seconds += weight * (seconds - self.seconds);
         self.deviation += weight * (OUTLIER.min((packets / seconds / self.mean() - 1.0).abs()) - self.deviation);
         if self.is_steady() {
-            self.set_capacity(Cause::OtherFlow);
+            self.set_capacity(self.likely_cause(), now);
         }
     }
 
@@ -95,8 +102,13 @@ impl Rate {
         self.deviation <= DEVIATION_STEADY
     }
 
+    /// A few samples can be steady by chance.
+    fn likely_cause(&self) -> Cause {
+        if self.is_steady() && self.samples >= 2 * SAMPLES_MIN { Cause::OtherFlow } else { Cause::SlowerLink }
+    }
+
     /// Takes the average rate for the capacity, if there are enough samples.
-    fn set_capacity(&mut self, if_lost: Cause) {
+    fn set_capacity(&mut self, if_lost: Cause, now: Instant) {
         if self.samples < SAMPLES_MIN {
             return;
         }
@@ -105,18 +117,19 @@ impl Rate {
             Some(earlier) if self.mean() >= KEPT_MIN * earlier.rate => self.mean().max(earlier.rate),
             _ => self.mean(),
         };
-        self.capacity = Some(Capacity { rate, if_lost });
+        self.capacity = Some(Capacity { rate, reached_at: now, if_lost });
     }
 
     fn forget_capacity(&mut self, cause: Cause, now: Instant) {
         self.capacity = None;
         match cause {
             Cause::SlowerLink => {
-                // The probe would fail against an average that includes the earlier rate.
-                self.samples = 0;
-                self.next_probe = Some(now + PROBE_SOON);
+                // The probe would fail against the earlier rate, so that now counts as a single sample.
+                self.packets /= f64::from(self.samples);
+                self.seconds /= f64::from(self.samples);
+                self.next_probe = Some(now + REMEASURE);
             }
-            Cause::OtherFlow => self.next_probe = Some(now + PROBE_LATER),
+            Cause::OtherFlow => self.next_probe = Some(now + PROBE_INTERVAL),
         }
     }
 
@@ -127,8 +140,8 @@ impl Rate {
 
     /// Notes that the transfer has met a short queue, so that no other flow fills the link.
     pub(super) fn note_short_queue(&mut self, now: Instant) {
-        self.next_probe = Some(now + PROBE_SOON);
-        self.set_capacity(if self.is_steady() { Cause::OtherFlow } else { Cause::SlowerLink });
+        self.next_probe = Some(now + PROBE_DELAY);
+        self.set_capacity(self.likely_cause(), now);
     }
 
     /// The queueing delay to allow for the link's unevenness.
@@ -136,17 +149,21 @@ impl Rate {
         MARGIN_PER_DEVIATION.mul_f64(self.deviation)
     }
 
-    /// Notes that the queue has lasted. Starts a probe if one is due, or forgets a capacity that the transfer no longer reaches.
+    /// Notes that the queue has lasted. Forgets a capacity that the transfer no longer reaches, or starts a probe if one is due.
     pub(super) fn note_standing_queue(&mut self, now: Instant) {
-        match self.capacity {
-            None if self.next_probe.is_some_and(|due| now >= due) => self.set_capacity(Cause::OtherFlow),
-            Some(capacity) if self.mean() < KEPT_MIN * capacity.rate => self.forget_capacity(capacity.if_lost, now),
-            _ => {}
+        if let Some(capacity) = self.capacity {
+            if self.mean() >= KEPT_MIN * capacity.rate {
+                self.capacity = Some(Capacity { reached_at: now, ..capacity });
+            } else if now >= capacity.reached_at + DIP_MAX {
+                self.forget_capacity(capacity.if_lost, now);
+            }
+        } else if self.next_probe.is_some_and(|due| now >= due) {
+            self.set_capacity(Cause::OtherFlow, now);
         }
     }
 
     /// Whether the transfer has the link to itself at the rate `current`.
     pub(super) fn fills_link(&self, current: f64) -> bool {
-        self.capacity.is_some_and(|capacity| current >= KEPT_MIN * capacity.rate)
+        self.capacity.is_some_and(|capacity| current.min(self.mean()) >= KEPT_MIN * capacity.rate)
     }
 }

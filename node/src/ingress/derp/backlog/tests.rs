@@ -304,9 +304,10 @@ fn a_transfer_that_starts_together_with_another_flow_is_probed_once_a_minute() {
     assert!(!fills_link_after(&[ShortQueue, Uneven(1_000, 2)]));
     let after_first_probe = |phases: &[Phase]| fills_link_after(&[&[ShortQueue, Uneven(1_000, 4)], phases].concat());
     assert!(after_first_probe(&[]));
+    assert!(after_first_probe(&[Uneven(700, 2), Uneven(1_000, 2)]), "a dip does not end the probe");
     // The drops have cost rate, so the transfer may grow beyond the share that it had.
-    assert!(!after_first_probe(&[Uneven(700, 3), Uneven(1_500, 55)]));
-    assert!(after_first_probe(&[Uneven(700, 3), Uneven(1_500, 60)]));
+    assert!(!after_first_probe(&[Uneven(700, 6), Uneven(1_500, 55)]));
+    assert!(after_first_probe(&[Uneven(700, 6), Uneven(1_500, 60)]));
 }
 
 #[test]
