@@ -18,6 +18,8 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets, UnshareFlags};
 use tokio::net::unix::UCred;
 use tokio::process::Command;
 
+use crate::publish::headscale::local::CONFIG_DIR;
+
 /// More than the kernel allows for arguments and variables by default.
 const PROC_FILE_LEN_MAX: usize = 8 << 20;
 /// `/proc` counts time in hundredths of a second.
@@ -55,7 +57,9 @@ impl Process {
     }
 
     /// The server that has started at `started`, in a container on this machine.
-    pub(super) fn started_at(started: SystemTime) -> Option<Self> {
+    ///
+    /// Several containers can start at once, as after a reboot. The one that has mounted the file `config` is then preferred.
+    pub(super) fn started_at(started: SystemTime, config: &Path) -> Option<Self> {
         let stat = read_text(Path::new("/proc/stat")).ok()?;
         let boot = SystemTime::UNIX_EPOCH + Duration::from_secs(field(&stat, "btime ")?.parse().ok()?);
         let ticks = (started.duration_since(boot).ok()? + TICK / 2).as_millis() / TICK.as_millis();
@@ -63,8 +67,10 @@ impl Process {
             let stat = read_text(&dir.join("stat")).ok()?;
             stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse::<u128>().ok()
         };
-        // An init process can start in the same tick, with the same arguments. It has the lower ID.
-        servers().filter(|dir| start_ticks(dir) == Some(ticks)).last().and_then(|dir| Self::read(&dir).ok())
+        let mounted = Path::new(CONFIG_DIR).join(config.file_name()?);
+        let candidates = servers().filter(|dir| start_ticks(dir) == Some(ticks)).filter_map(|dir| Self::read(&dir).ok());
+        // The last of equals wins: the container's init process can have the same tick and arguments, but has the lower ID.
+        candidates.max_by_key(|process| process.sees(&mounted, config))
     }
 
     fn read(dir: &Path) -> anyhow::Result<Self> {

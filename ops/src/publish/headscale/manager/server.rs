@@ -119,7 +119,7 @@ impl Server {
 
     async fn find_instance(&self, config: &Config, run: Run) -> Instance {
         let process = if self.settings.is_in_container {
-            Process::started_at(run.started - BOOT_ROUNDING).context("it runs in a container")
+            Process::started_at(run.started - BOOT_ROUNDING, &config.file).context("it runs in a container")
         } else {
             async { Process::of_socket(&connect(config).await?.peer_cred()?, self.settings.child.is_some()) }.await
         };

@@ -5,10 +5,13 @@ use super::*;
 const METRICS: &str = "--headscale-metrics http://127.0.0.1:9090";
 
 /// Starts Headscale with a private /etc that hides its socket, after the command `mount`.
+///
+/// Another process with the argument `serve` starts at the same moment, and ends with it.
 fn in_container(mount: &str) -> String {
+    let other = "setpriv --pdeathsig KILL tail -F serve 2>/dev/null 9>&-";
     let setup = format!("mount -t tmpfs etc /etc; mkdir /etc/headscale; {mount}; export HEADSCALE_UNIX_SOCKET=/etc/socket");
     format!(
-        r#"echo 'headscale() {{ exec unshare -m sh -ec "{setup}; exec ./headscale -c config.yaml serve"; }}' >hook; ./restart"#
+        r#"echo 'headscale() {{ {other} & exec unshare -m sh -ec "{setup}; exec ./headscale -c config.yaml serve"; }}' >hook; ./restart"#
     )
 }
 
