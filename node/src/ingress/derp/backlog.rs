@@ -238,7 +238,7 @@ impl Backlog {
         }
         // `base` includes any queue that was there at the first ping.
         let limit = round_trip_limit(path.min_rtt.min(self.base), target);
-        if in_flight.all > 0 && round_trip <= limit + ALONE_MARGIN.max(self.first_burst()) {
+        if in_flight.all > 0 && round_trip <= limit + self.alone_margin() {
             self.rate.note_short_queue(now);
         }
         self.has_measured_bulk |= in_flight.all > 0;
@@ -278,10 +278,12 @@ impl Backlog {
         }
     }
 
-    /// How long a transfer's first pong has waited behind its own packets, as when several flows start at once. Pings follow
-    /// packets, so their number tells. Behind another flow's queue, a transfer's first burst is followed by silence.
-    fn first_burst(&self) -> Duration {
-        if self.has_measured_bulk { Duration::ZERO } else { PING_INTERVAL.mul_f64((self.unanswered.len() + 1) as f64) }
+    /// How far the RTT may exceed the limit while the transfer is alone on the link.
+    ///
+    /// Its first pong waits behind its own first burst, which is long if several flows start at once. Pings follow packets, so their
+    /// number gives that length. Behind another flow's queue, the first burst is followed by silence instead.
+    fn alone_margin(&self) -> Duration {
+        if self.has_measured_bulk { ALONE_MARGIN } else { PING_INTERVAL.mul_f64((self.unanswered.len() + 1) as f64) }
     }
 
     fn pause(&mut self, now: Instant) {

@@ -52,10 +52,16 @@ enum Cause {
 struct Capacity {
     /// In bulk packets per second.
     rate: f64,
-    /// When the average rate was last close to it.
+    /// When it was measured, or last confirmed during a standing queue.
     reached_at: Instant,
     /// What a lower rate would most likely mean.
     if_lost: Cause,
+}
+
+impl Capacity {
+    fn is_reached_by(self, rate: f64) -> bool {
+        rate >= KEPT_MIN * self.rate
+    }
 }
 
 /// The rate of bulk packets while there is a queue.
@@ -114,7 +120,7 @@ impl Rate {
         }
         let rate = match self.capacity {
             // A slight decline may be the start of another flow.
-            Some(earlier) if self.mean() >= KEPT_MIN * earlier.rate => self.mean().max(earlier.rate),
+            Some(earlier) if earlier.is_reached_by(self.mean()) => self.mean().max(earlier.rate),
             _ => self.mean(),
         };
         self.capacity = Some(Capacity { rate, reached_at: now, if_lost });
@@ -152,7 +158,7 @@ impl Rate {
     /// Notes that the queue has lasted. Forgets a capacity that the transfer no longer reaches, or starts a probe if one is due.
     pub(super) fn note_standing_queue(&mut self, now: Instant) {
         if let Some(capacity) = self.capacity {
-            if self.mean() >= KEPT_MIN * capacity.rate {
+            if capacity.is_reached_by(self.mean()) {
                 self.capacity = Some(Capacity { reached_at: now, ..capacity });
             } else if now >= capacity.reached_at + DIP_MAX {
                 self.forget_capacity(capacity.if_lost, now);
@@ -164,6 +170,6 @@ impl Rate {
 
     /// Whether the transfer has the link to itself at the rate `current`.
     pub(super) fn fills_link(&self, current: f64) -> bool {
-        self.capacity.is_some_and(|capacity| current.min(self.mean()) >= KEPT_MIN * capacity.rate)
+        self.capacity.is_some_and(|capacity| capacity.is_reached_by(current.min(self.mean())))
     }
 }
