@@ -1,6 +1,8 @@
 //! Cuts single node-to-node connections: a proxy before every node's mesh port, which knows the process that dials.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +128,8 @@ impl Shared {
 
     async fn relay(&self, mut stream: TcpStream, from: SocketAddr, to: String, target: SocketAddr) {
         let close = self.cancel.child_token();
-        let Some(dialler) = stream.local_addr().ok().and_then(|proxy| self.dialler(from, proxy)) else { return };
+        let Ok(proxy) = stream.local_addr() else { return };
+        let Some(dialler) = self.dialler(from, proxy).await else { return };
         {
             let mut state = self.state.lock();
             if state.cut.contains(&pair(&dialler, &to)) {
@@ -146,8 +149,9 @@ impl Shared {
     }
 
     /// The node whose process holds the connection from `from` to `to`.
-    fn dialler(&self, from: SocketAddr, to: SocketAddr) -> Option<String> {
-        let inode = socket_inode(from, to)?;
+    async fn dialler(&self, from: SocketAddr, to: SocketAddr) -> Option<String> {
+        // This takes milliseconds, and nodes that are cut off keep dialling. On a worker thread, it would stall the intact links.
+        let inode = tokio::task::spawn_blocking(move || socket_inode(from, to)).await.ok()??;
         let nodes = self.state.lock().nodes.clone();
         nodes.into_iter().find(|(pid, _)| holds_socket(*pid, &inode)).map(|(_, name)| name)
     }
@@ -165,8 +169,8 @@ fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<String> {
         SocketAddr::V6(_) => None,
     };
     let ends = format!(" {} {} ", listed(local)?, listed(remote)?);
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    table.lines().find(|line| line.contains(&ends))?.split_whitespace().nth(9).map(str::to_owned)
+    let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
+    table.lines().map_while(Result::ok).find(|line| line.contains(&ends))?.split_whitespace().nth(9).map(str::to_owned)
 }
 
 fn holds_socket(pid: u32, inode: &str) -> bool {
