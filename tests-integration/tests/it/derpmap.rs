@@ -73,12 +73,14 @@ async fn check_served(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The map as a client sees it whose network reaches only the nodes of one region: all others refuse.
-fn reaching_only(map: &DerpMap, region: &str) -> Arc<DerpMap> {
+/// The map of a client whose network reaches only the hosts that start with `prefix`: all others refuse.
+fn reaching_only(map: &DerpMap, prefix: &str) -> Arc<DerpMap> {
     let mut map = map.clone();
     let nodes = map.regions.values_mut().flat_map(|region| &mut region.nodes);
-    for node in nodes.filter(|node| !node.host_name.starts_with(region)) {
+    for node in nodes.filter(|node| !node.host_name.starts_with(prefix)) {
         node.derp_port = 1;
+        // A substitute would return the client to an entry that it knows after 3 s, and a `TestClient` does not reconnect.
+        node.name.insert_str(0, "blocked-");
     }
     Arc::new(map)
 }
@@ -145,10 +147,9 @@ async fn a_client_that_stays_with_a_substitute_is_reached() -> anyhow::Result<()
     let all = RegionId(900);
     let further = TestClient::connect_region(&cluster, &reaching_only(&map, "b"), all, NodePrivate::generate()).await?;
     cluster.stop("a-1").await?;
-    let stayed = TestClient::connect_region(&cluster, &map, all, NodePrivate::generate()).await?;
+    let stayed = TestClient::connect_region(&cluster, &reaching_only(&map, "a-2"), all, NodePrivate::generate()).await?;
     cluster.start_node("a-1").await?;
     cluster.wait_healthy("a-1", HEALED).await?;
-    // Nothing brings the others back to the first node.
     let fresh = TestClient::connect_region(&cluster, &map, all, NodePrivate::generate()).await?;
     stayed.sender().note_preferred(true)?;
     assert_eq!((fresh.node(), stayed.node(), further.node()), ("a-1", "a-2", "b-1"));
