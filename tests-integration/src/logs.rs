@@ -31,6 +31,13 @@ impl Expected {
         self.fragments.push(fragment.to_owned());
         self
     }
+
+    /// Declares what a node may log when it resumes after `SIGSTOP`. It first reads the heartbeats that have waited in its sockets,
+    /// so its own clock can seem to be ahead until new ones arrive.
+    #[must_use]
+    pub fn after_freeze(self) -> Self {
+        self.line("the correction of the local clock has changed")
+    }
 }
 
 /// The lines of a log file that nobody expected, at WARN or above, or about a panic.

@@ -49,7 +49,7 @@ async fn finish(cluster: Cluster) -> anyhow::Result<()> {
         })
         .await?;
     }
-    cluster.finish(&NODES, &Expected::default()).await
+    cluster.finish(&NODES, &Expected::default().after_freeze()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -167,7 +167,7 @@ async fn a_frozen_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
     signal("a-1", Signal::CONT)?;
     signal("b-1", Signal::CONT)?;
     moved?;
-    site.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
+    site.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default().after_freeze()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
