@@ -38,7 +38,7 @@ async fn change_everything(cluster: &Cluster, node: &str) -> anyhow::Result<()> 
 }
 
 /// Checks that each node has the changes of [`change_everything`], once.
-async fn finish(cluster: Cluster) -> anyhow::Result<()> {
+async fn finish(cluster: Cluster, expected: &Expected) -> anyhow::Result<()> {
     for node in NODES {
         cluster.wait_healthy(node, DEADLINE).await?;
         wait_for("the changes", DEADLINE, async || {
@@ -49,7 +49,7 @@ async fn finish(cluster: Cluster) -> anyhow::Result<()> {
         })
         .await?;
     }
-    cluster.finish(&NODES, &Expected::default().after_freeze()).await
+    cluster.finish(&NODES, expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,7 +73,7 @@ async fn changes_outlast_a_killed_leader_and_wait_for_a_quorum_until_the_timeout
     cluster.start_node(third).await?;
     ensure!(waiting.wait().await?.success());
     cluster.start_node(leader).await?;
-    finish(cluster).await
+    finish(cluster, &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,5 +85,5 @@ async fn changes_outlast_a_silent_leader() -> anyhow::Result<()> {
     let changed = change_everything(&cluster, asked).await;
     kill_process(pid, Signal::CONT)?;
     changed?;
-    finish(cluster).await
+    finish(cluster, &Expected::default().after_freeze()).await
 }
