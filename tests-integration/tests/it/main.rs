@@ -50,6 +50,7 @@ mod prober;
 mod prometheus;
 mod proxies;
 mod quicpipe;
+mod released;
 mod report;
 mod returns;
 mod rollout;
