@@ -57,18 +57,24 @@ fn build_fixture(name: &str) -> PathBuf {
 
 /// The root of the repository.
 ///
-/// It prefers the path that cargo or nextest sets at run time, because a shared target directory may hold another checkout's build.
+/// It tries the path that cargo or nextest sets at run time, then the current directory. The path of the build comes last, because a
+/// shared target directory may hold another checkout's build.
 ///
 /// # Panics
-/// Neither that path nor the one of the build is in a checkout.
+/// None of these paths is in a checkout.
 #[must_use]
 pub fn repository() -> &'static Path {
     static ROOT: OnceLock<PathBuf> = OnceLock::new();
     ROOT.get_or_init(|| {
-        let built = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let package = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| built.to_path_buf(), PathBuf::from);
-        let root = package.ancestors().chain(built.ancestors()).find(|dir| dir.join("tests-integration/support").is_dir());
-        root.expect("failed to find the repository").to_path_buf()
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+        let built = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+        let starts = [package, std::env::current_dir().ok(), Some(built)];
+        let root = starts
+            .iter()
+            .flatten()
+            .flat_map(|start| start.ancestors())
+            .find(|dir| dir.join("tests-integration/support").is_dir());
+        root.expect("failed to find the repository: run this program in a checkout").to_path_buf()
     })
     .as_path()
 }
