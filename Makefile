@@ -183,7 +183,7 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 		1405f52 | 92525fd) tests='upgrade|tunnel::releases' ;;
 		*) tests='upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission' ;;
 		esac
-		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
+		CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 	done
 
 .PHONY: api-check
