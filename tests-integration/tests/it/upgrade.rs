@@ -139,27 +139,11 @@ impl Fleet {
                 let entry = self.json(by, asked, &[&["presence", "get", &key], consistent].concat()).await?;
                 ensure!(entry["claims"][0]["node"] == node && entry["claims"][1].is_null(), "{asked} says {entry}");
             }
-            self.check_count(by, asked, node).await?;
+            let count = self.json(by, asked, &["presence", "count"]).await?;
+            ensure!(count["keys"] == NODES.len(), "{asked} counts {count}");
             let trace = self.json(by, asked, &["trace", &key, &self.traffic.key(other).to_text()]).await?;
             ensure!(trace["delivered"] == true, "{asked} says {trace}");
         }
-        Ok(())
-    }
-
-    /// Checks that `asked` counts the test's clients and no others.
-    async fn check_count(&self, by: &Programs, asked: &str, restarted: &str) -> anyhow::Result<()> {
-        let fetch = async || self.json(by, asked, &["presence", "count"]).await;
-        let mut count = fetch().await?;
-        // A probe can log in before its node has learnt of the rollback, and 0.1.0 counts it as a client until it times out.
-        if count["keys"].as_u64() > Some(NODES.len() as u64) && self.version_of(restarted)?.starts_with("0.1.0") {
-            println!("waiting for a prober to leave {restarted}: {count}");
-            let left = wait_for("a prober to leave", DONE, async || {
-                count = fetch().await?;
-                Ok((count["keys"] == NODES.len()).then_some(()))
-            });
-            return left.await.with_context(|| format!("{asked} counts {count}"));
-        }
-        ensure!(count["keys"] == NODES.len(), "{asked} counts {count}");
         Ok(())
     }
 
