@@ -117,6 +117,12 @@ impl Fleet {
         })
     }
 
+    /// Whether the process that now runs as `node` has sent a report. Its predecessor may have run another release.
+    pub(crate) fn has_current_report(&self, node: NodeId) -> bool {
+        // Only a watch stream shows a restart at once. Without one, the predecessor's report stays recent for a few seconds.
+        if self.view.hears(node) { self.report_of(node).is_some() } else { self.still_reports(node) }
+    }
+
     /// What `node` last reported about its service: in its heartbeats or, without a watch stream, in its health report.
     pub(crate) fn service_report(&self, node: NodeId) -> Arc<SelfReport> {
         if self.reach(node) < Reach::Direct
@@ -168,7 +174,7 @@ impl Fleet {
     }
 
     /// Whether this node has what there is to know of `node`: its report, or the certainty that none can be had.
-    pub(crate) fn has_been_tried(&self, node: NodeId) -> bool {
+    pub(super) fn has_been_tried(&self, node: NodeId) -> bool {
         let is_absent = self.dial_failure(node).is_some() && self.reach(node) < Reach::Indirect;
         node == self.own.id()
             || is_absent

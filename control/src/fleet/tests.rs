@@ -11,6 +11,7 @@ mod leases;
 mod levels;
 mod mesh_keys;
 mod orders;
+mod probe_targets;
 mod recovery;
 mod refusals;
 mod released;

@@ -34,7 +34,7 @@ pub struct ProbeTarget {
     pub is_running: bool,
     /// The mesh link with it works in both directions.
     pub is_linked: bool,
-    /// It is running, and claims to accept clients.
+    /// It is running, its release is known, and it claims to accept clients.
     pub is_open: bool,
     /// A release before 0.2.0 would refuse a prober's login, or take it for a client's.
     pub recognises_probers: bool,
@@ -52,6 +52,8 @@ impl Status {
             let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
             let reach = fleet.reach(node);
             let is_running = reach > Reach::Down;
+            let is_legacy = fleet.reports.contact(node) == Some(Contact::Legacy);
+            let is_release_known = node == fleet.own.id() || is_legacy || fleet.has_current_report(node);
             let previous = if node == fleet.own.id() {
                 fleet.reports.previous_entries.lock().clone()
             } else {
@@ -66,8 +68,8 @@ impl Status {
                 is_connected: reach == Reach::Direct,
                 is_running,
                 is_linked: fleet.are_linked(self.own(), node),
-                is_open: is_running && fleet.has_been_tried(node) && !is_closed(&report.faults, &report.warnings),
-                recognises_probers: fleet.reports.contact(node) != Some(Contact::Legacy),
+                is_open: is_running && is_release_known && !is_closed(&report.faults, &report.warnings),
+                recognises_probers: !is_legacy,
             })
         };
         fleet.directory.nodes().iter().filter_map(target).collect()
