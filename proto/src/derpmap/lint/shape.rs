@@ -196,6 +196,10 @@ fn join(path: &str, field: &str) -> String {
 fn check_object(entries: &[(String, Json)], fields: Fields, path: &str, findings: &mut Findings) {
     let mut seen = HashSet::new();
     for (name, value) in entries {
+        // A node adds this field to the map that it serves.
+        if path.is_empty() && name == "CausewayDoors" {
+            continue;
+        }
         let Some((field, kind)) = fields.iter().find(|(field, _)| same_field(name, field)) else {
             let names: Vec<&str> = fields.iter().map(|(field, _)| *field).collect();
             findings.warning(

@@ -29,6 +29,13 @@ fn a_clean_map_has_no_findings() {
 }
 
 #[test]
+fn the_addresses_that_a_node_adds_to_its_map_are_no_mistake() {
+    let mut map = clean();
+    map["CausewayDoors"] = json!({"900a": {"turbotunnel": "900a.relay.example:8443"}});
+    assert_eq!(lint_value(&map), []);
+}
+
+#[test]
 fn each_fault_is_found_where_it_is() {
     type Change = fn(&mut Value);
     const REGION: &str = "/Regions/900";
