@@ -7,6 +7,7 @@ mod target;
 
 use std::collections::{BTreeSet, HashMap};
 
+use anyhow::Context;
 use causeway_client::probe::{self, Check, Status, Step};
 use causeway_client::{ClientBuilder, Endpoint, NodePrivate, Trust};
 use causeway_proto::checks::Code;
@@ -122,6 +123,9 @@ pub(crate) fn explain(check: &Check) -> String {
 
 /// A client for checks, which uses `HTTPS_PROXY` as Tailscale does. Without `trust`, it has the system's roots.
 pub(crate) fn client(trust: Option<Trust>) -> Result<ClientBuilder, Failure> {
+    // AWS-LC seeds its generator on first use, which takes about 100 ms of CPU time. In a handshake, that would delay the
+    // concurrent checks of other servers, and count against their RTTs and time limits.
+    aws_lc_rs::rand::fill(&mut [0]).context("cannot seed the random number generator")?;
     let client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true).app_name(probe::DOCTOR_APP_NAME);
     trust
         .into_iter()
