@@ -74,8 +74,8 @@ section! {
         #[serde(deserialize_with = "units::bytes")]
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
         /// Queueing delay that a transfer may cause between a client and this node, in each direction. Beyond it,
-        /// the node drops an occasional full-size packet, so that the transfer slows down. 0: never. See
-        /// docs/operations/throughput.md.
+        /// the node drops an occasional full-size packet, so that the transfer slows down. 0: never;
+        /// at most 10000. See docs/operations/throughput.md.
         sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
@@ -85,7 +85,7 @@ section! {
         egress_bytes_per_month: u64 = 0, live: true;
         /// Day of the month on which a billing period starts, at 00:00 UTC.
         egress_billing_day: u8 = 1, range: 1..=31, live: true;
-        /// Rate of all relayed data while the budget is spent.
+        /// Rate of all relayed data while the budget is spent; at least 65536.
         #[serde(deserialize_with = "units::bits_per_second")]
         egress_throttle_bits_per_second: u64 = 1_000_000, range: 8 * RATE_MIN..=1_000_000_000_000, live: true;
         /// How long usage records are kept.
