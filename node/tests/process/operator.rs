@@ -1,10 +1,13 @@
 //! The operator's doors of a real node: the socket, and mutual TLS with roles.
 
+mod access;
+
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;
@@ -13,6 +16,7 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -69,8 +73,13 @@ impl OperatorCa {
 
     /// A client configuration for the holder of a certificate with this role.
     fn client(&self, role: &str, fleet_ca: &[u8]) -> ClientConfig {
+        self.client_until(role, fleet_ca, SystemTime::now() + Duration::from_secs(3600))
+    }
+
+    fn client_until(&self, role: &str, fleet_ca: &[u8], expiry: SystemTime) -> ClientConfig {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
+        params.not_after = expiry.into();
         params.distinguished_name.push(DnType::CommonName, "somebody");
         params.distinguished_name.push(DnType::OrganizationName, role);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -87,16 +96,45 @@ impl OperatorCa {
     }
 }
 
+async fn try_connect_tls(address: String, config: ClientConfig) -> std::io::Result<TlsStream<TcpStream>> {
+    let socket = TcpStream::connect(address).await?;
+    TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(NODE_NAME).unwrap(), socket).await
+}
+
+async fn connect_tls(node: &Node, config: ClientConfig) -> TlsStream<TcpStream> {
+    try_connect_tls(node.ready.listeners.operator.clone(), config).await.unwrap()
+}
+
+fn channel_over_tls(node: &Node, config: ClientConfig) -> Channel {
+    let address = node.ready.listeners.operator.clone();
+    let connect = move |_| try_connect_tls(address.clone(), config.clone()).map_ok(TokioIo::new);
+    Endpoint::from_static("http://node").connect_with_connector_lazy(tower::service_fn(connect))
+}
+
 fn over_tls(node: &Node, config: ClientConfig) -> OperatorClient<Channel> {
-    let (address, config) = (node.ready.listeners.operator.clone(), Arc::new(config));
-    let connect = move |_| {
-        let (address, connector) = (address.clone(), TlsConnector::from(Arc::clone(&config)));
-        async move {
-            let socket = TcpStream::connect(address).await?;
-            connector.connect(ServerName::try_from(NODE_NAME).unwrap(), socket).await.map(TokioIo::new)
-        }
-    };
-    OperatorClient::new(Endpoint::from_static("http://node").connect_with_connector_lazy(tower::service_fn(connect)))
+    OperatorClient::new(channel_over_tls(node, config))
+}
+
+/// A fleet of one node, with an operator port and an operator CA.
+struct Fleet {
+    node: Node,
+    local: OperatorClient<Channel>,
+    ca: OperatorCa,
+    fleet_ca: bytes::Bytes,
+    _home: Home,
+}
+
+impl Fleet {
+    async fn start() -> Self {
+        let home = Home::new();
+        let node = home.start(&["--set", "standalone=false", "--set", "operator.listen=127.0.0.1:0"]).await;
+        let (mut local, ca) = (over_socket(&node).await, OperatorCa::new());
+        let form = v1::InitClusterRequest { operator_ca_der: ca.der.to_vec().into(), ..Default::default() };
+        local.init_cluster(form).await.unwrap();
+        node.until_ready().await;
+        let fleet_ca = local.get_node_status(v1::GetNodeStatusRequest {}).await.unwrap().into_inner().fleet_ca_der;
+        Self { node, local, ca, fleet_ca, _home: home }
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,177 @@
+//! Decides for each request whether its caller may make it now, and ends the calls of a caller whose access has ended.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use causeway_control::AUDIT_TARGET;
+use causeway_control::identity::Role;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use super::access::Access;
+use super::caller::Caller;
+use super::connection::Peer;
+use super::roles::role_needed;
+use crate::base::lifecycle::clock::now;
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+
+/// Requests of all operators together on the TLS port.
+const REQUEST_RATE: Rate = Rate { per_second: 10, burst: 100 };
+
+#[derive(Clone)]
+pub(super) struct AuthorizeLayer {
+    bucket: Arc<Mutex<TokenBucket>>,
+}
+
+impl AuthorizeLayer {
+    pub(super) fn new() -> Self {
+        Self { bucket: Arc::new(Mutex::new(TokenBucket::new(REQUEST_RATE, now()))) }
+    }
+}
+
+impl<S> Layer<S> for AuthorizeLayer {
+    type Service = Authorize<S>;
+
+    fn layer(&self, inner: S) -> Authorize<S> {
+        Authorize { inner, bucket: Arc::clone(&self.bucket) }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Authorize<S> {
+    inner: S,
+    bucket: Arc<Mutex<TokenBucket>>,
+}
+
+impl<S> Service<Request<Body>> for Authorize<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error: Send + 'static, Future: Send + 'static>,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let called = match request.extensions_mut().remove::<Peer>() {
+            Some(Peer { caller, access: Some(access) }) => self.call_remote(request, caller, access),
+            Some(Peer { caller, access: None }) => {
+                request.extensions_mut().insert(caller);
+                Ok(self.inner.call(request).boxed())
+            }
+            None => Err(Status::internal("the connection has no authenticated caller")),
+        };
+        called.unwrap_or_else(|refusal| std::future::ready(Ok(refusal.into_http())).boxed())
+    }
+}
+
+impl<S> Authorize<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error: Send + 'static, Future: Send + 'static>,
+{
+    fn call_remote(
+        &mut self,
+        mut request: Request<Body>,
+        caller: Caller,
+        access: Arc<Access>,
+    ) -> Result<<Self as Service<Request<Body>>>::Future, Status> {
+        if let Some(reason) = access.ended() {
+            return Err(reason);
+        }
+        if !self.bucket.lock().take(1, now()) {
+            return Err(Status::resource_exhausted("too many operator requests: the limit is 10 per second"));
+        }
+        let method = request.uri().path();
+        let needed = role_needed(method);
+        let needed = needed.ok_or_else(|| Status::permission_denied(format!("{method} cannot be called on this port")))?;
+        let may_change = may_change(&caller, &access, method);
+        let role = match (needed, may_change) {
+            (_, Ok(())) => Role::Operator,
+            (Role::Viewer, Err(_)) => Role::Viewer,
+            (Role::Operator, Err(refusal)) => {
+                tracing::info!(target: AUDIT_TARGET, who = %caller.who, action = method, result = "denied", "an operator's action");
+                return Err(refusal);
+            }
+        };
+        request.extensions_mut().insert(Caller { role, ..caller });
+        if role == Role::Operator {
+            request = request.map(|body| Body::new(VerifiedAtEnd { body, access: Arc::clone(&access) }));
+        }
+        let response = self.inner.call(request);
+        let mut ended = access.until_ended().boxed();
+        Ok(Box::pin(async move {
+            let response = tokio::select! {
+                biased;
+                response = response => response?,
+                // A change that is under way may still take effect, so it must not be reported as refused.
+                reason = &mut ended, if needed == Role::Viewer => return Ok(reason.into_http()),
+            };
+            Ok(response.map(|body| Body::new(EndsWithAccess { body, ended })))
+        }))
+    }
+}
+
+/// Changes are refused from the moment at which the certificate is no longer valid. With any delay, its holder could put its CA back.
+fn may_change(caller: &Caller, access: &Access, method: &str) -> Result<(), Status> {
+    if caller.role != Role::Operator {
+        return Err(Status::permission_denied(format!("{method} requires a certificate with the role operator")));
+    }
+    access.verify()
+}
+
+/// The body of a request. Methods act only when it is complete, which the caller can delay for any time after sending the headers.
+struct VerifiedAtEnd {
+    body: Body,
+    access: Arc<Access>,
+}
+
+impl HttpBody for VerifiedAtEnd {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        // For tonic, trailers and a cancellation complete a request too.
+        if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
+            self.access.verify()?;
+        }
+        Poll::Ready(frame)
+    }
+}
+
+/// The body of a response. A stream that is still open when the caller's access ends gets the reason as its status.
+struct EndsWithAccess {
+    body: Body,
+    ended: BoxFuture<'static, Status>,
+}
+
+impl HttpBody for EndsWithAccess {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let frame @ Poll::Ready(_) = Pin::new(&mut self.body).poll_frame(cx) {
+            return frame;
+        }
+        let reason = ready!(self.ended.poll_unpin(cx));
+        self.body = Body::empty();
+        let mut trailers = HeaderMap::new();
+        reason.add_header(&mut trailers)?;
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,90 @@
+//! The operator port: mutual TLS under the operator CA.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_control::identity::Role;
+use causeway_control::{MeshTls, Status as ControlStatus};
+use rustls::ServerConfig;
+use rustls::server::NoServerSessionStorage;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio_rustls::TlsAcceptor;
+
+use super::access::{Access, verifier};
+use super::caller::Caller;
+use super::connection::Connection;
+use super::{LABEL, OperatorServer};
+use crate::base::lifecycle::runtimes::adopt;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::server::listener::refusal::RefusalReason;
+
+/// How long a TLS handshake may take.
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The operator's TCP listener leads here.
+#[derive(Clone, Debug)]
+pub struct OperatorPort {
+    /// The server behind it.
+    pub server: Arc<OperatorServer>,
+    /// The node's own certificate.
+    pub tls: Arc<MeshTls>,
+    /// Knows the operators' CA.
+    pub status: ControlStatus,
+    /// Where handshakes run.
+    pub runtime: Handle,
+    /// Root of the tasks.
+    pub tasks: Tasks,
+}
+
+impl OperatorPort {
+    /// Takes an accepted socket.
+    pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
+        let Ok(place) = Arc::clone(&self.server.handshakes).try_acquire_owned() else {
+            return self.server.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
+        };
+        let Ok(socket) = adopt(&self.runtime, socket) else {
+            return self.server.metrics.refused(LABEL, RefusalReason::Reactor);
+        };
+        let port = self.clone();
+        let accept = async move {
+            let accepted = port.accept(socket, remote).await;
+            drop(place);
+            match accepted {
+                Ok(connection) => port.server.serve(connection).await,
+                Err(reason) => port.server.metrics.refused(LABEL, reason),
+            }
+        };
+        self.tasks.spawn_on(&self.runtime, self.tasks.cancel.clone().run_until_cancelled_owned(accept));
+    }
+
+    async fn accept(&self, socket: TcpStream, remote: SocketAddr) -> Result<Connection, RefusalReason> {
+        let handshake = TlsAcceptor::from(Arc::new(self.tls_config()?)).accept(socket);
+        let handshake = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| RefusalReason::TlsTimeout)?;
+        let stream = handshake.map_err(|error| {
+            tracing::debug!(%remote, %error, "refused an operator connection");
+            RefusalReason::TlsFailed
+        })?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (certificate, intermediates) = chain.split_first().ok_or(RefusalReason::NoRole)?;
+        let (role, name) = Role::in_certificate(certificate).ok_or(RefusalReason::NoRole)?;
+        let caller = Caller { role, local: false, who: format!("certificate {name:?} from {remote}").into() };
+        let access = Access::new(certificate, intermediates, self.status.clone());
+        Ok(Connection::remote(stream, caller, access))
+    }
+
+    /// TLS 1.3 with the current certificates: the node's and the CAs may both have changed since the last connection.
+    fn tls_config(&self) -> Result<ServerConfig, RefusalReason> {
+        let verifier = verifier(&self.status.operator_cas())?;
+        let (certificate, key) = self.tls.server_certificate();
+        let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(vec![certificate], key))
+            .map_err(|_| RefusalReason::OwnCertificate)?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.send_tls13_tickets = 0;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(config)
+    }
+}
