@@ -1,6 +1,7 @@
 //! The operator's doors of a real node: the socket, and mutual TLS with roles.
 
 mod access;
+mod limits;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,8 +18,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status, Streaming};
 
 use crate::harness::{DEADLINE, Home, Node, get};
 
@@ -113,6 +114,12 @@ fn channel_over_tls(node: &Node, config: ClientConfig) -> Channel {
 
 fn over_tls(node: &Node, config: ClientConfig) -> OperatorClient<Channel> {
     OperatorClient::new(channel_over_tls(node, config))
+}
+
+async fn synced_watch(client: &mut OperatorClient<Channel>) -> Result<Streaming<v1::PresenceChange>, Status> {
+    let mut watch = client.watch_presence(v1::WatchPresenceRequest::default()).await?.into_inner();
+    assert_eq!(watch.message().await?.unwrap().change, "synced");
+    Ok(watch)
 }
 
 /// A fleet of one node, with an operator port and an operator CA.

@@ -5,6 +5,7 @@ mod access;
 mod authorize;
 mod caller;
 mod connection;
+mod limits;
 mod port;
 mod roles;
 mod socket;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 pub use causeway_control::AUDIT_TARGET;
 pub use causeway_control::identity::Role;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -23,21 +24,23 @@ use tonic::transport::Server;
 
 use crate::base::lifecycle::tasks::grace_over;
 use crate::base::telemetry::grpc::TraceLayer;
-use crate::dataplane::limits::connections::Refusal;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use authorize::AuthorizeLayer;
 pub use caller::Caller;
 use connection::Connection;
+use limits::{CALLS_MAX, Limits};
 pub use port::OperatorPort;
 pub use socket::{OperatorSocket, SocketError};
 
 // As named in release 96b31bc.
 pub use OperatorServer as OperatorDoor;
 
-/// Connections of operators, and requests at the same time on each.
-const CONNECTIONS_MAX: usize = 32;
-const STREAMS_MAX: u32 = 16;
+/// Accepted connections that wait for the server.
+const ACCEPT_QUEUE: usize = 32;
+
+/// HTTP/2 streams of one connection. A client would queue further calls without an error, so this is above [`CALLS_MAX`].
+const STREAMS_MAX: u32 = 2 * CALLS_MAX as u32;
 
 /// Bytes of a request's header list.
 const HEADER_LIST_MAX: u32 = 16 * 1024;
@@ -52,8 +55,7 @@ pub const LABEL: &str = "operator";
 /// The gRPC server behind both.
 pub struct OperatorServer {
     connections: mpsc::Sender<io::Result<Connection>>,
-    places: Arc<Semaphore>,
-    handshakes: Arc<Semaphore>,
+    limits: Arc<Limits>,
     metrics: IngressMetrics,
 }
 
@@ -79,16 +81,15 @@ impl OperatorServer {
         cancel: CancellationToken,
         hurry: CancellationToken,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let (connections, incoming) = mpsc::channel(CONNECTIONS_MAX);
-        let places = || Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let server = Self { connections, places: places(), handshakes: places(), metrics };
+        let (connections, incoming) = mpsc::channel(ACCEPT_QUEUE);
+        let limits = Arc::new(Limits::new());
+        let server = Self { connections, limits: Arc::clone(&limits), metrics };
         let serve = Server::builder()
             .max_concurrent_streams(STREAMS_MAX)
-            .concurrency_limit_per_connection(STREAMS_MAX as usize)
             .http2_max_header_list_size(HEADER_LIST_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .layer(AuthorizeLayer::new())
+            .layer(AuthorizeLayer { limits })
             .layer(TraceLayer::STARTS)
             .add_routes(routes)
             .serve_with_incoming_shutdown(ReceiverStream::new(incoming), cancel.clone().cancelled_owned());
@@ -103,11 +104,7 @@ impl OperatorServer {
         (Arc::new(server), run)
     }
 
-    async fn serve(&self, mut connection: Connection) {
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
-            return self.metrics.refused(LABEL, RefusalReason::Limit(Refusal::Total));
-        };
-        connection.place = Some(place);
+    async fn serve(&self, connection: Connection) {
         if self.connections.send(Ok(connection)).await.is_err() {
             self.metrics.refused(LABEL, RefusalReason::Shutdown);
         }

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tower::{Service, ServiceExt};
 
-use super::{Fleet, OperatorCa, channel_over_tls, connect_tls};
+use super::{Fleet, OperatorCa, channel_over_tls, connect_tls, synced_watch};
 use crate::harness::DEADLINE;
 
 fn set_grace(grace_s: u32) -> v1::SetDerpMapSettingsRequest {
@@ -24,12 +24,6 @@ fn set_grace(grace_s: u32) -> v1::SetDerpMapSettingsRequest {
 
 fn trust_only(ca: &OperatorCa) -> v1::InitClusterRequest {
     v1::InitClusterRequest { change_access: true, operator_ca_der: ca.der.to_vec().into(), ..Default::default() }
-}
-
-async fn synced_watch(client: &mut OperatorClient<Channel>) -> Result<Streaming<v1::PresenceChange>, Status> {
-    let mut watch = client.watch_presence(v1::WatchPresenceRequest::default()).await?.into_inner();
-    assert_eq!(watch.message().await?.unwrap().change, "synced");
-    Ok(watch)
 }
 
 async fn end_of(mut watch: Streaming<v1::PresenceChange>) -> Status {

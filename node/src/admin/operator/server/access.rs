@@ -13,6 +13,7 @@ use tokio::sync::SetOnce;
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::limits::{ConnectionPermit, Holder};
 use crate::server::listener::refusal::RefusalReason;
 
 /// How often the certificate of an open connection is verified again.
@@ -42,6 +43,7 @@ pub(super) struct Access {
     certificate: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
     fleet: ControlStatus,
+    permit: ConnectionPermit,
     /// The answer to every call, once the connection may do nothing.
     ended: SetOnce<Status>,
 }
@@ -51,8 +53,14 @@ impl Access {
         certificate: &CertificateDer<'static>,
         intermediates: &[CertificateDer<'static>],
         fleet: ControlStatus,
+        permit: ConnectionPermit,
     ) -> Self {
-        Self { certificate: certificate.clone(), intermediates: intermediates.to_vec(), fleet, ended: SetOnce::new() }
+        let ended = SetOnce::new_with(permit.refusal.clone());
+        Self { certificate: certificate.clone(), intermediates: intermediates.to_vec(), fleet, permit, ended }
+    }
+
+    pub(super) const fn holder(&self) -> Holder {
+        self.permit.holder
     }
 
     /// Verifies the certificate at the present time, under the CAs that the fleet trusts now.

@@ -11,7 +11,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Body as HttpBody, Frame};
-use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -19,36 +18,27 @@ use tower::{Layer, Service};
 use super::access::Access;
 use super::caller::Caller;
 use super::connection::Peer;
+use super::limits::{Holder, Limits};
 use super::roles::role_needed;
-use crate::base::lifecycle::clock::now;
-use crate::dataplane::limits::bucket::{Rate, TokenBucket};
-
-/// Requests of all operators together on the TLS port.
-const REQUEST_RATE: Rate = Rate { per_second: 10, burst: 100 };
+use crate::dataplane::limits::slots::Slot;
 
 #[derive(Clone)]
 pub(super) struct AuthorizeLayer {
-    bucket: Arc<Mutex<TokenBucket>>,
-}
-
-impl AuthorizeLayer {
-    pub(super) fn new() -> Self {
-        Self { bucket: Arc::new(Mutex::new(TokenBucket::new(REQUEST_RATE, now()))) }
-    }
+    pub(super) limits: Arc<Limits>,
 }
 
 impl<S> Layer<S> for AuthorizeLayer {
     type Service = Authorize<S>;
 
     fn layer(&self, inner: S) -> Authorize<S> {
-        Authorize { inner, bucket: Arc::clone(&self.bucket) }
+        Authorize { inner, limits: Arc::clone(&self.limits) }
     }
 }
 
 #[derive(Clone)]
 pub(super) struct Authorize<S> {
     inner: S,
-    bucket: Arc<Mutex<TokenBucket>>,
+    limits: Arc<Limits>,
 }
 
 impl<S> Service<Request<Body>> for Authorize<S>
@@ -89,9 +79,7 @@ where
         if let Some(reason) = access.ended() {
             return Err(reason);
         }
-        if !self.bucket.lock().take(1, now()) {
-            return Err(Status::resource_exhausted("too many operator requests: the limit is 10 per second"));
-        }
+        let slot = self.limits.admit_call(access.holder())?;
         let method = request.uri().path();
         let needed = role_needed(method);
         let needed = needed.ok_or_else(|| Status::permission_denied(format!("{method} cannot be called on this port")))?;
@@ -117,7 +105,7 @@ where
                 // A change that is under way may still take effect, so it must not be reported as refused.
                 reason = &mut ended, if needed == Role::Viewer => return Ok(reason.into_http()),
             };
-            Ok(response.map(|body| Body::new(EndsWithAccess { body, ended })))
+            Ok(response.map(|body| Body::new(EndsWithAccess { body, ended, _slot: slot })))
         }))
     }
 }
@@ -154,6 +142,7 @@ impl HttpBody for VerifiedAtEnd {
 struct EndsWithAccess {
     body: Body,
     ended: BoxFuture<'static, Status>,
+    _slot: Slot<Holder>,
 }
 
 impl HttpBody for EndsWithAccess {

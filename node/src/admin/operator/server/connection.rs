@@ -10,7 +10,6 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
@@ -34,7 +33,6 @@ pub(super) struct Connection {
     peer: Peer,
     /// Reads and writes fail once this has completed, which makes the server drop the connection with its calls.
     closing: Fuse<BoxFuture<'static, ()>>,
-    pub(super) place: Option<OwnedSemaphorePermit>,
 }
 
 impl Connection {
@@ -44,13 +42,13 @@ impl Connection {
             Err(error) => format!("unknown on the socket ({error})"),
         };
         let peer = Peer { caller: Caller { role: Role::Operator, local: true, who: who.into() }, access: None };
-        Self { stream: Box::new(stream), peer, closing: std::future::pending().boxed().fuse(), place: None }
+        Self { stream: Box::new(stream), peer, closing: std::future::pending().boxed().fuse() }
     }
 
     pub(super) fn remote(stream: TlsStream<TcpStream>, caller: Caller, access: Access) -> Self {
         let access = Arc::new(access);
         let closing = Arc::clone(&access).enforce(Arc::clone(&caller.who)).boxed().fuse();
-        Self { stream: Box::new(stream), peer: Peer { caller, access: Some(access) }, closing, place: None }
+        Self { stream: Box::new(stream), peer: Peer { caller, access: Some(access) }, closing }
     }
 
     /// The stream, unless the connection must be closed. Wakes the task at that time, even if the peer neither sends nor reads.

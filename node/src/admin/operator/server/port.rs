@@ -15,9 +15,11 @@ use tokio_rustls::TlsAcceptor;
 use super::access::{Access, verifier};
 use super::caller::Caller;
 use super::connection::Connection;
+use super::limits::Holder;
 use super::{LABEL, OperatorServer};
 use crate::base::lifecycle::runtimes::adopt;
 use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::connections::Refusal;
 use crate::server::listener::refusal::RefusalReason;
 
 /// How long a TLS handshake may take.
@@ -41,17 +43,14 @@ pub struct OperatorPort {
 impl OperatorPort {
     /// Takes an accepted socket.
     pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
-        let Ok(place) = Arc::clone(&self.server.handshakes).try_acquire_owned() else {
-            return self.server.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
-        };
         let Ok(socket) = adopt(&self.runtime, socket) else {
             return self.server.metrics.refused(LABEL, RefusalReason::Reactor);
         };
-        let port = self.clone();
+        let (port, handshake) = (self.clone(), self.server.limits.handshakes.begin(remote.ip()));
         let accept = async move {
-            let accepted = port.accept(socket, remote).await;
-            drop(place);
-            match accepted {
+            let accepted = handshake.run_until_cancelled(port.accept(socket, remote)).await;
+            handshake.cancel();
+            match accepted.unwrap_or(Err(RefusalReason::HandshakeQueue)) {
                 Ok(connection) => port.server.serve(connection).await,
                 Err(reason) => port.server.metrics.refused(LABEL, reason),
             }
@@ -70,7 +69,12 @@ impl OperatorPort {
         let (certificate, intermediates) = chain.split_first().ok_or(RefusalReason::NoRole)?;
         let (role, name) = Role::in_certificate(certificate).ok_or(RefusalReason::NoRole)?;
         let caller = Caller { role, local: false, who: format!("certificate {name:?} from {remote}").into() };
-        let access = Access::new(certificate, intermediates, self.status.clone());
+        let holder = Holder::of(certificate).ok_or(RefusalReason::NoRole)?;
+        let permit = self.server.limits.admit_connection(holder, role).ok_or(Refusal::Total)?;
+        if permit.refusal.is_some() {
+            self.server.metrics.refused(LABEL, Refusal::Total.into());
+        }
+        let access = Access::new(certificate, intermediates, self.status.clone(), permit);
         Ok(Connection::remote(stream, caller, access))
     }
 

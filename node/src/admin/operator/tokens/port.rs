@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use causeway_client::enrolment::server_config;
 use causeway_client::token::Session;
 use causeway_control::{CLOCK_OFFSET_MAX_US, MeshKeys};
@@ -23,7 +24,6 @@ use prost::Message;
 use rustls::ServerConfig;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -36,10 +36,11 @@ use crate::admin::operator::{NetworksService, OperatorParts, audit};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::base::lifecycle::tasks::spawn_boxed;
+use crate::dataplane::limits::slots::Slots;
 use crate::ingress::derp::frontend::Frontend;
 use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
-/// Authenticated requests that are handled at once.
+/// Requests of one token that are handled at once.
 const REQUESTS_MAX: usize = 8;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -52,7 +53,8 @@ pub(crate) struct TokenPort {
     mesh_keys: MeshKeys,
     runtime: Handle,
     tls: Arc<ServerConfig>,
-    requests: Semaphore,
+    /// By the hash of the token.
+    requests: Slots<[u8; 32]>,
 }
 
 impl WebSocketService for TokenPort {
@@ -75,7 +77,7 @@ impl WebSocketService for TokenPort {
 impl TokenPort {
     /// Serves until the node shuts down.
     pub(crate) fn mount(parts: OperatorParts, mesh_keys: MeshKeys, runtime: Handle) -> anyhow::Result<()> {
-        let port = Arc::new(Self { parts, mesh_keys, runtime, tls: server_config()?, requests: Semaphore::new(REQUESTS_MAX) });
+        let port = Arc::new(Self { parts, mesh_keys, runtime, tls: server_config()?, requests: Slots::default() });
         let owner = Arc::clone(&port);
         port.parts.handle::<Arc<Frontend>>()?.mount(TOKEN_PATH, Arc::<Self>::downgrade(&port));
         spawn_boxed(&port.parts.tracker, &port.runtime, Box::pin(async move { owner.parts.cancel.cancelled().await }));
@@ -87,7 +89,7 @@ impl TokenPort {
         let authentication = async { Session::accept(upgrade.accept("").await?, Arc::clone(&self.tls), hash_of).await };
         let authenticated = self.parts.handle::<Arc<Frontend>>()?.before_login(client, authentication).await;
         let (mut session, secret) = authenticated.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))?;
-        let turn = self.requests.try_acquire()?;
+        let turn = self.requests.enter(secret_hash(&secret), REQUESTS_MAX).context("too many requests with this token")?;
         let request = Request::decode(&session.receive().await?[..])?;
         let answer =
             audit::in_events(self.parts.handle::<MonitorService>()?.events(), self.answer(request, &secret, client)).await;
