@@ -8,6 +8,7 @@ use causeway_client::Proxy;
 use causeway_control::presence::{Command, Table};
 use causeway_proto::testing::fuzz::Target;
 
+use crate::admin::operator;
 use crate::base::telemetry;
 use crate::dataplane::{forward, mesh};
 use crate::server::{admission, http};
@@ -24,6 +25,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("record_splitter", mesh::large_reads::fuzz),
     ("route_table", route_table),
     ("urls", urls),
+    ("user_agent", operator::server::fuzz),
 ];
 
 fn presence_log(data: &[u8]) {

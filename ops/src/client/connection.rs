@@ -21,6 +21,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
 use super::api::{ANSWER_LEN_MAX, Operator as Client, identity};
+use super::person;
 use crate::base::failure::{Failure, certificate_error, innermost};
 use crate::base::output::Format;
 use crate::base::values::parse_duration;
@@ -291,6 +292,10 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
     let (channel, place) = match target {
         Target::Socket(path) => {
             let place = format!("the operator socket {}", path.display());
+            let endpoint = match person::user_agent(path) {
+                Some(user_agent) => endpoint.user_agent(user_agent).context("invalid user name or SSH destination")?,
+                None => endpoint,
+            };
             let path = path.clone();
             let connector = tower::service_fn(move |_: http::Uri| {
                 let (path, permit) = (path.clone(), permit());

@@ -5,5 +5,6 @@ pub(crate) mod connection;
 pub(crate) mod machines;
 pub(crate) mod monitor;
 pub(crate) mod names;
+pub(crate) mod person;
 mod retry;
 pub(crate) mod token;

@@ -210,7 +210,8 @@ impl Backup for Serving {
         if self.is_mesh {
             return self.others.member_behind(&request).map(|_| Response::new(self.export_files(with_setups)));
         }
-        let mesh_keys = if with_keys { self.export_keys(&Caller::of(&request))? } else { Vec::new() };
+        let caller = Caller::of(&request);
+        let mesh_keys = if with_keys { self.export_keys(&caller)? } else { Vec::new() };
         let ask =
             |_, channel| async move { BackupClient::new(channel).export(ExportRequest { with_setups, with_keys: false }).await };
         let (answered, missing) = sort_out(self.others.ask_members(BULK, ask).await);
@@ -223,7 +224,8 @@ impl Backup for Serving {
             all.items.extend(part.items);
             all.missing.extend(part.missing);
         }
-        Ok(Response::new(all))
+        let details = format!("items={} missing={}", all.items.len(), all.missing.len());
+        audit::record(&caller, "export_backup", &details, Ok(Response::new(all)))
     }
 
     async fn restore(&self, request: Request<RestoreRequest>) -> Result<Response<Restored>, Status> {

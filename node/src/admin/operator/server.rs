@@ -28,6 +28,8 @@ use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use authorize::AuthorizeLayer;
 pub use caller::Caller;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use caller::fuzz;
 use connection::Connection;
 use limits::{CALLS_MAX, Limits};
 pub use port::OperatorPort;

@@ -28,6 +28,7 @@ use super::voucher::Voucher;
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_file, write_atomically};
 use crate::client::connection::{DEFAULT_SOCKET, Settings, Target};
+use crate::client::person::record_forwarding;
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
 
@@ -372,6 +373,7 @@ impl<'a> Ssh<'a> {
     /// [`Failure::Unreachable`] if the machine does not answer.
     pub async fn operator(self) -> Result<Tunnel, Failure> {
         let ssh = self.forward(None).await?;
+        record_forwarding(&self.local_socket(), self.destination());
         Ok(Tunnel { socket: self.local_socket(), _ssh: ssh, _dir: self.dir })
     }
 
@@ -382,6 +384,7 @@ impl<'a> Ssh<'a> {
         settings: &Settings,
         work: impl AsyncFnOnce(Settings) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        record_forwarding(&self.local_socket(), self.destination());
         let settings = Settings { target: Ok(Target::Socket(self.local_socket())), ..settings.clone() };
         if let Some(_bridge) = Bridge::open(Arc::clone(&self.login), &self.local_socket(), socket).await? {
             return work(settings).await;
@@ -406,6 +409,10 @@ impl<'a> Ssh<'a> {
             }
         };
         tokio::select! { done = work(settings) => done, never = reconnect => never }
+    }
+
+    fn destination(&self) -> String {
+        self.machine.map_or_else(|| self.host.to_owned(), |machine| format!("{}@{}", machine.ssh.user, self.host))
     }
 
     fn local_socket(&self) -> PathBuf {

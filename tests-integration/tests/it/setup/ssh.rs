@@ -51,6 +51,12 @@ fn every_command_logs_in_once_and_needs_no_forwarding() -> anyhow::Result<()> {
                 logged_in_once().await?;
             }
 
+            // With sudo on the server, the node itself sees only root.
+            laptop.run("USER=alice causeway node reload --ssh admin@fra", 0, "").await?;
+            logged_in_once().await?;
+            let events = server.run("/usr/bin/causeway events | grep reload | tail -n 1")?;
+            ensure!(events.contains("(by uid 0 (claimed: \"alice@") && events.contains(" via ssh admin@fra\"))"), "{events}");
+
             let (mut console, printed) = laptop.start("causeway ui --ssh fra", "Ctrl-C").await?;
             let url = word(&printed, "http://")?;
             let (base, token) = url.split_once("#token=").context("no token")?;

@@ -57,6 +57,7 @@ where
         let called = match request.extensions_mut().remove::<Peer>() {
             Some(Peer { caller, access: Some(access) }) => self.call_remote(request, caller, access),
             Some(Peer { caller, access: None }) => {
+                let caller = caller.with_claim(request.headers());
                 request.extensions_mut().insert(caller);
                 Ok(self.inner.call(request).boxed())
             }
