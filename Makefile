@@ -51,7 +51,7 @@ fixtures: ## Builds the peer programs that tests run: derper, Pebble, Go clients
 	@$(SCRIPTS)/fixtures
 
 .PHONY: check
-check: fmt-check clippy doc deny script-check go-check web-check terraform-check ## Formatting, lints, documentation, licences, the console, Terraform; changes no source
+check: fmt-check clippy doc deny script-check go-check python-check web-check terraform-check ## Formatting, lints, documentation, licences, the console, Terraform; changes no source
 
 .PHONY: fmt-check
 fmt-check:
@@ -74,7 +74,7 @@ script-check:
 	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/{bench/scale/slow_clock,runner/cpu_time}.c
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/clouds-go/build ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
+	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/{clouds-go/build,grpc-python/check} ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/install/machine/{first-boot,apply/authorize}.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
@@ -86,6 +86,10 @@ go-check:
 	unformatted=$$(go run cmd/gofmt -l chaos)
 	[ -z "$$unformatted" ] || { echo "run gofmt -w in $$PWD on: $$unformatted" >&2; exit 1; }
 	go vet ./chaos
+
+.PHONY: python-check
+python-check:
+	@tests-integration/interop/grpc-python/check
 
 .PHONY: web-check
 web-check: ## Lints and type-checks the console, and compares its vendored libraries with the lock file; needs Node.js 20

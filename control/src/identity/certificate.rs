@@ -1,9 +1,10 @@
-//! This node's mesh certificate: minted in memory from the fleet's authority, for the node's own key.
+//! This node's certificates for the mesh port and the operator port, minted in memory from the fleet's authority.
 
 use std::time::{Duration, SystemTime};
 
-use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
-use rustls_pki_types::CertificateDer;
+use causeway_proto::id::NodeId;
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{FleetCa, NodeKey};
 
@@ -23,23 +24,42 @@ pub(super) struct MintedCertificate {
     minted_at: SystemTime,
 }
 
+/// A server certificate of `node`, valid from 48 h before `now` to 7 d after.
+fn server_params(node: NodeId, now: SystemTime) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, format!("causeway node {node}"));
+    params.distinguished_name = name;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let uri = format!("causeway://node/{node}");
+    params.subject_alt_names = vec![
+        SanType::DnsName(MESH_SERVER_NAME.try_into().expect("the constant is ASCII")),
+        SanType::URI(uri.as_str().try_into().expect("hex digits are ASCII")),
+    ];
+    params.not_before = (now - BACKDATED).into();
+    params.not_after = (now + VALID_FOR).into();
+    params
+}
+
+/// A certificate with a new P-256 key, for the operator port. gRPC's C core, which Python, C++ and Ruby use, does not accept
+/// the node's Ed25519 key in a handshake. The mesh accepts no other, so this certificate cannot stand in for the node there.
+pub(super) fn mint_for_operator_port(
+    ca: &FleetCa,
+    node: NodeId,
+    now: SystemTime,
+) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("AWS-LC generates P-256 keys");
+    let certificate = server_params(node, now).signed_by(&key, ca.issuer()).expect("the fixed parameters are valid");
+    (certificate.into(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+}
+
 impl MintedCertificate {
-    /// Mints the certificate of `key`, valid from 48 h before `now` to 7 d after.
+    /// Mints the mesh certificate of `key`.
     pub(super) fn mint(ca: &FleetCa, key: &NodeKey, now: SystemTime) -> Self {
-        let mut params = CertificateParams::default();
-        let mut name = DistinguishedName::new();
-        name.push(DnType::CommonName, format!("causeway node {}", key.node_id()));
-        params.distinguished_name = name;
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let uri = format!("causeway://node/{}", key.node_id());
-        params.subject_alt_names = vec![
-            SanType::DnsName(MESH_SERVER_NAME.try_into().expect("the constant is ASCII")),
-            SanType::URI(uri.as_str().try_into().expect("hex digits are ASCII")),
-        ];
-        params.not_before = (now - BACKDATED).into();
-        params.not_after = (now + VALID_FOR).into();
+        let mut params = server_params(key.node_id(), now);
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         let certificate = params.signed_by(key.key_pair(), ca.issuer()).expect("the fixed parameters are valid");
         Self { der: certificate.der().clone(), minted_at: now }
     }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::certificate::{MESH_SERVER_NAME, MintedCertificate};
+use super::certificate::{MESH_SERVER_NAME, MintedCertificate, mint_for_operator_port};
 use super::sources::Sources;
 use super::{FleetCa, FleetTrust, NodeKey, PeerIdentity};
 use crate::platform::{self, ByteStream};
@@ -213,10 +213,10 @@ impl MeshTls {
         self.in_force.load().trust.current.certificate().clone()
     }
 
-    /// This node's certificate of the moment and its key, for the operator port.
+    /// Mints a certificate and its key for the operator port, under the current fleet CA.
     #[must_use]
     pub fn server_certificate(&self) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-        (self.in_force.load().certificate(&self.key), PrivateKeyDer::Pkcs8(self.key.pkcs8()))
+        mint_for_operator_port(&self.in_force.load().trust.current, self.key.node_id(), SystemTime::now())
     }
 
     /// Replaces the set of nodes that are refused although they hold the mesh key.

@@ -188,6 +188,9 @@ async fn roles_decide_on_the_tls_port_and_strangers_get_nothing() {
     let mut stranger = over_tls(&node, OperatorCa::new().client("operator", &fleet_ca));
     assert!(stranger.list_nodes(v1::ListNodesRequest {}).await.is_err());
     node.until_metric("causeway_ingress_refused_connections_total", |refused| refused >= 2.0).await;
+    for cause in ["Organization must be", "invalid peer certificate"] {
+        node.until_log(&["refused an operator connection", cause]).await;
+    }
 
     // What was changed, or tried, is in the audit log: by the socket, by a viewer who may not, by an operator.
     let log = node.log();

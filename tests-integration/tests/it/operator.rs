@@ -1,5 +1,8 @@
 //! The operator's command line on a fleet: what it prints, and how it ends.
 
+mod python;
+pub(crate) mod remote;
+
 use std::process::Output;
 
 use causeway_client::{Trust, load_map};

@@ -131,10 +131,11 @@ impl OperatorService {
     pub async fn routes(parts: OperatorParts) -> Result<Routes, tonic_reflection::server::Error> {
         let (reporter, health) = tonic_health::server::health_reporter();
         reporter.set_service_status("causeway.v1.Operator", ServingStatus::Serving).await;
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(causeway_rpc::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .build_v1()?;
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(causeway_rpc::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
         let parts = Arc::new(parts);
         let tunnels = TunnelsServer::new(TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
         let tokens = tokens::TokensService(Arc::clone(&parts)).server();
@@ -145,7 +146,9 @@ impl OperatorService {
         let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
-        let routes = Routes::new(service).add_service(tunnels).add_service(tokens).add_service(health).add_service(reflection);
+        let routes = Routes::new(service).add_service(tunnels).add_service(tokens).add_service(health);
+        // Python's reflection client knows only v1alpha.
+        let routes = routes.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?);
         let routes = networks.into_iter().fold(routes, Routes::add_service);
         let routes = policy.into_iter().fold(routes, Routes::add_service);
         let routes = backup.into_iter().fold(routes, Routes::add_service);

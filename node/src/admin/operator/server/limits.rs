@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::descriptors::Descriptor;
-use crate::dataplane::limits::bucket::Rate;
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::buckets::Buckets;
 use crate::dataplane::limits::slots::{Slot, Slots, source_of};
 
@@ -30,6 +30,9 @@ const CALL_RATE: Rate = Rate { per_second: 10, burst: 100 };
 
 /// TLS handshakes at the same time.
 const HANDSHAKES_MAX: usize = 128;
+
+/// Log lines about refused handshakes, which anybody can cause.
+const LOG_RATE: Rate = Rate { per_second: 1, burst: 10 };
 
 /// Identifies a caller by its certificate's public key. The certificate's own bytes would not do: its holder can vary the signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,6 +66,7 @@ pub(super) struct Limits {
     reserved_for_viewers: Arc<Semaphore>,
     reserved_for_operators: Arc<Semaphore>,
     pub(super) handshakes: Handshakes,
+    log_rate: Mutex<TokenBucket>,
 }
 
 impl Limits {
@@ -75,7 +79,12 @@ impl Limits {
             reserved_for_viewers: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             reserved_for_operators: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             handshakes: Handshakes::default(),
+            log_rate: Mutex::new(TokenBucket::new(LOG_RATE, now())),
         }
+    }
+
+    pub(super) fn may_log_refusal(&self) -> bool {
+        self.log_rate.lock().take(1, now())
     }
 
     /// `None` if there is not even room to refuse the connection with a reason.

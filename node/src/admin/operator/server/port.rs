@@ -1,5 +1,7 @@
 //! The operator port: mutual TLS under the operator CA.
 
+use std::fmt::Display;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,15 +61,22 @@ impl OperatorPort {
     }
 
     async fn accept(&self, socket: TcpStream, remote: SocketAddr) -> Result<Connection, RefusalReason> {
-        let handshake = TlsAcceptor::from(Arc::new(self.tls_config()?)).accept(socket);
+        let config = self.tls_config().inspect_err(|reason| self.log_refusal(remote, &reason.label()))?;
+        let handshake = TlsAcceptor::from(Arc::new(config)).accept(socket);
         let handshake = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| RefusalReason::TlsTimeout)?;
         let stream = handshake.map_err(|error| {
-            tracing::debug!(%remote, %error, "refused an operator connection");
+            // Other errors are those of connections that only check whether the port is open.
+            if error.kind() == io::ErrorKind::InvalidData {
+                self.log_refusal(remote, &error);
+            }
             RefusalReason::TlsFailed
         })?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let (certificate, intermediates) = chain.split_first().ok_or(RefusalReason::NoRole)?;
-        let (role, name) = Role::in_certificate(certificate).ok_or(RefusalReason::NoRole)?;
+        let (role, name) = Role::in_certificate(certificate).ok_or_else(|| {
+            self.log_refusal(remote, &"the certificate's Organization must be `viewer` or `operator`");
+            RefusalReason::NoRole
+        })?;
         let caller = Caller { role, local: false, who: format!("certificate {name:?} from {remote}").into() };
         let holder = Holder::of(certificate).ok_or(RefusalReason::NoRole)?;
         let permit = self.server.limits.admit_connection(holder, role).ok_or(Refusal::Total)?;
@@ -76,6 +85,14 @@ impl OperatorPort {
         }
         let access = Access::new(certificate, intermediates, self.status.clone(), permit);
         Ok(Connection::remote(stream, caller, access))
+    }
+
+    fn log_refusal(&self, remote: SocketAddr, error: &dyn Display) {
+        if self.server.limits.may_log_refusal() {
+            tracing::info!(%remote, %error, "refused an operator connection");
+        } else {
+            tracing::debug!(%remote, %error, "refused an operator connection");
+        }
     }
 
     /// TLS 1.3 with the current certificates: the node's and the CAs may both have changed since the last connection.

@@ -52,7 +52,9 @@ pub(super) fn role_needed(method: &str) -> Option<Role> {
             Some(Role::Viewer)
         }
         ("grpc.health.v1.Health", "Check" | "Watch" | "List") => Some(Role::Viewer),
-        ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo") => Some(Role::Viewer),
+        ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => {
+            Some(Role::Viewer)
+        }
         _ => None,
     }
 }
