@@ -11,6 +11,7 @@ use causeway_tests_integration::programs::{Programs, RELEASED_DIR_VARIABLE};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::operator::remote::{Credentials, WITH_PORT};
 use crate::rollout;
 use crate::traffic::{Restart, Traffic};
 
@@ -241,4 +242,14 @@ async fn either_cli_evicts_a_running_node_of_the_other_release() -> anyhow::Resu
         cluster.finish(&["a-1"], &Expected::default().line("evicted from the fleet")).await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
+async fn the_earlier_cli_accepts_the_certificate_of_the_operator_port() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[WITH_PORT]).await?;
+    let mut list = Credentials::trusted(&cluster).await?.command(&released()?.causeway(), &cluster, "a-1", &["node", "ls"]);
+    let output = list.output().await?;
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("a-1"), "{output:?}");
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
