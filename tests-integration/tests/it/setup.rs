@@ -4,6 +4,7 @@ mod addresses;
 mod blocked_prober;
 mod change;
 mod container;
+mod direct_paths;
 mod leave;
 mod link_reports;
 mod managed;

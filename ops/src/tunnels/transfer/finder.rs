@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::link::{Broken, Link};
 use super::options::EndArgs;
 use super::progress::Progress;
-use super::quic::{End, no_sender};
+use super::quic::{self, End, no_sender};
 use super::tcp;
 use crate::base::failure::Failure;
 use crate::client::connection::Settings;
@@ -106,24 +106,28 @@ impl<'a> Finder<'a> {
         if !self.tries_quic {
             return over_tcp.await.map(Either::Left).map_err(|error| not_connected(&error));
         }
+        let has_token = quic::token_file(self.quic.args, self.quic.settings).is_some();
         let over_quic = async {
             drop(timeout(QUIC_DELAY, tried_tcp.cancelled()).await);
             self.quic.connect(limits).await
         };
         let (tcp, udp) = match select(over_tcp, pin!(over_quic)).await {
-            Either::Left((Ok(stream), over_quic)) if stream.service().is_some_and(|name| name.ends_with(tcp::OR_QUIC)) => {
-                let connection = timeout(QUIC_GRACE, over_quic).await.ok().and_then(Result::ok);
-                return Ok(connection.map_or(Either::Left(stream), Either::Right));
+            Either::Left((Ok(stream), over_quic)) if offers_quic(&stream) => {
+                (Ok(stream), timeout(QUIC_GRACE, over_quic).await.unwrap_or_else(|_| Err(quic::too_slow(QUIC_GRACE))))
             }
-            Either::Left((Ok(stream), _)) => return Ok(Either::Left(stream)),
+            Either::Left((Ok(stream), _)) => return Ok(Either::Left(tcp_only(stream, has_token))),
             Either::Right((Ok(connection), _)) => return Ok(Either::Right(connection)),
             Either::Left((tcp, over_quic)) => (tcp, over_quic.await),
             Either::Right((udp, over_tcp)) => (over_tcp.await, udp),
         };
         let is_relay_down = tcp.as_ref().is_err_and(is_unanswered);
         match (tcp.map_err(|error| not_connected(&error)), udp) {
-            (Ok(stream), _) => Ok(Either::Left(stream)),
             (_, Ok(connection)) => Ok(Either::Right(connection)),
+            (Ok(stream), Err(udp)) if offers_quic(&stream) => {
+                quic::note_unused(udp);
+                Ok(Either::Left(stream))
+            }
+            (Ok(stream), Err(_)) => Ok(Either::Left(tcp_only(stream, has_token))),
             // QUIC needs the DERP port too, so its own failure adds nothing.
             (Err(tcp), Err(Failure::Unreachable(_) | Failure::Failed(_))) if is_relay_down && self.quic.end.is_none() => Err(tcp),
             // The relay answered over TCP, so it is not what is missing.
@@ -137,6 +141,18 @@ impl<'a> Finder<'a> {
             (Err(_), Err(udp)) => Err(udp),
         }
     }
+}
+
+fn offers_quic(sender: &Stream) -> bool {
+    sender.service().is_some_and(|name| name.ends_with(tcp::OR_QUIC))
+}
+
+/// Accepts a sender that does not offer QUIC.
+fn tcp_only(sender: Stream, has_token: bool) -> Stream {
+    if has_token {
+        quic::note_unused("the sender offers only TCP");
+    }
+    sender
 }
 
 /// Cancels `tried` after the first attempt.

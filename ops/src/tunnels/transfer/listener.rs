@@ -64,7 +64,7 @@ impl Listener {
             return Self::at(typed, args, settings).await;
         }
         if let Some(name) = fleet {
-            return Self::invited(&Fleets::load(settings)?.named("--fleet", name)?.invitation, settings).await;
+            return Self::invited(&Fleets::load(settings)?.named("--fleet", name)?.invitation, args, settings).await;
         }
         if let Some(text) = &settings.relay {
             let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
@@ -73,7 +73,7 @@ impl Listener {
             return Self::at(relays.map_err(invalid)?, args, settings).await;
         }
         if let Some(default) = Fleets::load(settings)?.all().first() {
-            return Self::invited(&default.invitation, settings).await;
+            return Self::invited(&default.invitation, args, settings).await;
         }
         let relay = relay_of_node(settings).await.map_err(|failure| match failure {
             Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => Failure::Usage(format!(
@@ -85,7 +85,7 @@ impl Listener {
     }
 
     /// An invitation is valid only for TCP.
-    async fn invited(invitation: &Ticket, settings: &Settings) -> Result<Self, Failure> {
+    async fn invited(invitation: &Ticket, args: &EndArgs, settings: &Settings) -> Result<Self, Failure> {
         let (relays, limits) = (remembered(invitation, Vec::new(), settings), Limits::at_first(Duration::ZERO));
         let options = invited(invitation, relays.clone())?;
         let relay =
@@ -99,6 +99,9 @@ impl Listener {
         let mut published = relays.to_publish();
         published.sort_by_key(|place| Some(place) != working.as_ref());
         let code = code.with_relays(published.iter().map(relay).collect()).unwrap_or(code);
+        if quic::token_file(args, settings).is_some() {
+            quic::note_unused("an invitation is valid only for TCP: to use your token, add --relay HOST");
+        }
         Ok(Self { code, quic: None, tcp: Some(target) })
     }
 
@@ -119,8 +122,12 @@ impl Listener {
                 end.peer.serve(quic::proven(&code)?.1);
                 (Some(end), target.ok())
             }
-            // Registered again, so that receivers do not wait for QUIC.
-            (Err(_), Ok(_)) => (None, Some(over_tcp("").await?)),
+            (Err(udp), Ok(_)) => {
+                // Registered again, so that receivers do not wait for QUIC.
+                let target = over_tcp("").await?;
+                quic::note_unused(udp);
+                (None, Some(target))
+            }
         };
         Ok(Self { code, quic, tcp })
     }
@@ -154,14 +161,14 @@ async fn register_invited(
     outcome
 }
 
-/// Runs both attempts. Once one has succeeded, the other gets [`SLOWER_MAX`].
+/// Runs the attempts over QUIC and TCP. Once one has succeeded, the other gets [`SLOWER_MAX`].
 async fn both<A, B>(
     a: impl Future<Output = Result<A, Failure>>,
     b: impl Future<Output = Result<B, Failure>>,
 ) -> (Result<A, Failure>, Result<B, Failure>) {
     async fn finish<T>(attempt: impl Future<Output = Result<T, Failure>>, is_optional: bool) -> Result<T, Failure> {
         let limit = if is_optional { SLOWER_MAX } else { Duration::MAX };
-        timeout(limit, attempt).await.unwrap_or_else(|_| Err(Failure::Unreachable("timed out".to_owned())))
+        timeout(limit, attempt).await.unwrap_or_else(|_| Err(quic::too_slow(SLOWER_MAX)))
     }
     match select(pin!(a), pin!(b)).await {
         Either::Left((a, b)) => {

@@ -1,5 +1,7 @@
 //! The way to the peer over QUIC: a quicpipe registration, DERP for the first datagrams, and proof that the peer has the code.
 
+use std::fmt::Display;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use causeway_client::quicpipe::{Peer, PeerBuilder, RegisterError};
 use causeway_client::session::{KEEPALIVE, Limits};
 use causeway_client::{
     CancellationToken, Client, ClientBuilder, ClientEvent, ConnectError, DerpMap, Endpoint, Event, NodePrivate, PeerGoneReason,
-    RegionId, TaskTracker, Trust,
+    Phase, RegionId, TaskTracker, Trust,
 };
 use causeway_proto::derpmap::{Node, Region};
 use causeway_proto::key::NodePublic;
@@ -24,6 +26,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
+use super::meter::note;
 use super::options::EndArgs;
 use super::tcp::{NAME, certificate};
 use super::wire::Version;
@@ -47,6 +50,8 @@ const WINDOW: u32 = 16 << 20;
 
 /// How long what was said last may take.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
+
+const CHECK_UDP: &str = "check that quicpipe is enabled on the relay and that UDP is not blocked";
 
 /// One end.
 pub(super) struct End {
@@ -171,9 +176,24 @@ fn derp_map(relays: &[Relay]) -> DerpMap {
     DerpMap { regions: [(REGION, region)].into(), ..DerpMap::default() }
 }
 
-pub(super) fn token(args: &EndArgs, settings: &Settings) -> Result<Option<String>, Failure> {
+/// Tells a user who could expect a direct path why there is none.
+pub(super) fn note_unused(why: impl Display) {
+    note(&format!("using relayed TCP instead of QUIC: {why}"));
+}
+
+/// QUIC has not connected within `limit` after TCP has.
+pub(super) fn too_slow(limit: Duration) -> Failure {
+    Failure::Unreachable(format!("it did not connect within {} s: {CHECK_UDP}", limit.as_secs()))
+}
+
+/// A user who has a token expects QUIC.
+pub(super) fn token_file(args: &EndArgs, settings: &Settings) -> Option<PathBuf> {
     let usual = || Some(settings.config_dir.as_ref()?.join(TOKEN_FILE)).filter(|file| file.exists());
-    let Some(file) = args.token_file.clone().or_else(usual) else { return Ok(None) };
+    args.token_file.clone().or_else(usual)
+}
+
+pub(super) fn token(args: &EndArgs, settings: &Settings) -> Result<Option<String>, Failure> {
+    let Some(file) = token_file(args, settings) else { return Ok(None) };
     let text = text::read(&file).map_err(|error| Failure::Usage(format!("--token-file {}: {error}", file.display())))?;
     let token = text.trim();
     if token.is_empty() || token.contains(char::is_whitespace) {
@@ -194,15 +214,19 @@ fn not_registered(error: RegisterError) -> Failure {
         RegisterError::Unreachable { why, .. } if Reported::by_quicpipe(&why) == Reported::UntrustedCertificate => {
             distrusted(&text)
         }
-        _ => Failure::Unreachable(format!(
-            "{text}: check that quicpipe is enabled on the relay and that UDP is not blocked; --relay selects the relay"
-        )),
+        _ => Failure::Unreachable(format!("{text}: {CHECK_UDP}; --relay selects the relay")),
     }
 }
 
 fn no_derp(error: &ConnectError) -> Failure {
     let text = format!("DERP connection to the relay failed: {}", with_causes(error));
-    if matches!(error, ConnectError::Tls { .. }) { distrusted(&text) } else { Failure::Unreachable(text) }
+    match error {
+        ConnectError::Tls { .. } => distrusted(&text),
+        ConnectError::Closed { phase: Phase::Login, .. } => {
+            Failure::Unreachable(format!("{text}; QUIC logs in with a random key, so it needs a fleet with open admission"))
+        }
+        _ => Failure::Unreachable(text),
+    }
 }
 
 fn distrusted(text: &str) -> Failure {

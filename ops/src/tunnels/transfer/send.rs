@@ -19,7 +19,7 @@ use super::notice::Stored;
 use super::options::SendArgs;
 use super::progress::Progress;
 use super::source::Source;
-use super::{STDIO, and_more, protocol};
+use super::{STDIO, and_more, protocol, quic};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::quote;
@@ -138,7 +138,7 @@ impl Sender {
 
     /// Serves one receiver at a time, until one has stored everything.
     async fn serve(&self, mut receivers: mpsc::Receiver<Link>, peer: Option<&Peer>) -> Result<Stored, Failure> {
-        let mut waiting = None;
+        let (mut waiting, mut has_noted_tcp) = (None, false);
         loop {
             let link = match waiting.take() {
                 Some(link) => link,
@@ -147,6 +147,9 @@ impl Sender {
                     reason = self.session.aborted_here() => return Err(Failure::Failed(anyhow::anyhow!(reason))),
                 },
             };
+            if peer.is_some() && matches!(link, Link::Tcp(..)) && !std::mem::replace(&mut has_noted_tcp, true) {
+                quic::note_unused("the receiver has connected over TCP: see the output of `causeway receive`");
+            }
             let displaced = self.refuse_others(link.activity(), &mut receivers, &mut waiting);
             let why = tokio::select! {
                 ended = self.transfer(link, peer) => match ended {

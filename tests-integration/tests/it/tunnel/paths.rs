@@ -87,7 +87,10 @@ async fn send_falls_back_to_tcp_where_udp_is_blocked() -> anyhow::Result<()> {
     let (sender, code) = user.start(&["send", "file", "--relay", &relay]).await?;
     let output = user.run(&["receive", &code, "--to", "-"], b"").await?;
     succeeded(&output)?;
-    succeeded(&finished(sender).await?)?;
+    let sent = finished(sender).await?;
+    succeeded(&sent)?;
+    let notes = String::from_utf8(sent.stderr)?;
+    ensure!(notes.contains("instead of QUIC") && notes.contains("UDP is not blocked"), "{notes}");
     ensure!(output.stdout == b"text", "{output:?}");
     cluster.finish(&["a-1"], &Expected::default()).await
 }
