@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use causeway_client::tunnel::Channel;
-use causeway_client::turbo::{Stream, Tunnel, TunnelError, load_or_make_key};
+use causeway_client::turbo::{Connectivity, Stream, Tunnel, TunnelError, load_or_make_key};
 use causeway_client::{CancellationToken, ConfigError, ConnectError, Endpoint, Proxy, TaskTracker};
 use causeway_proto::text::with_causes;
 use causeway_proto::turbo::dialect::{ClientKey, SERVICE_LEN_MAX, is_service};
@@ -16,11 +16,15 @@ use tokio::time::timeout;
 
 use super::byte_stream::{self, Remote};
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::base::values::parse_socket_address;
 use crate::client::connection::Settings;
 
 /// How long what was said last may take to arrive.
 const FAREWELL_TIME: Duration = Duration::from_secs(6);
+
+/// A shorter time without a connection is routine on networks that cut them, and is not reported.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
 /// Stock programs say nothing to whom they do not understand.
 const NOTHING_SAID: &str = "the stream closed before any data arrived";
@@ -90,7 +94,12 @@ pub(crate) fn parse_version(text: &str) -> Result<Version, String> {
 /// somebody else answers.
 pub(crate) async fn connect(args: TurboConnectArgs, settings: &Settings) -> Result<(), Failure> {
     let (tasks, cancel, listen) = (TaskTracker::new(), CancellationToken::new(), args.listen);
-    let done = byte_stream::run(Way::new(args, settings, &tasks, &cancel)?, listen).await;
+    let way = Way::new(args, settings, &tasks, &cancel)?;
+    let done = tokio::select! {
+        biased;
+        done = byte_stream::run(way.clone(), listen) => done,
+        never = way.report_outages() => never,
+    };
     // Nobody holds the session any more: it ends once the node has heard all.
     tasks.close();
     drop(timeout(FAREWELL_TIME, tasks.wait()).await);
@@ -98,6 +107,7 @@ pub(crate) async fn connect(args: TurboConnectArgs, settings: &Settings) -> Resu
 }
 
 /// To a service of a node.
+#[derive(Clone)]
 struct Way {
     tunnel: Tunnel,
     node: String,
@@ -129,6 +139,23 @@ impl Way {
         // Behind a listener, a new connection waits for as long as the session tries to resume.
         let timeout = if args.listen.is_some() { Duration::MAX } else { settings.timeout };
         Ok(Self { tunnel: tunnel.start(tasks, cancel), node, service, timeout })
+    }
+
+    /// Says when the node becomes unreachable, and how that ends. Never returns.
+    async fn report_outages<T>(self) -> T {
+        let outage_ends = || self.tunnel.wait_for(|now| now != Connectivity::Dialling);
+        loop {
+            self.tunnel.wait_for(|now| now == Connectivity::Dialling).await;
+            if timeout(OUTAGE_MIN, outage_ends()).await.is_ok() {
+                continue;
+            }
+            note(&format!("{} is unreachable, redialling{}", self.node, self.cause()));
+            if outage_ends().await == Connectivity::Idle {
+                note(&format!("stopped redialling {}", self.node));
+                self.tunnel.wait_for(|now| now == Connectivity::Connected).await;
+            }
+            note(&format!("{} is reachable again", self.node));
+        }
     }
 
     /// Why the last attempt to reach the node failed, after a colon.

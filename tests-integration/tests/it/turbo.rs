@@ -13,7 +13,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::turbo::Tunnel;
 use causeway_client::{Endpoint, Trust};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
-use causeway_tests_integration::cutting_proxy::{CuttingProxy, Faults};
+use causeway_tests_integration::cutting_proxy::{CuttingProxy, Faults, Outage};
 use causeway_tests_integration::logs::Expected;
 use rand::rngs::StdRng;
 use rand::{RngCore as _, SeedableRng as _};
@@ -169,6 +169,39 @@ async fn programs_here_reach_a_service_there_for_as_long_as_they_like() -> anyho
             ensure!(heard == says);
         }
     }
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_says_when_its_node_is_unreachable_and_when_it_is_back() -> anyhow::Result<()> {
+    let tasks = TaskTracker::new();
+    let (cluster, door) = fleet(&echo(&tasks).await?, &[&format!("turbo.listen={}", unused_address()?)]).await?;
+    let (person, proxy) = (Person::new(&cluster, "person")?, CuttingProxy::start(ANYWHERE, door, Faults::default(), 0).await?);
+    let mut connected = person.connect(proxy.address(), &["echo"]).spawn()?;
+    let (mut input, mut output) = connected.stdin.take().zip(connected.stdout.take()).context("piped")?;
+    let mut notes = BufReader::new(connected.stderr.take().context("piped")?).lines();
+    let mut await_note = async |part: &str| loop {
+        let line = timeout(DEADLINE, notes.next_line()).await.context(part.to_owned())??.context(part.to_owned())?;
+        if line.contains(&format!("{} {part}", proxy.address())) {
+            return anyhow::Ok(());
+        }
+    };
+    input.write_all(b"a").await?;
+    ensure!(timeout(DEADLINE, output.read_u8()).await?? == b'a');
+
+    // As after a power cut, nothing answers and no attempt is refused.
+    proxy.strike(Outage::Freeze);
+    input.write_all(b"b").await?;
+    await_note("is unreachable, redialling").await?;
+    proxy.strike(Outage::Thaw);
+    await_note("is reachable again").await?;
+    ensure!(timeout(DEADLINE, output.read_u8()).await?? == b'b');
+
+    cluster.kill("a-1").await?;
+    await_note("is unreachable, redialling: ").await?;
+    cluster.start_node("a-1").await?;
+    await_note("is reachable again").await?;
+    connected.kill().await?;
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 

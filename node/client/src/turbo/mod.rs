@@ -43,7 +43,7 @@ pub use moving::{Away, RestoreError, Restored, Standing};
 pub use session::{Carriers, Session, SessionConfig};
 pub use state::SessionEnd;
 pub use stream::Stream;
-pub use tunnel::{GIVE_UP_AFTER, Tunnel, TunnelBuilder};
+pub use tunnel::{Connectivity, GIVE_UP_AFTER, Tunnel, TunnelBuilder};
 
 pub use crate::error::tunnel::TunnelError;
 

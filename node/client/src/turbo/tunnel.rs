@@ -104,9 +104,26 @@ impl TunnelBuilder {
     }
 }
 
+/// Whether the newest session of a [`Tunnel`] has a connection to its node.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Connectivity {
+    /// There is no session.
+    #[default]
+    Idle,
+    /// The session has no connection, and keeps trying to get one.
+    Dialling,
+    /// The node has accepted the session's current connection.
+    Connected,
+}
+
 /// Where the last carrier came from, or why there is none.
 #[derive(Clone, Debug, Default)]
 struct Reached {
+    /// The number of the newest session. An older one may still finish its streams on a draining node.
+    session: u64,
+    connectivity: Connectivity,
     addresses: Option<(SocketAddr, SocketAddr)>,
     failure: Option<Arc<ConnectError>>,
 }
@@ -235,6 +252,14 @@ impl Tunnel {
         self.0.state.borrow().failure.clone()
     }
 
+    /// Waits until the connectivity satisfies `condition`, and returns it.
+    #[doc(hidden)]
+    pub async fn wait_for(&self, condition: impl Fn(Connectivity) -> bool) -> Connectivity {
+        let mut state = self.0.state.subscribe();
+        let reached = state.wait_for(|state| condition(state.connectivity)).await;
+        reached.map_or(Connectivity::Idle, |state| state.connectivity)
+    }
+
     /// The node's door.
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.0.setup.dialler.endpoint
@@ -249,14 +274,27 @@ impl Tunnel {
 /// Gives a session one carrier after another until it ends.
 async fn keep_connected(setup: TunnelBuilder, carriers: Carriers, state: watch::Sender<Reached>) {
     let id = SessionId::generate();
+    let mut session = 0;
+    state.send_modify(|state| {
+        state.session += 1;
+        (session, state.connectivity) = (state.session, Connectivity::Dialling);
+    });
+    let report = |connectivity| {
+        state.send_modify(|state| {
+            if state.session == session {
+                state.connectivity = connectivity;
+            }
+        });
+    };
     let carry = || async {
-        let Err(error) = carry_once(&setup.dialler, &id, &carriers, &state).await else { return Attempt::Carried };
+        let Err(error) = carry_once(&setup.dialler, &id, &carriers, &state, report).await else { return Attempt::Carried };
         tracing::debug!(node = %setup.dialler.endpoint, %error, "failed to connect a carrier");
         let attempt = if error.is_permanent() { Attempt::Fatal } else { Attempt::Failed };
         state.send_modify(|state| state.failure = Some(Arc::new(error)));
         attempt
     };
     keep_carried(&carriers, setup.give_up_after, carry).await;
+    report(Connectivity::Idle);
 }
 
 /// One carrier, from the dial to its end. One that brings nothing is as good as none.
@@ -265,9 +303,12 @@ async fn carry_once(
     id: &SessionId,
     carriers: &Carriers,
     state: &watch::Sender<Reached>,
+    report: impl Fn(Connectivity),
 ) -> Result<(), ConnectError> {
     let Dialled { io, first, remote_addr, local_addr } = dialler.dial(id).await?;
-    state.send_replace(Reached { addresses: Some((remote_addr, local_addr)), failure: None });
+    state.send_modify(|state| (state.addresses, state.failure) = (Some((remote_addr, local_addr)), None));
+    report(Connectivity::Connected);
     let Carried { was_heard, .. } = carriers.carry(io, BytesMut::new(), first).await;
+    report(Connectivity::Dialling);
     if was_heard { Ok(()) } else { Err(ConnectError::Closed { addr: remote_addr, phase: Phase::Carrier }) }
 }
