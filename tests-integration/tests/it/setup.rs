@@ -136,6 +136,20 @@ fn loopback_options() -> anyhow::Result<String> {
     Ok(Ports::spare()?.options())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fleet_ca_is_pem_unless_the_command_line_asks_for_json() -> anyhow::Result<()> {
+    let fra = Shell::on_loopback()?;
+    let (node, _) = fra.start(&format!("causeway init {} --open --region fra", loopback_options()?), "foreground").await?;
+    let pem = fra.run("causeway cluster ca", 0, "-----BEGIN CERTIFICATE-----\n").await?;
+    for format in ["json", "jsonl"] {
+        let printed = fra.run(&format!("causeway cluster ca -o {format}"), 0, "").await?;
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&printed)?, serde_json::json!({ "pem": pem }));
+    }
+    fra.run("echo 'output = \"json\"' >cli.toml; CAUSEWAY_CONFIG=cli.toml causeway version", 0, "{").await?;
+    assert_eq!(fra.run("CAUSEWAY_CONFIG=cli.toml causeway cluster ca", 0, "").await?, pem);
+    fra.stop(node).await
+}
+
 /// The other tests of these commands need root, for their namespaces.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow::Result<()> {

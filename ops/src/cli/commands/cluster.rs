@@ -33,6 +33,11 @@ struct Formed {
 }
 
 #[derive(Serialize)]
+struct FleetCa {
+    pem: String,
+}
+
+#[derive(Serialize)]
 struct Raised {
     feature_level: u32,
 }
@@ -257,8 +262,8 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
             Ok(output.one(&raised, || format!("the fleet uses feature level {}\n", raised.feature_level))?)
         }
         ClusterCommand::Ca => {
-            let pem = formation::fleet_ca_pem(&mut settings.open().await?).await?;
-            Ok(output.raw(pem.as_bytes())?)
+            let ca = FleetCa { pem: formation::fleet_ca_pem(&mut settings.open().await?).await? };
+            Ok(output.one(&ca, || ca.pem.clone())?)
         }
     }
 }

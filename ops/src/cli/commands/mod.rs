@@ -67,7 +67,12 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
     #[cfg(target_os = "linux")]
     let Cli { global, command } = container::unwrap(Cli { global, command });
     let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
-    let output = &mut Output::new(settings.format, out);
+    let format = match command {
+        // `cluster ca > FILE` must write PEM, whatever format the configuration file prefers.
+        Command::Cluster(args::ClusterCommand::Ca) => global.output.unwrap_or_default(),
+        _ => settings.format,
+    };
+    let output = &mut Output::new(format, out);
     match (command, &global.ssh) {
         (Command::Upgrade(args), Some(destination)) => {
             sharing_logins(Box::pin(upgrade::run(args, destination, &settings, output))).await
