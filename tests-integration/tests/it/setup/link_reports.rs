@@ -9,10 +9,12 @@ use causeway_proto::time::unix_us;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapChange, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
+use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::metrics::http_get;
 use prost::Message;
 use serde_json::json;
 
-use super::{Network, Ports, Shell, VERIFIED, netns, spare_port, word};
+use super::{DEADLINE, Network, Ports, Shell, VERIFIED, netns, spare_port, word};
 
 const NODE: &str = "causewayd --config node/causewayd.toml";
 const STATUS: &str = "causeway status | tr -s ' '";
@@ -70,8 +72,13 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
     get_map(&link, fra_ports.derp, Some(&report)).await?;
     nyc.until("causeway status", 0, "systemctl restart headscale").await?;
     nyc.until("causeway cluster status", 0, "[map_behind]").await?;
-    let metrics = format!("curl -fsS http://{}:{}", own_loopback(), nyc_ports.metrics);
-    nyc.until(&format!("{metrics}/readyz; {metrics}/metrics"), 0, r#"state="alive",served="behind"} 1"#).await?;
+    let metrics = format!("http://{}:{}", own_loopback(), nyc_ports.metrics);
+    wait_for("a ready node whose map is behind", DEADLINE, async || {
+        let is_ready = http_get(&format!("{metrics}/readyz")).await.is_ok();
+        let is_behind = http_get(&format!("{metrics}/metrics")).await?.contains(r#"state="alive",served="behind"} 1"#);
+        Ok((is_ready && is_behind).then_some(()))
+    })
+    .await?;
 
     // Headscale restarts without the link's file. That fails `status`, but nothing that a rollout or a drain depends on.
     get_map(&link, fra_ports.derp, Some(&MapReport { served: "{}".into(), ..report.clone() })).await?;
