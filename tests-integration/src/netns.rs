@@ -16,20 +16,22 @@ use anyhow::{Context as _, ensure};
 use causeway_test_support::skip;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::programs::is_installed;
+
 /// What runs on a host takes no longer.
 const RUN_MAX: Duration = Duration::from_secs(180);
 
 /// The client's end of its cable.
 pub const UPLINK: &str = "uplink";
 
-/// Whether this process may make networks; prints a line that says so if not.
+/// Whether this process may make networks, and has the programs that route and filter them; prints a line that says so if not.
 #[must_use]
 pub fn is_available() -> bool {
     let made = Network::new(1).and_then(|mut network| network.client());
     if let Err(error) = &made {
         skip(format!("no network namespaces (they need root, iproute2 and util-linux): {error:#}"));
     }
-    made.is_ok()
+    made.is_ok() && is_installed("nft") && is_installed("sysctl")
 }
 
 /// One hub and its clients.

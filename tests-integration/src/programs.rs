@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail, ensure};
 pub use causeway_test_support::repository;
+use causeway_test_support::skip;
 
 /// Names a folder with ready-made `causeway` and `causewayd`; nothing is built then.
 pub const BIN_DIR_VARIABLE: &str = "CAUSEWAY_BIN_DIR";
@@ -116,6 +117,16 @@ pub fn output_of(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("failed to run {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Whether `program` is on the `PATH`. If not, the test is reported as skipped.
+#[must_use]
+pub fn is_installed(program: &str) -> bool {
+    let is_installed = Command::new(program).arg("--help").output().is_ok();
+    if !is_installed {
+        skip(format!("{program} is not installed"));
+    }
+    is_installed
 }
 
 /// A program that does the same and calls itself another build.

@@ -10,12 +10,12 @@ use anyhow::{Context as _, ensure};
 use causeway_client::TaskTracker;
 use causeway_client::tx3::{Identity, Peer};
 use causeway_proto::checks::Code;
-use causeway_test_support::{own_loopback, skip};
+use causeway_test_support::own_loopback;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::ports;
-use causeway_tests_integration::programs::{output_of, repository};
+use causeway_tests_integration::programs::{is_installed, output_of, repository};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
@@ -25,14 +25,6 @@ use crate::tx3::regions::{echo, relay};
 const RULES: &str = "ops/prometheus/alerts.yml";
 const RULE_TESTS: &str = "ops/prometheus/alerts.test.yml";
 const DASHBOARD: &str = "ops/grafana/causeway.json";
-
-fn is_installed(program: &str) -> bool {
-    let is_installed = Command::new(program).arg("--help").output().is_ok();
-    if !is_installed {
-        skip(format!("{program} is not installed"));
-    }
-    is_installed
-}
 
 fn read(file: &str) -> anyhow::Result<String> {
     fs::read_to_string(repository().join(file)).with_context(|| file.to_owned())
@@ -110,7 +102,7 @@ async fn use_every_protocol(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<()> {
-    if !is_installed("prometheus") {
+    if !is_installed("prometheus") || !is_installed("curl") {
         return Ok(());
     }
     let protocols = [
@@ -167,7 +159,7 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promtool_objects_only_to_three_released_units() -> anyhow::Result<()> {
-    if !is_installed("promtool") {
+    if !is_installed("promtool") || !is_installed("curl") {
         return Ok(());
     }
     let cluster = Cluster::start(1, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;

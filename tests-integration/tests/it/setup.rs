@@ -27,7 +27,7 @@ use anyhow::{Context as _, ensure};
 use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::netns::{self, Host, Network};
-use causeway_tests_integration::programs::{Programs, other_build};
+use causeway_tests_integration::programs::{Programs, is_installed, other_build};
 use causeway_tests_integration::ssh::Site;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -170,7 +170,7 @@ async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_grows_to_three_regions_and_a_refused_join_leaves_nothing() -> anyhow::Result<()> {
-    if !netns::is_available() {
+    if !netns::is_available() || !is_installed("faketime") {
         return Ok(());
     }
     let network = &mut Network::new(1)?;

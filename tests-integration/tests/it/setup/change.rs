@@ -18,6 +18,9 @@ async fn renumber(server: &Shell, old: Ipv4Addr) -> anyhow::Result<Ipv4Addr> {
 
 #[test]
 fn only_what_the_arguments_name_changes_in_a_file_of_release_0_3_0() -> anyhow::Result<()> {
+    if !is_installed("openssl") {
+        return Ok(());
+    }
     with_dns(async |[server, _], dns| {
         point(dns, "a.test.", "10.90.1.2").await;
         point(dns, "b.test.", "10.90.1.9").await;

@@ -38,6 +38,9 @@ impl Proxied {
             skip(format!("{proxy} is not installed"));
             return Ok(None);
         };
+        if !is_installed("openssl") {
+            return Ok(None);
+        }
         let (shell, ip) = Shell::on(network)?;
         let openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout site.key -out site.pem";
         shell
