@@ -36,6 +36,10 @@ test: ## Tests every feature, with fleets of real processes (ONLY=failover:: sel
 slow-test: ## Runs the rest: scenarios that wait on real timers or need heavy fixtures, the simulation, doc tests (ONLY and IN as above)
 	@CAUSEWAY_IN='$(IN)' CAUSEWAY_SUITE=slow CAUSEWAY_RESULTS=$(TARGET_DIR)/slow $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
 
+.PHONY: minimal-test
+minimal-test: ## Runs `make test` as an ordinary user who has only the tools that the README names (ONLY and IN as above; needs root)
+	@$(SCRIPTS)/minimal 'ONLY=$(ONLY)' 'IN=$(IN)'
+
 .PHONY: gate
 gate: fmt-check clippy ## Checks a small change: formatting, clippy, and the tests of what has changed (SINCE=commit)
 	@$(SCRIPTS)/gate $(SINCE)
@@ -194,7 +198,7 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
-STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) managed-link sim cargo-install black-box failover arm64 windows dist soak
+STAGES := api minimal install fleet opentofu $(RELEASED:%=upgrade-%) managed-link sim cargo-install black-box failover arm64 windows dist soak
 
 .PHONY: release-check
 release-check: ## Builds the artifacts and runs each; a rerun repeats the stages that failed or whose inputs changed (STAGES="arm64 soak"; needs root)
