@@ -178,7 +178,7 @@ soak: ## Repeats the fleet tests in their long versions until one fails (ROUNDS=
 	done
 
 # The releases whose programs and data must keep working with ours, oldest first.
-RELEASED := 96b31bc 1405f52 92525fd 0515cf8 a796730
+RELEASED := 96b31bc 1405f52 92525fd 0515cf8 a796730 a68cc87
 
 .PHONY: upgrade-test
 upgrade-test: ## Builds each earlier release from git's history and upgrades a fleet of it under traffic (RELEASED=commit)

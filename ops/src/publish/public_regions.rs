@@ -138,3 +138,17 @@ fn now() -> u64 {
 fn age(since: u64) -> Duration {
     Duration::from_secs(now().saturating_sub(since))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_of_release_0_5_0_are_read() {
+        let stored = causeway_test_support::document("control/tests/released/0.5.0/manager/default.public.json");
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("default.public.json"), &stored).expect("written");
+        let regions = PublicRegions::open(&dir.path().join("default.yaml"), None, &[]);
+        assert_eq!(serde_json::json!(regions.stored), serde_json::from_str::<serde_json::Value>(&stored).expect("JSON"));
+    }
+}

@@ -78,6 +78,10 @@ impl Record {
     }
 }
 
+fn command_digest(words: &[String]) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(words.join("\0")))
+}
+
 /// Why the edited command of a container has failed, if `socket` is in its volume.
 pub(crate) fn failed_edit(socket: &Path) -> Option<String> {
     Record::read(socket.parent()?)?.failure
@@ -92,7 +96,7 @@ impl Container {
             return None;
         }
         let volume = std::env::var_os("CAUSEWAYD_DATA_DIR").map_or_else(|| DATA.into(), PathBuf::from);
-        Some(Self { volume, link_token_file, command: data_encoding::HEXLOWER.encode(&Sha256::digest(words.join("\0"))) })
+        Some(Self { volume, link_token_file, command: command_digest(words) })
     }
 
     /// Calls `set_up` if the command is new, and runs the node until the container is stopped.
@@ -202,4 +206,20 @@ async fn await_exit(installation: &mut Installation, mut signals: BoxStream<'_, 
         }
     }
     Err(anyhow!("another container runs the node of this volume"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise an upgrade would apply the container's command again.
+    #[test]
+    fn the_command_that_release_0_5_0_recorded_is_recognised() {
+        let stored = causeway_test_support::document("control/tests/released/0.5.0/container/setup/command.json");
+        let volume = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(volume.path().join("setup")).expect("created");
+        std::fs::write(volume.path().join("setup/command.json"), stored).expect("written");
+        let words = ["init", "127.0.0.1", "--open", "--region", "fra"].map(str::to_owned);
+        assert_eq!(Record::read(volume.path()).expect("a record").command, command_digest(&words));
+    }
 }

@@ -438,11 +438,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_release_0_4_0_are_read_and_show_no_edit() {
+    fn the_files_of_each_release_are_read_and_show_no_edit() {
+        read_files_of("0.4.0", &["/etc/headscale", "/var/lib/causeway-manager"]);
+        read_files_of("0.5.0", &["/srv/manager"]);
+    }
+
+    /// `dirs` are the directories in which the release wrote them.
+    fn read_files_of(release: &str, dirs: &[&str]) {
         let dir = tempfile::tempdir().expect("a directory");
         let here = dir.path().to_str().expect("UTF-8");
-        let stored = |name: &str| causeway_test_support::document(&format!("control/tests/released/0.4.0/manager/{name}"));
-        let moved = |name: &str| stored(name).replace("/etc/headscale", here).replace("/var/lib/causeway-manager", here);
+        let stored = |name: &str| causeway_test_support::document(&format!("control/tests/released/{release}/manager/{name}"));
+        let moved = |name: &str| dirs.iter().fold(stored(name), |text, dir| text.replace(dir, here));
         for name in ["default.state.json", "default.status.json"] {
             std::fs::write(dir.path().join(name), moved(name)).expect("written");
         }

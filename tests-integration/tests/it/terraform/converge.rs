@@ -191,7 +191,7 @@ async fn a_node_moves_to_another_server_only_when_its_clients_can_follow() -> an
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
     // The first release has no `fleets/ssh`.
-    for release in ["1405f52", "92525fd", "0515cf8", "a796730"] {
+    for release in ["1405f52", "92525fd", "0515cf8", "a796730", "a68cc87"] {
         Site::run(LIMIT, async |site| {
             let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
