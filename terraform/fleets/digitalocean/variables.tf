@@ -40,7 +40,7 @@ variable "release" {
 
   validation {
     condition     = var.release != null || var.birth.release != null
-    error_message = "release is required, such as { source = \"causeway_0.5.0_amd64.deb\" }, unless birth.release names a package to download."
+    error_message = "release is required, such as { source = \"causeway_0.6.0_amd64.deb\" }, unless birth.release names a package to download."
   }
 }
 
