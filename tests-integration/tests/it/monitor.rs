@@ -1,6 +1,7 @@
 //! The `Monitor` service of real nodes: health, statistics and the event log.
 
 use std::fs;
+use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, ensure};
 use causeway_proto::key::NodePrivate;
@@ -123,4 +124,41 @@ async fn a_slow_client_shows_its_queue_and_its_drops_at_any_node() -> anyhow::Re
     let page = list(String::new(), 0, 0).await?;
     ensure!(page.total == 2 && page.unanswered.iter().map(|missing| &missing.node).eq(["b-1"]), "{page:#?}");
     cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+/// The number of clients in each sample of the fleet's history that was taken in `times`.
+fn clients_during(fleet: &Fleet, times: &RangeInclusive<u64>) -> Vec<u64> {
+    fleet.history.iter().filter(|sample| times.contains(&sample.at_us)).map(|sample| sample.clients).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_keeps_the_past_of_nodes_that_die_restart_or_are_evicted() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, 2, &["prober.enabled=false"]).await?;
+    let mut clients = Vec::new();
+    for node in ["a-2", "b-2", "b-2", "c-2", "c-2", "c-2", "c-2"] {
+        clients.push(TestClient::connect(&cluster, node).await?);
+    }
+    // Only `c-1` is asked before the faults, so the others know the past only if the nodes share it by themselves.
+    let steady = |fleet: &Fleet| -> Vec<u64> {
+        fleet.history.iter().filter(|sample| sample.clients == 7).map(|sample| sample.at_us).collect()
+    };
+    let before = steady(&wait_fleet(&cluster, "c-1", "four samples", |fleet| steady(fleet).len() >= 4).await?);
+    let past = before[0]..=before[1];
+    let is_kept = |fleet: &Fleet| clients_during(fleet, &past) == [7, 7];
+
+    cluster.kill("b-2").await?;
+    cluster.kill("c-2").await?;
+    let has_present = |fleet: &Fleet| fleet.history.last().is_some_and(|sample| sample.clients == 1);
+    let fleet = wait_fleet(&cluster, "a-1", "the clients to be gone", has_present).await?;
+    ensure!(is_kept(&fleet), "after two nodes died: {:#?}", fleet.history);
+
+    cluster.start_node("b-2").await?;
+    wait_fleet(&cluster, "b-2", "the past to return to a restarted node", is_kept).await?;
+    cluster.causeway_json("a-1", &["node", "evict", "c-2"]).await?;
+    for node in ["a-1", "b-1", "b-2", "c-1"] {
+        let fleet = wait_fleet(&cluster, node, "the eviction", |fleet| fleet.nodes.len() == 5).await?;
+        ensure!(is_kept(&fleet), "at {node}, after a restart and an eviction: {:#?}", fleet.history);
+    }
+    drop(clients);
+    cluster.finish(&["a-1", "a-2", "b-1", "b-2", "c-1"], &Expected::default()).await
 }

@@ -19,7 +19,7 @@ use std::time::Instant;
 use causeway_control::presence::PresenceView;
 use causeway_control::{Handles, Status};
 use causeway_proto::derpmap::DerpMap;
-use futures::future::join3;
+use futures::future::join4;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -98,7 +98,7 @@ impl Monitor {
             probes,
             links: links.clone(),
             invitations: node.handles.get(),
-            traffic: traffic::History::default(),
+            traffic: traffic::History::new(control.status.own()),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),
         });
@@ -111,7 +111,12 @@ impl Monitor {
     }
 
     async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        let work = join3(self.sample_traffic(), events::observe(&self), events::replicate(&self.others, &self.events));
+        let work = join4(
+            self.sample_traffic(),
+            self.share_traffic(),
+            events::observe(&self),
+            events::replicate(&self.others, &self.events),
+        );
         tokio::join!(cancel.run_until_cancelled(work), self.events.keep_saved(&cancel));
     }
 

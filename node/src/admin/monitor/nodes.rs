@@ -11,7 +11,7 @@ use causeway_rpc::wire::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Li
 use causeway_rpc::wire::v1;
 
 use super::health::Snapshot;
-use super::{Monitor, micros, traffic};
+use super::{Monitor, micros};
 use crate::admin::fanout::LOOKUP;
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::dataplane::mesh::LinkStatus;
@@ -19,18 +19,24 @@ use crate::dataplane::mesh::LinkStatus;
 impl Monitor {
     /// This node's part: its statistics and its history.
     pub(super) fn own_report(&self, request: GetFleetRequest) -> Fleet {
-        let history = if request.with_history { self.traffic.all() } else { Vec::new() };
+        let history = if request.with_history { self.traffic.of(self.status.own()) } else { Vec::new() };
         let nodes = vec![Node { stats: Some(self.stats()), ..Node::default() }];
         Fleet { at_us: wall_clock_us(), health: None, nodes, history, clients: None }
     }
 
     pub(super) async fn fleet_report(&self, request: GetFleetRequest) -> Fleet {
-        let own = self.own_report(request);
+        let own = self.own_report(GetFleetRequest { with_history: false });
         let at_us = own.at_us;
         let ask = |_, channel| async move { Ok(MonitorClient::new(channel).get_fleet(request).await?.into_inner()) };
         let others = self.others.ask(LOOKUP, ask).await.into_iter().map(|(node, answer)| (node.id(), answer));
         let mut answers: BTreeMap<NodeId, Result<Fleet, String>> = others.chain([(self.status.own(), Ok(own))]).collect();
-        let history = traffic::sum(answers.values().flatten(), at_us);
+        // Releases before 0.6.0 report their samples only here.
+        for (node, answer) in &answers {
+            if let Ok(answer) = answer {
+                self.traffic.merge(*node, &answer.history, answer.at_us, at_us);
+            }
+        }
+        let history = if request.with_history { self.traffic.sum(at_us) } else { Vec::new() };
 
         let snapshot = Snapshot::complete(&self.status, &self.links, self.invitations.as_ref());
         let node = |(record, summary): (&v1::NodeRecord, &v1::NodeSummary)| {

@@ -1,4 +1,4 @@
-//! The `Monitor` and `EventSync` services.
+//! The `Monitor`, `EventSync` and `TrafficSync` services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,10 @@ use causeway_control::PeerIdentity;
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::monitor::event_sync_server::{EventSync, EventSyncServer};
 use causeway_rpc::wire::monitor::monitor_server::{self, MonitorServer};
+use causeway_rpc::wire::monitor::traffic_sync_server::{TrafficSync, TrafficSyncServer};
 use causeway_rpc::wire::monitor::{
     ClientPage, EventPage, Fleet, GetFleetRequest, GetHealthRequest, Health, ListClientsRequest, ListEventsRequest, RefusalPage,
+    ShareTrafficRequest, TrafficCopies,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -51,7 +53,10 @@ impl MonitorService {
     /// Adds the services of the mesh port.
     pub(crate) fn serve_peers(self, routes: Routes) -> Routes {
         let sync = EventSyncServer::new(self.clone()).max_decoding_message_size(PAGE_LEN_MAX);
-        routes.add_service(sync).add_service(Self { is_for_fleet: false, ..self }.server())
+        routes
+            .add_service(sync)
+            .add_service(TrafficSyncServer::new(self.clone()))
+            .add_service(Self { is_for_fleet: false, ..self }.server())
     }
 
     /// A holder of the mesh key that the fleet has not admitted may neither read nor write its events.
@@ -103,5 +108,12 @@ impl EventSync for MonitorService {
         let (log, EventPage { events, cursor }) = (&self.monitor.events, request.into_inner());
         log.merge(events);
         Ok(Response::new(log.after(&cursor.unwrap_or_default())))
+    }
+}
+
+impl TrafficSync for MonitorService {
+    async fn share(&self, request: Request<ShareTrafficRequest>) -> Result<Response<TrafficCopies>, Status> {
+        let caller = self.monitor.others.member_behind(&request)?;
+        Ok(Response::new(self.monitor.receive_traffic(caller, request.get_ref())))
     }
 }
