@@ -21,6 +21,7 @@ locals {
     network        = var.network
     leash          = var.leash == null ? null : abspath(var.leash)
     set            = concat(local.overrides, var.set)
+    node_set       = var.node_set
     require_policy = var.policy != null
     release        = var.release
     mesh_key_file  = var.mesh_key_file

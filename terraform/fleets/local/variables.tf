@@ -125,6 +125,12 @@ variable "set" {
   default     = []
 }
 
+variable "node_set" {
+  description = "Configuration overrides for single nodes, by node name, in the format of `set`. They override `set`."
+  type        = map(list(string))
+  default     = {}
+}
+
 variable "cli" {
   description = "Path of the `causeway` program, or its name on the PATH. `causewayd` must be in the same directory."
   type        = object({ path = string })

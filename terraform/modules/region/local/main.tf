@@ -17,7 +17,11 @@ module "node" {
   ports   = var.fleet.ports
   region  = { code = var.code, title = var.region.title, latitude = var.region.latitude, longitude = var.region.longitude }
   settings = merge(var.settings, {
-    set = concat([for name, listener in var.fleet.listeners : "${name}.listen=\"${local.addresses[each.key]}:${listener.port}\""], var.settings.set)
+    set = concat(
+      [for name, listener in var.fleet.listeners : "${name}.listen=\"${local.addresses[each.key]}:${listener.port}\""],
+      var.settings.set,
+      lookup(var.settings.node_set, each.key, []),
+    )
   })
   cli = var.cli
 }

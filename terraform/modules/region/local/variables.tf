@@ -60,13 +60,14 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Local node settings: `state_dir` (contains one directory per node), `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `leash` (a file whose exclusive lock keeps the nodes running), `set` (configuration overrides, each KEY=VALUE with a TOML path), and the `release`, `mesh_key_file` and `require_policy` for new nodes."
+  description = "Local node settings: `state_dir` (contains one directory per node), `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `leash` (a file whose exclusive lock keeps the nodes running), `set` (configuration overrides, each KEY=VALUE with a TOML path), `node_set` (further overrides by node name), and the `release`, `mesh_key_file` and `require_policy` for new nodes."
   type = object({
     state_dir      = string
     network        = optional(string, "127.90.0.0/16")
     metrics_port   = optional(number, 19090)
     leash          = optional(string)
     set            = optional(list(string), [])
+    node_set       = optional(map(list(string)), {})
     release        = optional(object({ version = string, source = string, sha256 = string }))
     mesh_key_file  = optional(string)
     require_policy = optional(bool, false)
