@@ -5,6 +5,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::examples::examples;
+use crate::base::output::Table;
 
 /// Help is wrapped at the terminal's width, but no wider than this.
 const WIDTH_MAX: usize = 100;
@@ -23,6 +24,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Try Causeway", &["demo", "dev"]),
     ("Other commands", &["completion", "version"]),
 ];
+
+/// The commands that `causeway -h` describes. It only names the others, in so many columns.
+const COMMON: &[&str] = &["demo", "init", "link", "join", "status", "presence", "ui", "doctor", "upgrade"];
+const NAME_COLUMNS: usize = 7;
 
 pub(super) const CONNECTION_HEADING: &str = "Connection options";
 const CONNECTION: &[&str] = &["ssh", "socket", "endpoint", "cert", "key", "ca", "timeout"];
@@ -183,14 +188,17 @@ fn introduction(root: &Command, groups: &[(&str, &[&str])]) -> String {
 
 /// The text of `causeway -h`, which fits a screen of 80 by 24.
 fn summary(root: &Command) -> String {
-    let (everyday, others) = GROUPS.split_at(1);
-    let commands = others.iter().flat_map(|(_, names)| *names).filter_map(|name| root.find_subcommand(name));
-    let mut cells: Vec<String> = commands.map(|command| format!("{:<13}", command.get_name())).collect();
-    cells.sort_unstable();
-    let rows: String = cells.chunks(6).map(|row| format!("  {}\n", row.concat().trim_end())).collect();
+    let mut others: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    others.retain(|name| !COMMON.contains(name) && root.find_subcommand(name).is_some());
+    others.sort_unstable();
+    let mut table = Table::properties();
+    for row in others.chunks(NAME_COLUMNS) {
+        table.push(row.iter().map(|&name| name.to_owned()));
+    }
+    let rows: String = table.to_string().lines().map(|row| format!("  {row}\n")).collect();
     let header = root.get_styles().get_header();
     let hint = "`causeway --help` describes all commands, and `causeway help COMMAND` one.";
-    format!("{}{header}More commands:{header:#}\n{rows}\n{hint}", introduction(root, everyday))
+    format!("{}{header}More commands:{header:#}\n{rows}\n{hint}", introduction(root, &[("Common commands", COMMON)]))
 }
 
 /// A command whose help is that of `causeway --help`. clap cannot group subcommands, so they are part of its template.

@@ -57,6 +57,10 @@ fn the_short_help_names_every_command_on_one_screen() {
     for name in GROUPS.iter().flat_map(|(_, names)| *names) {
         assert!(summary.split_whitespace().any(|word| word == *name), "{name}");
     }
+    for name in ["demo", "presence"].iter().chain(GROUPS[0].1) {
+        let about = definition().find_subcommand(name).and_then(Command::get_about).expect(name).to_string();
+        assert!(summary.contains(&format!("\n  {name:<12} {about}\n")), "{name}: {summary}");
+    }
     assert_eq!(help(&mut definition(), "", "help"), help(&mut definition(), "", "--help"));
 }
 
