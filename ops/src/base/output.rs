@@ -170,6 +170,16 @@ impl Table {
     pub fn property(&mut self, name: &str, value: impl Into<String>) -> &mut Self {
         self.row([name.to_owned(), value.into()])
     }
+
+    /// Removes columns from the right until every line fits into `width`, or only one column is left.
+    pub(crate) fn fit(&mut self, width: usize) {
+        while self.header.len() > 1 && self.to_string().lines().any(|line| line.width() > width) {
+            self.header.pop();
+            for row in &mut self.rows {
+                row.truncate(self.header.len());
+            }
+        }
+    }
 }
 
 impl fmt::Display for Table {

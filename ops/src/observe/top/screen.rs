@@ -42,7 +42,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, latest: &Latest, age: Duration) {
         draw_chart(frame, &mut rest, &snapshot.fleet.history);
     }
 
-    let (nodes, clients) = (table(text::nodes(snapshot)), table(text::clients(snapshot)));
+    let (nodes, clients) = (table(text::nodes(snapshot, width)), table(text::clients(snapshot, width)));
     take(&mut rest, gap);
     // Each table may use half of the rest, and whatever the other leaves.
     let for_clients = u16::try_from(clients.len()).unwrap_or(u16::MAX).saturating_add(gap).min(rest.height / 2);
@@ -174,6 +174,22 @@ mod tests {
             assert!(screen.contains(part), "{part}:\n{screen}");
         }
         assert!(buffer.content.iter().all(|cell| cell.fg != Color::Red && !cell.symbol().contains(char::is_control)));
+    }
+
+    #[test]
+    fn a_narrow_terminal_leaves_out_whole_columns() {
+        let latest = drained_fleet();
+        let table_words = |width| -> Vec<String> {
+            let (screen, _) = drawn(&latest, 0, width, 200);
+            let tables = screen.lines().skip_while(|line| !line.starts_with("NODE"));
+            tables.flat_map(str::split_whitespace).map(str::to_owned).collect()
+        };
+        let whole = table_words(300);
+        assert!(whole.iter().any(|word| word == "VERSION"), "{whole:?}");
+        for width in 30..90 {
+            let cut: Vec<String> = table_words(width).into_iter().filter(|word| !whole.contains(word)).collect();
+            assert!(cut.is_empty(), "{cut:?} at width {width}");
+        }
     }
 
     #[test]

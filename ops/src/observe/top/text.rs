@@ -18,9 +18,8 @@ pub(super) fn plain(snapshot: &Snapshot) -> String {
     let health = snapshot.fleet.health.clone().unwrap_or_default();
     let lines = |rows: Vec<Row<'_>>| rows.into_iter().map(|row| row.text + "\n").collect::<String>();
     let summary = format!("{} (view of {}): {}\n", one_line(&health.state), one_line(&health.view_of), consensus(&health));
-    let sections =
-        [summary + &lines(findings(&health)), traffic(snapshot) + "\n", lines(nodes(snapshot)), lines(clients(snapshot))];
-    sections.join("\n")
+    let (nodes, clients) = (nodes(snapshot, usize::MAX), clients(snapshot, usize::MAX));
+    [summary + &lines(findings(&health)), traffic(snapshot) + "\n", lines(nodes), lines(clients)].join("\n")
 }
 
 pub(super) fn consensus(health: &Health) -> String {
@@ -56,7 +55,7 @@ pub(super) fn traffic(snapshot: &Snapshot) -> String {
 }
 
 /// A header, then the nodes; those that need attention first.
-pub(super) fn nodes(snapshot: &Snapshot) -> Vec<Row<'_>> {
+pub(super) fn nodes(snapshot: &Snapshot, width: usize) -> Vec<Row<'_>> {
     let mut nodes: Vec<&Node> = snapshot.fleet.nodes.iter().collect();
     nodes.sort_by_key(|node| (node.state == "up", node.verdict == "verified", node.stats.is_some()));
     let mut table = Table::new(["NODE", "STATE", "ROLE", "CLIENTS", "IN", "OUT", "DROPS/S", "LINKS", "UPTIME", "VERSION"]);
@@ -75,7 +74,7 @@ pub(super) fn nodes(snapshot: &Snapshot) -> Vec<Row<'_>> {
         let known = [&node.name, verdict(node), &node.role].map(one_line);
         table.push(known.into_iter().chain(measured.unwrap_or_default()).chain([one_line(&node.version)]));
     }
-    rows(&table, nodes.iter().map(|node| verdict(node)))
+    rows(table, width, nodes.iter().map(|node| verdict(node)))
 }
 
 /// `down` says more than `failing`, and an older release gives no verdict.
@@ -84,7 +83,7 @@ fn verdict(node: &Node) -> &str {
 }
 
 /// A header, then the busiest clients.
-pub(super) fn clients(snapshot: &Snapshot) -> Vec<Row<'_>> {
+pub(super) fn clients(snapshot: &Snapshot, width: usize) -> Vec<Row<'_>> {
     let header = ["CLIENT", "NODE", "SENT", "RECEIVED", "RTT", "QUEUE", "DROPS", "USER"];
     let table = Table::of(header, &snapshot.busiest.clients, |client| {
         [
@@ -98,7 +97,7 @@ pub(super) fn clients(snapshot: &Snapshot) -> Vec<Row<'_>> {
             one_line(&client.user),
         ]
     });
-    let mut rows = rows(&table, std::iter::repeat(""));
+    let mut rows = rows(table, width, std::iter::repeat(""));
     let silent: Vec<&str> = snapshot.busiest.unanswered.iter().map(|unanswered| unanswered.node.as_str()).collect();
     if !silent.is_empty() {
         let text = one_line(&format!("(no answer from {})", silent.join(", ")));
@@ -107,7 +106,8 @@ pub(super) fn clients(snapshot: &Snapshot) -> Vec<Row<'_>> {
     rows
 }
 
-fn rows<'a>(table: &Table, states: impl Iterator<Item = &'a str>) -> Vec<Row<'a>> {
+fn rows<'a>(mut table: Table, width: usize, states: impl Iterator<Item = &'a str>) -> Vec<Row<'a>> {
+    table.fit(width);
     let states = std::iter::once("").chain(states);
     table.to_string().lines().zip(states).map(|(line, state)| Row { text: line.to_owned(), state }).collect()
 }
