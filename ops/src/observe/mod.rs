@@ -1,5 +1,6 @@
 //! Looks at a fleet without changing it.
 
+pub(crate) mod advice;
 pub(crate) mod diagnosis;
 pub(crate) mod doctor;
 pub(crate) mod health;

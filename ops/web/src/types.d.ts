@@ -7,6 +7,8 @@ export interface Fleet {
   history: Traffic[];
   /** Distinct keys. Null from a node before 0.4.0. */
   clients: number | null;
+  /** In the words of the commands: see ops/src/observe/advice.rs. */
+  advice: Record<"restrict_admission" | "no_link" | "silent_relay" | "order_unknown", string>;
 }
 
 export interface Health {
@@ -26,6 +28,7 @@ export interface MapLink extends Record<"network" | "token" | "address" | "serve
   failover_map: boolean;
   no_failover_because: string;
   no_working_entry: boolean;
+  silent: string[];
 }
 
 export type Finding = Record<"code" | "severity" | "node" | "message" | "cause" | "remedy", string>;

@@ -192,6 +192,26 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
   await page.unrouteAll({ behavior: "wait" });
 });
 
+step("the advice is that of the commands", async () => {
+  const status = await causeway("--socket", SOCKET, "status");
+  const [, noLink] = status.match(/note: no (link reports .*)/);
+  await open("nodes", /Nodes/);
+  await see(card("DERP map").locator("footer"), new RegExp(`^No ${noLink.replaceAll("`", "")}`));
+
+  await page.route("**/api/fleet?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.nodes[0].stats.open = true;
+    json.health.map_links = [
+      { network: "lab", server: "tailscale", state: "alive", served: "current", failover: true, silent: ["b-1"] },
+    ];
+    await route.fulfill({ json });
+  });
+  await open("", /Healthy/);
+  await see(page.locator("main"), /Anyone can relay through .*\. causeway policy apply restricts that\./);
+  await see(card("Map delivery"), /no answer from b-1\. If a silent relay is running.* causeway link --no-failover/);
+  await page.unrouteAll({ behavior: "wait" });
+});
+
 step("usage and budgets are listed", async () => {
   await open("usage", /Usage/);
   await see(row("Relayed payload", "<script>"), /derp \d+ % 0 B [1-9][\d.]* [kM]B/);
@@ -292,6 +312,16 @@ step("every view fits a phone", async () => {
           .map((element) => element.ariaLabel ?? element.tagName),
       );
     assert.deepEqual(tooWide, [], route);
+  }
+
+  await open("clients", /Clients/);
+  for (const [name, client, node] of [
+    ["Top talkers", "laptop", "b-1"],
+    ["Refused logins", "", "c-1"],
+  ]) {
+    const cell = row(name, client).getByRole("link", { name: node, exact: true });
+    const { x, width } = await cell.boundingBox();
+    assert(x + width <= page.viewportSize().width, `the node is off the screen in ${name}`);
   }
 });
 

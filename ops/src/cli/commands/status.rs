@@ -15,6 +15,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, Settings};
 use crate::client::names::node_id_text;
 use crate::install::machine::is_managed_by_terraform;
+use crate::observe::advice::{NO_LINK, RESTRICT_ADMISSION};
 use crate::observe::health::causes::{self, Cause};
 use crate::observe::health::links::{fail_without_relay, failover_notes, latest_changes};
 use crate::observe::health::relays::{Relay, displacement_notes, relay};
@@ -132,7 +133,7 @@ impl View {
             }
         }
         if self.open {
-            headline += " Everybody is admitted; `causeway policy apply` restricts that.";
+            headline += &format!(" Everybody is admitted; {RESTRICT_ADMISSION}");
         }
         headline
     }
@@ -159,8 +160,7 @@ impl View {
         let findings: String = self.findings.iter().map(Cause::text).collect();
         let mut notes = displacement_notes(&self.relays) + &failover_notes(&self.links);
         if self.links.is_empty() && self.relays.len() > 1 {
-            notes +=
-                "\nnote: no link reports to this fleet, so clients may not have these relays in their map: see `causeway link`\n";
+            notes += &format!("\nnote: {NO_LINK}\n");
         }
         // Nodes do not know how they were installed, so their advice assumes `init` and `join`.
         if uses_terraform && !(findings.is_empty() && notes.is_empty()) {

@@ -4,7 +4,7 @@ use std::io;
 
 use super::choices::Link;
 use crate::base::output::{Output, one_line};
-use crate::observe::health::links::ORDER_UNKNOWN;
+use crate::observe::advice::ORDER_UNKNOWN;
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager_status::ManagerStatus;

@@ -4,11 +4,7 @@ use causeway_proto::checks::{Code, Severity};
 use causeway_rpc::wire::monitor::{Finding, MapLink};
 
 use crate::base::output::{one_line, timestamp};
-
-/// What a link with failover assumes about hosted Tailscale.
-pub(crate) const ORDER_UNKNOWN: &str = "Failover assumes that Tailscale serves each region's nodes in the policy's order, which has \
-    never been observed. Run `tailscale debug derp-map` on a client: if a region starts with a node whose name has an `@`, run \
-    `causeway link --no-failover`.";
+use crate::observe::advice::{ORDER_UNKNOWN, SILENT_RELAY};
 
 /// Makes it a failure that a network's clients have no relay. Nodes only warn, because rollouts and drains must go on.
 pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink]) {
@@ -51,7 +47,7 @@ pub(crate) fn failover_notes(links: &[MapLink]) -> String {
     let mut notes = Vec::new();
     for link in links.iter().filter(|link| link.state == "alive" && !link.silent.is_empty()) {
         notes.push(format!(
-            "network `{}`: its link on {} gets no answer from `{}`. If a silent relay is running, check the network between the two",
+            "network `{}`: its link on {} gets no answer from `{}`. {SILENT_RELAY}",
             link.network,
             link.address,
             link.silent.join("`, `")

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_rpc::report::day_of;
-use causeway_rpc::wire::monitor::{ClientPage, ListClientsRequest, ListEventsRequest};
+use causeway_rpc::wire::monitor::{ClientPage, Fleet, ListClientsRequest, ListEventsRequest};
 use causeway_rpc::wire::networks::{GetUsageRequest, Grouping, Report, UsageRow};
 use causeway_rpc::wire::v1;
 use http::{StatusCode, header};
@@ -23,6 +23,7 @@ use super::cache::Cache;
 use crate::base::failure::Failure;
 use crate::base::values::ClientArg;
 use crate::client::monitor::{FleetClient, complete_key, drop_cause};
+use crate::observe::advice;
 use crate::observe::diagnosis::Diagnosis;
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
@@ -125,8 +126,25 @@ struct FleetQuery {
     history: bool,
 }
 
+#[derive(Serialize)]
+struct FleetWithAdvice {
+    #[serde(flatten)]
+    fleet: Fleet,
+    advice: Value,
+}
+
 async fn fleet(State(api): State<Arc<Api>>, Query(query): Query<FleetQuery>) -> Response {
-    respond(api.fleet.get(query, async { encode(&api.client.fleet(query.history).await?) }).await)
+    let call = async {
+        let fleet = api.client.fleet(query.history).await?;
+        let advice = json!({
+            "restrict_admission": advice::RESTRICT_ADMISSION,
+            "no_link": advice::NO_LINK,
+            "silent_relay": advice::SILENT_RELAY,
+            "order_unknown": advice::ORDER_UNKNOWN,
+        });
+        encode(&FleetWithAdvice { fleet, advice })
+    };
+    respond(api.fleet.get(query, call).await)
 }
 
 #[derive(Deserialize, Default, Clone, PartialEq, Eq, Hash)]

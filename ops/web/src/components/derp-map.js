@@ -1,9 +1,10 @@
 import { html } from "htm/preact";
+import { capitalise } from "../format.js";
 import { usePoll } from "../hooks.js";
-import { Card, Loaded } from "./basics.js";
+import { Card, Loaded, Prose } from "./basics.js";
 import { Table } from "./table.js";
 
-/** @import { Relay } from "../types.d.ts" */
+/** @import { Fleet, Relay } from "../types.d.ts" */
 
 /** @param {Relay} relay */
 function addresses({ IPv4, IPv6 }) {
@@ -19,8 +20,11 @@ const COLUMNS = [
   ["STUN port", ({ STUNPort = 0 }) => (STUNPort < 0 ? "Off" : STUNPort || 3478), "number wide"],
 ];
 
-/** What clients are told to dial. */
-export function DerpMap() {
+/**
+ * What clients are told to dial.
+ * @param {{ fleet: Fleet }} props
+ */
+export function DerpMap({ fleet: { health, advice } }) {
   const poll = usePoll("derpmap");
   return html`<${Card} title="DERP map">
     <${Loaded} poll=${poll}>
@@ -29,6 +33,6 @@ export function DerpMap() {
         return html`<${Table} label="Relays" limited columns=${COLUMNS} rows=${relays} />`;
       }}
     <//>
-    <footer><span><code>causeway derpmap sync</code> publishes it to Headscale or Tailscale.</span></footer>
+    ${health.map_links.length === 0 && html`<footer><span><${Prose} text=${capitalise(advice.no_link)} />.</span></footer>`}
   <//>`;
 }

@@ -3,13 +3,9 @@ import { capitalise } from "../format.js";
 import { Badge, Card, Notice, Prose } from "./basics.js";
 import { Table } from "./table.js";
 
-/** @import { MapLink } from "../types.d.ts" */
+/** @import { Fleet, MapLink } from "../types.d.ts" */
 
 const TONES = new Map(Object.entries({ alive: "ok", current: "ok", dead: "warning", behind: "warning" }));
-
-const ORDER_UNKNOWN =
-  "Failover assumes that Tailscale serves each region's nodes in the policy's order, which has never been observed. " +
-  "Check it with `tailscale debug derp-map` on a client.";
 
 /** @param {string} text */
 function note(text) {
@@ -40,13 +36,18 @@ const COLUMNS = [
 
 /**
  * Whether each network's clients get the fleet's map.
- * @param {{ links: MapLink[] }} props
+ * @param {{ fleet: Fleet }} props
  */
-export function MapLinks({ links }) {
+export function MapLinks({ fleet: { health, advice } }) {
+  const links = health.map_links;
+  const unanswered = links.filter((link) => link.state === "alive" && link.silent?.length > 0);
   const exposed = links.filter((link) => link.no_failover_because && !link.no_working_entry);
   return html`<${Card} title="Map delivery">
     <${Table} label="Linked networks" limited columns=${COLUMNS} rows=${links} />
+    ${unanswered.map(({ network, silent }) =>
+      note(`The link of network ${network} gets no answer from ${silent.join(", ")}. ${advice.silent_relay}.`),
+    )}
     ${exposed.map((link) => note(`Failover of network ${link.network} is not assured, because ${link.no_failover_because}.`))}
-    ${links.some((link) => link.server === "tailscale" && link.failover_map) && note(ORDER_UNKNOWN)}
+    ${links.some((link) => link.server === "tailscale" && (link.failover_map || link.failover)) && note(advice.order_unknown)}
   <//>`;
 }

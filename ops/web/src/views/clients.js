@@ -74,7 +74,7 @@ function ClientTable({ clients }) {
   /** @type {import("../components/table.js").Column<Client>[]} */
   const columns = [
     ["Client", (client) => html`<${ClientLink} client=${client} /><small>${owner(client)}</small>`],
-    ["Node", ({ node }) => html`<${NodeLink} name=${node} />`, "wide"],
+    ["Node", ({ node }) => html`<${NodeLink} name=${node} />`],
     ["Activity", (client) => html`<${Bar} share=${both(client) / busiest} />`, "wide"],
     ["Sending", (client) => rate(client.sent_bytes_per_second), "number"],
     ["Receiving", (client) => rate(client.received_bytes_per_second), "number"],

@@ -54,7 +54,7 @@ export function Nodes({ fleet, params }) {
           : html`<${Empty} icon="server" title="No links">The RTTs between nodes appear when a second node joins.<//>`
       }
     <//>
-    <${DerpMap} />
+    <${DerpMap} fleet=${fleet} />
   `;
 }
 

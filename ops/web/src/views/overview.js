@@ -1,5 +1,5 @@
 import { html } from "htm/preact";
-import { Card, Empty, Notice, Tile } from "../components/basics.js";
+import { Card, Empty, Notice, Prose, Tile } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { DerpMap } from "../components/derp-map.js";
 import { Findings } from "../components/findings.js";
@@ -56,7 +56,6 @@ export function Overview({ fleet }) {
   const states = Map.groupBy(nodes, verdictOf);
   const others = [...states].filter(([state]) => toneOf(state) !== "ok").map(([state, { length }]) => `${length} ${state}`);
   const silent = nodes.filter((node) => !node.stats).length;
-  // A node that does not answer is also missing from the past that the charts show.
   const partial = silent > 0 && `on ${nodes.length - silent} of ${nodes.length} nodes`;
   const hasGeography = regions.length > 1 || regions.some(({ region }) => hasCoordinates(region));
   const open = nodes.filter((node) => node.stats?.open).map((node) => node.name);
@@ -84,12 +83,12 @@ export function Overview({ fleet }) {
     ${
       open.length > 0 &&
       html`<${Notice} tone="info">
-        Anyone can relay through ${open.length > 3 ? plural(open.length, "node") : open.join(", ")}. To admit only your
-        ${" "}clients, configure <code>[admission]</code>.
+        Anyone can relay through ${open.length > 3 ? plural(open.length, "node") : open.join(", ")}.
+        ${" "}<${Prose} text=${fleet.advice.restrict_admission} />
       <//>`
     }
     <div class="overview ${hasGeography ? "" : "compact"}">
-      ${hasGeography ? html`<${Card} title="Map"><${WorldMap} regions=${regions} /><//>` : html`<${DerpMap} />`}
+      ${hasGeography ? html`<${Card} title="Map"><${WorldMap} regions=${regions} /><//>` : html`<${DerpMap} fleet=${fleet} />`}
       <div class="side">
         <${Card} title="Health checks">
           ${
@@ -105,8 +104,8 @@ export function Overview({ fleet }) {
         <${Card} title="Regions"><${Table} label="Regions" columns=${REGION_COLUMNS} rows=${regions.toSorted((a, b) => worstFirst(a.tone, b.tone))} /><//>
       </div>
     </div>
-    ${health.map_links.length > 0 && html`<${MapLinks} links=${health.map_links} />`}
-    <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial} />`)}</div>
+    ${health.map_links.length > 0 && html`<${MapLinks} fleet=${fleet} />`}
+    <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial && `now ${partial}`} />`)}</div>
   `;
 }
 

@@ -17,7 +17,7 @@ export function Refusals({ search, exact = false, nowUs }) {
   const columns = [
     ["Client", (refusal) => html`<${ClientLink} client=${refusal} /><small>${refusal.remote}</small>`],
     ["Reason", ({ reason, cause }) => html`<code>${reason}</code><small><${Prose} text=${capitalise(cause)} /></small>`],
-    ["Node", ({ node, network }) => html`<${NodeLink} name=${node} /><small>${network}</small>`, "wide"],
+    ["Node", ({ node, network }) => html`<${NodeLink} name=${node} /><small>${network}</small>`],
     ["Attempts", ({ attempts }) => count(attempts), "number wide"],
     ["Latest", ({ last_us }) => `${since(last_us, nowUs)} ago`, "number wide"],
   ];
