@@ -166,8 +166,8 @@ pub(crate) enum Command {
     Dev(DevArgs),
     /// Run a guided demo of relaying and failover on this machine.
     ///
-    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result. Then serves the
-    /// web console, with some traffic, until Ctrl-C. Linux only.
+    /// Starts a fleet, sends packets between all its regions, cuts a mesh link, kills a node and shows the results. Then serves
+    /// the web console, with some traffic, until Ctrl-C. Linux only.
     Demo(DemoArgs),
     /// Manage background nodes on this machine (used by Terraform).
     ///

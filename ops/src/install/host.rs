@@ -7,6 +7,7 @@ pub mod leash;
 pub mod process;
 pub(crate) mod programs;
 pub mod service;
+pub(crate) mod sockets;
 pub mod supervisor;
 
 use std::ffi::OsString;

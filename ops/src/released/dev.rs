@@ -4,6 +4,7 @@ use super::cli::{DemoArgs, DevRunArgs, IntoLive};
 use crate::base::progress::Progress;
 use crate::install::local::spec::NodeSpec;
 use crate::sandbox::demo::bring_up::DemoFleet;
+use crate::sandbox::demo::mesh_proxy::NodeOverrides;
 use crate::sandbox::dev::{DevFleet, node_specs};
 
 /// The nodes that `args` ask for.
@@ -30,6 +31,6 @@ impl DemoFleet {
     /// # Errors
     /// If Terraform was requested and is not installed, or a file cannot be created.
     pub fn prepare(args: &DemoArgs, progress: Progress) -> anyhow::Result<Self> {
-        Self::new(&args.into_live(), progress)
+        Self::new(&args.into_live(), &NodeOverrides::new(), progress)
     }
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::options::DevRunArgs;
-use super::sweeper;
+use super::{program, sweeper};
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
@@ -325,7 +325,7 @@ impl NodeWatch {
                 format!("{}\n{name} stays down", node::failed(&self.node, "exited unexpectedly"))
             };
             let dir = quote::path(self.dir.path());
-            self.progress.say(&format!("{what}; `causeway dev start {name} --dir {dir}` starts it"));
+            self.progress.say(&format!("{what}; `{} dev start {name} --dir {dir}` starts it", program::word()));
             self.await_restart().await;
         }
     }

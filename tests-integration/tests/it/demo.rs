@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use causeway_test_support::skip;
 use causeway_tests_integration::cluster::{PROBES, wait_for};
 use causeway_tests_integration::metrics::http_get;
@@ -18,9 +18,13 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts the demo with its files in `temporary`, so that what it leaves is seen.
 fn start(arguments: &[&str], temporary: &Path) -> anyhow::Result<Child> {
-    let mut demo = Command::new(Programs::get()?.causeway());
+    start_in(&repository(), &Programs::get()?.causeway(), arguments, temporary)
+}
+
+fn start_in(dir: &Path, causeway: &Path, arguments: &[&str], temporary: &Path) -> anyhow::Result<Child> {
+    let mut demo = Command::new(causeway);
     demo.envs(PROBES);
-    demo.arg("demo").args(arguments).env("TMPDIR", temporary).current_dir(repository());
+    demo.arg("demo").args(arguments).env("TMPDIR", temporary).current_dir(dir);
     Ok(demo.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?)
 }
 
@@ -32,7 +36,46 @@ async fn tour(demo: &mut Child) -> anyhow::Result<String> {
     ensure!(shown.contains("200 of 200 packets arrived"), "the others carry on: {shown}");
     ensure!(shown.contains("Killing node") && shown.contains("problem: "), "the loss is reported: {shown}");
     ensure!(shown.contains("healthy again"), "the node returns: {shown}");
+    check_detour(&shown).with_context(|| shown.clone())?;
     Ok(shown)
+}
+
+/// The packets of the cut link pass a third node, which counts them, and the link returns.
+fn check_detour(shown: &str) -> anyhow::Result<()> {
+    let between = |start: &str, end: &str| Some(shown.split_once(start)?.1.split_once(end)?.0);
+    let (origin, target) = between("mesh link between ", ",").and_then(|ends| ends.split_once(" and ")).context("no cut")?;
+    let path: Vec<&str> = between("Sending on ", ": 50 of 50 packets arrived").context("no packets")?.split(" -> ").collect();
+    let [first, transit, last] = path[..] else { bail!("the path is {path:?}") };
+    ensure!((first, last) == (origin, target) && transit != origin && transit != target, "the path is {path:?}");
+    let counted: u64 = between(&format!("{transit} counted "), " packets in transit").context("no counter")?.parse()?;
+    ensure!(counted >= 50, "{transit} counted {counted}");
+    ensure!(shown.contains(&format!("restored, and the path is {origin} -> {target} again")), "the link stays cut");
+    Ok(())
+}
+
+/// Runs each command that the demo has printed in a new shell in `dir`, which has no `PATH` and none of the demo's environment.
+async fn paste_commands(shown: &str, dir: &Path) -> anyhow::Result<()> {
+    let lines = shown.lines().map(|line| line.trim_start().trim_start_matches("$ "));
+    let mut printed = String::new();
+    for line in lines.filter(|line| line.contains(" --socket ") || line.starts_with("export ")) {
+        let script = if line.starts_with("export ") { format!("{line}\ncauseway node ls") } else { line.to_owned() };
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &script]).env_clear().env("PATH", "/nonexistent").env("HOME", "/nonexistent").current_dir(dir);
+        // The fleet's health may change for a moment on a busy machine.
+        let mut latest = None;
+        let succeeded = wait_for(line, DEADLINE, async || {
+            let output = latest.insert(shell.output().await?);
+            Ok(output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned()))
+        });
+        printed += &succeeded.await.with_context(|| format!("{latest:?}"))?;
+    }
+    ensure!(printed.contains("from ada-laptop") && printed.contains("\ndelivered: fra-"), "a trace is suggested: {printed}");
+    Ok(())
+}
+
+async fn interrupt(demo: Child, temporary: &Path) -> anyhow::Result<()> {
+    kill_process(demo.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the demo has exited")?, Signal::INT)?;
+    leaves_nothing(demo, temporary).await
 }
 
 async fn leaves_nothing(mut demo: Child, temporary: &Path) -> anyhow::Result<()> {
@@ -60,8 +103,21 @@ async fn the_demo_shows_everything_and_leaves_nothing() -> anyhow::Result<()> {
     let snapshot = snapshot.await?;
     ensure!(snapshot["busiest"]["clients"][0]["name"] != "" && snapshot["nodes"][0]["region"]["latitude"] == 50.1, "{snapshot}");
 
-    kill_process(demo.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the demo has exited")?, Signal::INT)?;
-    leaves_nothing(demo, temporary.path()).await
+    paste_commands(&shown, &repository()).await?;
+    interrupt(demo, temporary.path()).await
+}
+
+#[tokio::test]
+async fn the_suggested_commands_work_with_spaces_and_a_target_directory_elsewhere() -> anyhow::Result<()> {
+    let built = Programs::get()?.causeway().parent().context("no directory")?.to_owned();
+    let programs = tempfile::Builder::new().prefix("it's built $here").tempdir_in(&built)?;
+    for name in ["causeway", "causewayd"] {
+        std::fs::hard_link(built.join(name), programs.path().join(name))?;
+    }
+    let (clone, temporary) = (tempfile::tempdir()?, tempfile::Builder::new().prefix("cw demo").tempdir()?);
+    let mut demo = start_in(clone.path(), &programs.path().join("causeway"), &["--by", "dev"], temporary.path())?;
+    paste_commands(&tour(&mut demo).await?, clone.path()).await?;
+    interrupt(demo, temporary.path()).await
 }
 
 #[tokio::test]

@@ -2,16 +2,15 @@
 //!
 //! No search comes near the stock TCP ports of Headscale (8080, 9090, 50443) or of Prometheus and its exporters (9090 to 9999).
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context;
 use causeway_proto::headscale;
 
 use crate::base::text;
+use crate::install::host::sockets;
 
 /// How many ports after a taken one are tried.
 const PORTS_TRIED: u16 = 20;
@@ -75,19 +74,7 @@ impl Ports {
 
 /// The TCP ports on which a process listens. Empty if this user may not inspect it.
 pub(super) fn listened_on_by(pid: u32) -> Vec<u16> {
-    const LISTENING: &str = "0A";
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let open: BTreeSet<PathBuf> = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok()).collect();
-    let mut ports = Vec::new();
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(File::open) {
-        for line in BufReader::new(table).lines().map_while(Result::ok) {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            if let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = fields[..]
-                && open.contains(Path::new(&format!("socket:[{inode}]")))
-            {
-                ports.extend(local.split_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok()));
-            }
-        }
-    }
-    ports
+    let held = sockets::held_by(pid);
+    let listening = sockets::tcp_sockets().filter(|socket| socket.is_listening && held.contains(&socket.inode));
+    listening.map(|socket| socket.local_port).collect()
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
+use super::mesh_proxy::NodeOverrides;
 use super::terraform::{self, Terraform};
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_dir};
@@ -29,6 +30,11 @@ const RESTART_WAIT: Duration = Duration::from_secs(60);
 /// The leash of a [`TerraformFleet`], in its base directory.
 const LEASH: &str = "leash";
 
+/// By region, and then by ordinal.
+pub(crate) fn node_names() -> impl Iterator<Item = String> {
+    REGIONS.into_iter().flat_map(|(code, ..)| (1..=NODES_PER_REGION).map(move |ordinal| format!("{code}-{ordinal}")))
+}
+
 /// The demo's fleet; end it with [`DemoFleet::down`].
 #[derive(Debug)]
 pub enum DemoFleet {
@@ -43,7 +49,7 @@ impl DemoFleet {
     ///
     /// # Errors
     /// If Terraform was asked for and is not there, or a file cannot be made.
-    pub(crate) fn new(args: &DemoArgs, progress: Progress) -> anyhow::Result<Self> {
+    pub(crate) fn new(args: &DemoArgs, overrides: &NodeOverrides, progress: Progress) -> anyhow::Result<Self> {
         let source = args.terraform_dir.clone().or_else(terraform::source);
         match (args.by, terraform::program(), source) {
             (DemoBy::Terraform, None, _) => {
@@ -56,17 +62,17 @@ impl DemoFleet {
             )
             .into()),
             (DemoBy::Auto | DemoBy::Terraform, Some(program), Some(source)) => {
-                Ok(Self::Terraform(TerraformFleet::prepare(program, &source, progress)?))
+                Ok(Self::Terraform(TerraformFleet::prepare(program, &source, overrides, progress)?))
             }
             (DemoBy::Auto, None, _) => {
                 progress.say("neither terraform nor tofu is on the PATH: starting the fleet without Terraform");
-                Self::dev(progress)
+                Self::dev(overrides, progress)
             }
-            (DemoBy::Auto | DemoBy::Dev, ..) => Self::dev(progress),
+            (DemoBy::Auto | DemoBy::Dev, ..) => Self::dev(overrides, progress),
         }
     }
 
-    fn dev(progress: Progress) -> anyhow::Result<Self> {
+    fn dev(overrides: &NodeOverrides, progress: Progress) -> anyhow::Result<Self> {
         let args = DevRunArgs {
             regions: REGIONS.len() as u32,
             nodes_per_region: NODES_PER_REGION,
@@ -77,17 +83,23 @@ impl DemoFleet {
             bind: vec![[127, 0, 0, 1].into()],
         };
         let mut specs = dev::node_specs(&args)?;
-        for (nodes, (code, name, latitude, longitude)) in specs.chunks_mut(NODES_PER_REGION as usize).zip(REGIONS) {
-            for (spec, ordinal) in nodes.iter_mut().zip(1..) {
-                let (latitude, longitude) = (Some(latitude), Some(longitude));
-                spec.region =
-                    RegionSpec { id: spec.region.id, code: code.to_owned(), name: name.to_owned(), latitude, longitude };
-                spec.name = format!("{code}-{ordinal}");
-                spec.host_name.clear();
-                spec.complete()?;
-            }
+        for (index, (spec, node_name)) in specs.iter_mut().zip(node_names()).enumerate() {
+            let (code, name, latitude, longitude) = REGIONS[index / NODES_PER_REGION as usize];
+            let (latitude, longitude) = (Some(latitude), Some(longitude));
+            spec.region = RegionSpec { id: spec.region.id, code: code.to_owned(), name: name.to_owned(), latitude, longitude };
+            spec.set.extend(overrides.get(&node_name).cloned().unwrap_or_default());
+            spec.name = node_name;
+            spec.host_name.clear();
+            spec.complete()?;
         }
         Ok(Self::Dev(DevFleet::lay_out_nodes(&args, specs, progress)?))
+    }
+
+    pub(crate) const fn dir(&self) -> &FleetDir {
+        match self {
+            Self::Dev(fleet) => fleet.dir(),
+            Self::Terraform(fleet) => &fleet.dir,
+        }
     }
 
     /// Starts everything and waits until the fleet is healthy.
@@ -149,7 +161,12 @@ pub struct TerraformFleet {
 }
 
 impl TerraformFleet {
-    fn prepare(program: PathBuf, source: &std::path::Path, progress: Progress) -> anyhow::Result<Self> {
+    fn prepare(
+        program: PathBuf,
+        source: &std::path::Path,
+        overrides: &NodeOverrides,
+        progress: Progress,
+    ) -> anyhow::Result<Self> {
         node::causewayd()?;
         // Kept by name, because it is removed by whoever outlives the other: this process or the sweeper.
         let base =
@@ -158,7 +175,8 @@ impl TerraformFleet {
         let leash_file = base.join(LEASH);
         let leash = leash::hold(&leash_file)?;
         let sweeper = sweeper::start(&leash_file, &dir, Some(&base))?;
-        let terraform = Terraform::prepare(program, source, &base, dir.path(), &leash_file, &free_network()?)?;
+        let mut terraform = Terraform::prepare(program, source, &base, dir.path(), &leash_file, &free_network()?)?;
+        terraform.override_nodes(overrides)?;
         Ok(Self { base, dir, terraform, sweeper, progress, _leash: leash })
     }
 

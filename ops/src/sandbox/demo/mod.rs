@@ -2,6 +2,7 @@
 
 pub mod bring_up;
 pub mod guests;
+pub(crate) mod mesh_proxy;
 pub mod terraform;
 pub mod tour;
 mod traffic;

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail};
 
+use super::mesh_proxy::NodeOverrides;
 use crate::base::progress::Progress;
 use crate::install::host::process::{Identity, STOP_GRACE, detached};
 use crate::install::local::node;
@@ -70,6 +71,11 @@ impl Terraform {
             format!("-var=cli={{path={:?}}}", node::causeway()?),
         ];
         Ok(Self { program, root: copy.join(ROOT), log: dir.join("terraform.log"), variables, running: None, begun: false })
+    }
+
+    pub(super) fn override_nodes(&mut self, overrides: &NodeOverrides) -> serde_json::Result<()> {
+        self.variables.push(format!("-var=node_set={}", serde_json::to_string(overrides)?));
+        Ok(())
     }
 
     /// `init` and `apply`.

@@ -1,12 +1,15 @@
 //! What the demo shows, in order.
 
+mod detour;
+
 use std::time::Duration;
 
 use causeway_proto::time::whole_us;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::traffic::Traffic;
+use super::mesh_proxy::MeshProxy;
+use super::traffic::{EXAMPLES, Traffic};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, microseconds};
 use crate::base::quote;
@@ -21,6 +24,7 @@ use crate::observe::ui::Console;
 use crate::operate::formation::wait_healthy;
 use crate::sandbox::demo::bring_up::DemoFleet;
 use crate::sandbox::demo::guests::{Guest, Guests, arrive};
+use crate::sandbox::program;
 
 /// Packets per ordered pair of regions.
 const PACKETS: u64 = 20;
@@ -31,7 +35,7 @@ const PACKET_INTERVAL: Duration = Duration::from_millis(5);
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 /// How long the fleet may take to notice a dead node.
 const NOTICED_WAIT: Duration = Duration::from_secs(10);
-/// How long the fleet may take to be healthy after that node has restarted.
+/// How long the fleet may take to be healthy after a fault has ended.
 const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 /// How long a call to a node may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,25 +47,44 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// # Errors
 /// If the fleet does not do what the demo shows.
 pub async fn run(fleet: &DemoFleet, ready: &FleetReady, hold: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut tour = Tour { ready, output };
+    run_with_proxy(fleet, None, ready, hold, output).await
+}
+
+/// As [`run`]. If the nodes connect to each other through `proxy`, the tour also cuts a link.
+pub(crate) async fn run_with_proxy(
+    fleet: &DemoFleet,
+    proxy: Option<&MeshProxy>,
+    ready: &FleetReady,
+    hold: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut tour = Tour { ready, output, steps: 0 };
     let mut guests = tour.connect().await?;
     tour.send_across(&mut guests).await?;
     tour.ask_presence(&guests).await?;
+    if let Some(proxy) = proxy {
+        tour.cut_a_link(proxy, &mut guests).await?;
+    }
     let victim = tour.lose_a_node(fleet, &mut guests).await?;
-    drop(guests);
     tour.recover(fleet, &victim).await?;
-    tour.say_what_next()?;
-    if hold { tour.serve_console().await } else { Ok(()) }
+    if hold { tour.serve_console(guests).await } else { Ok(()) }
 }
 
 struct Tour<'a, 'o> {
     ready: &'a FleetReady,
     output: &'a mut Output<'o>,
+    /// How many steps have begun.
+    steps: u32,
 }
 
 impl Tour<'_, '_> {
     fn say(&mut self, text: &str) -> Result<(), Failure> {
         Ok(self.output.raw(format!("{text}\n").as_bytes())?)
+    }
+
+    fn step(&mut self, title: &str) -> Result<(), Failure> {
+        self.steps += 1;
+        self.say(&format!("{}. {title}", self.steps))
     }
 
     /// The node a client is connected to.
@@ -77,7 +100,8 @@ impl Tour<'_, '_> {
 
     async fn connect(&mut self) -> Result<Guests, Failure> {
         let (map, guests) = arrive(&self.ready.derpmap_url, &self.ready.ca_file).await?;
-        self.say(&format!("\n1. The DERP map lists {} regions; one client connects to each:", map.regions.len()))?;
+        self.say("")?;
+        self.step(&format!("The DERP map lists {} regions; one client connects to each:", map.regions.len()))?;
         let mut table = Table::new(["  REGION", "CLIENT", "NODE"]);
         for guest in &guests.all {
             table.row([format!("  {}", guest.region), guest.key.to_text(), self.node_of(guest)?.name.clone()]);
@@ -96,7 +120,7 @@ impl Tour<'_, '_> {
     }
 
     async fn send_across(&mut self, guests: &mut Guests) -> Result<(), Failure> {
-        self.say(&format!("2. Sending {PACKETS} packets between each pair of regions:"))?;
+        self.step(&format!("Sending {PACKETS} packets between each pair of regions:"))?;
         let mut table = Table::new(["  FROM", "TO", "PATH", "ARRIVED", "MEDIAN", "SLOWEST"]);
         for (from, to) in pairs(guests.all.len()) {
             let mut operator = self.operator_of(&guests.all[from]).await?;
@@ -131,13 +155,13 @@ impl Tour<'_, '_> {
         };
         let node = self.node_of(first)?.clone();
         let mut operator = operator(&node).await?;
-        self.say(&format!(
-            "3. Where is the client in region {} connected? Asking {}, in region {}:\n\
-             \x20  $ causeway --socket {} presence get {}",
+        self.step(&format!(
+            "Where is the client in region {} connected? Asking {}, in region {}:\n\
+             \x20  $ {} presence get {}",
             last.region,
             node.name,
             node.region,
-            quote::shell(&node.listeners.operator_socket),
+            causeway_at(&node),
             last.key.to_text()
         ))?;
         let entry = Entry::fetch(&mut operator, KeyArg(last.key), Space::Derp, false).await?;
@@ -150,8 +174,8 @@ impl Tour<'_, '_> {
     async fn lose_a_node(&mut self, fleet: &DemoFleet, guests: &mut Guests) -> Result<FleetNode, Failure> {
         let last = guests.all.len() - 1;
         let victim = self.node_of(&guests.all[last])?.clone();
-        self.say(&format!(
-            "4. Killing node {} (SIGKILL), to which the client in region {} is connected:",
+        self.step(&format!(
+            "Killing node {} (SIGKILL), to which the client in region {} is connected:",
             victim.name, victim.region
         ))?;
         let before = guests.all[last].node();
@@ -227,7 +251,7 @@ impl Tour<'_, '_> {
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         };
-        self.say(&format!("   $ causeway --socket {} cluster status", quote::shell(&alive.listeners.operator_socket)))?;
+        self.say(&format!("   $ {} cluster status", causeway_at(&alive)))?;
         for problem in &status.problems {
             self.say(&format!("   problem: {problem}"))?;
         }
@@ -235,46 +259,58 @@ impl Tour<'_, '_> {
     }
 
     async fn recover(&mut self, fleet: &DemoFleet, victim: &FleetNode) -> Result<(), Failure> {
-        self.say(&format!("5. Restarting node {}:", victim.name))?;
+        self.step(&format!("Restarting node {}:", victim.name))?;
         let began = Instant::now();
         fleet.restart(&victim.name).await?;
-        let asked = |node: &FleetNode| Asked { name: node.name.clone(), socket: node.listeners.operator_socket.clone().into() };
-        wait_healthy(&self.ready.nodes.iter().map(asked).collect::<Vec<_>>(), RECOVERY_WAIT).await?;
+        self.await_health().await?;
         self.say(&format!("   The fleet is healthy again after {} ms.\n", began.elapsed().as_millis()))
     }
 
-    async fn serve_console(&mut self) -> Result<(), Failure> {
+    async fn await_health(&self) -> anyhow::Result<()> {
+        let asked = |node: &FleetNode| Asked { name: node.name.clone(), socket: node.listeners.operator_socket.clone().into() };
+        wait_healthy(&self.ready.nodes.iter().map(asked).collect::<Vec<_>>(), RECOVERY_WAIT).await.map(drop)
+    }
+
+    /// The tour's `guests` stay connected, so that the commands that it has shown keep working.
+    async fn serve_console(&mut self, guests: Guests) -> Result<(), Failure> {
         let target = Target::Socket(self.ready.operator_socket.clone());
-        let traffic = Traffic::connect(self.ready, &open(&target, DEFAULT_TIMEOUT).await?).await?;
+        let traffic = Traffic::connect(guests, self.ready, &open(&target, DEFAULT_TIMEOUT).await?).await?;
         let console = Console::bind(FleetClient::connect_to(target, DEFAULT_TIMEOUT).await?, ([127, 0, 0, 1], 0).into()).await?;
-        self.say(&format!("\nConsole   {}\n\nPress Ctrl-C to stop the demo and remove the fleet.", console.url()))?;
+        self.suggest_commands()?;
+        self.say(&format!(
+            "DERP map  {}  (CA certificate: {})\nConsole   {}\n\nPress Ctrl-C to stop the demo and remove the fleet.",
+            self.ready.derpmap_url,
+            quote::path(&self.ready.ca_file),
+            console.url()
+        ))?;
         tokio::select! {
             served = console.serve() => served,
             never = traffic.run() => match never {},
         }
     }
 
-    fn say_what_next(&mut self) -> Result<(), Failure> {
+    /// Each line works by itself. `top` is last, because it would read the lines that are pasted after it.
+    fn suggest_commands(&mut self) -> Result<(), Failure> {
         let Some(node) = self.ready.nodes.first() else { return Ok(()) };
-        let text = format!(
-            "DERP map  {}  (CA certificate: {})\n\
-             Try       export CAUSEWAY_SOCKET={}\n\
-             \x20         causeway top\n\
-             \x20         causeway events --follow\n\
-             \x20         causeway client get nas\n\
-             \x20         causeway cluster status\n\
-             \x20         causeway node ls\n\
-             \x20         causeway presence ls\n\
-             \x20         causeway tunnel invite me | causeway login && causeway expose 22\n\
-             \x20         curl --cacert {} {}",
-            self.ready.derpmap_url,
-            quote::path(&self.ready.ca_file),
+        let (causeway, [from, to]) = (causeway_at(node), EXAMPLES);
+        self.say(&format!(
+            "Try these in another terminal, in this directory:\n\
+             \x20  {causeway} trace {from} {to}\n\
+             \x20  {causeway} presence get {to}\n\
+             \x20  {causeway} status\n\
+             \x20  {causeway} events\n\
+             \x20  {causeway} top\n\
+             To type only `causeway COMMAND` there, first run:\n\
+             \x20  export PATH={}:\"$PATH\" CAUSEWAY_SOCKET={}\n",
+            program::directory(),
             quote::shell(&node.listeners.operator_socket),
-            quote::path(&self.ready.ca_file),
-            self.ready.derpmap_url,
-        );
-        self.say(&text)
+        ))
     }
+}
+
+/// The start of a command line that queries `node`.
+fn causeway_at(node: &FleetNode) -> String {
+    format!("{} --socket {}", program::word(), quote::shell(&node.listeners.operator_socket))
 }
 
 async fn operator(node: &FleetNode) -> Result<Operator, Failure> {

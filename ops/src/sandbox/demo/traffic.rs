@@ -32,6 +32,9 @@ const MACHINES: [(&str, &str); 12] = [
     ("metrics", "ops"),
 ];
 
+/// Two machines in different regions, for the commands that the demo suggests.
+pub(super) const EXAMPLES: [&str; 2] = [MACHINES[0].0, MACHINES[2].0];
+
 /// The indices of the sender and the receiver, the mean packets per second, and the period of the variation in seconds.
 const FLOWS: [(usize, usize, f64, f64); 8] = [
     (2, 6, 70.0, 95.0),
@@ -52,17 +55,17 @@ const PAYLOAD: [u8; 1280] = [0; 1280];
 pub(super) struct Traffic(Vec<Guests>);
 
 impl Traffic {
-    /// Connects the machines, and pushes their names through `operator`.
-    pub(super) async fn connect(ready: &FleetReady, operator: &Operator) -> Result<Self, Failure> {
+    /// Connects the machines that `first` lacks, and pushes all names through `operator`.
+    pub(super) async fn connect(first: Guests, ready: &FleetReady, operator: &Operator) -> Result<Self, Failure> {
         let trust = Trust::ca_file(&ready.ca_file).map_err(anyhow::Error::new)?;
         let mut map = load_map(&ready.derpmap_url, Some(&trust)).await.map_err(anyhow::Error::new)?;
-        let mut traffic = Self(Vec::new());
-        for _ in 0..MACHINES.len().div_ceil(map.regions.len().max(1)) {
-            traffic.0.push(connect_to_each_region(&Arc::new(map.clone()), &trust).await?);
+        let mut traffic = Self(vec![first]);
+        for _ in 1..MACHINES.len().div_ceil(map.regions.len().max(1)) {
             // Clients prefer the first node of a region.
             for region in map.regions.values_mut() {
                 region.nodes.reverse();
             }
+            traffic.0.push(connect_to_each_region(&Arc::new(map.clone()), &trust).await?);
         }
         let machines = traffic.machines().zip(MACHINES).map(|(guest, (name, user))| Machine {
             key: Bytes::copy_from_slice(guest.key.as_bytes()),
