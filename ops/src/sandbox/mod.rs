@@ -6,6 +6,6 @@ pub mod demo;
 pub mod dev;
 pub(crate) mod options;
 #[cfg(target_os = "linux")]
-mod program;
+pub(crate) mod program;
 #[cfg(target_os = "linux")]
 pub mod sweeper;

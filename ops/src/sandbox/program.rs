@@ -10,9 +10,10 @@ pub(super) fn word() -> String {
     word_for(&path(), std::env::current_dir().ok().as_deref())
 }
 
-/// The directory to add to the `PATH`, as one word.
-pub(super) fn directory() -> String {
-    quote::path(path().parent().unwrap_or(Path::new(".")))
+/// The shell command after which `causeway` is this program, and connects to `socket`.
+pub(crate) fn export_command(socket: &Path) -> String {
+    let directory = quote::path(path().parent().unwrap_or(Path::new(".")));
+    format!("export PATH={directory}:\"$PATH\" CAUSEWAY_SOCKET={}", quote::path(socket))
 }
 
 fn path() -> PathBuf {

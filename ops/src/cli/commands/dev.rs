@@ -14,6 +14,7 @@ use crate::install::local::node;
 use crate::install::ready::FleetReady;
 use crate::sandbox::dev::{self, DevFleet, node_specs};
 use crate::sandbox::options::DevRunArgs;
+use crate::sandbox::program;
 use crate::sandbox::sweeper;
 
 /// Runs `causeway dev ...`.
@@ -53,14 +54,14 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
     let send = if has_quicpipe { format!("           causeway send FILE --tls-ca {trust}\n") } else { String::new() };
     format!(
         "DERP map   {}   (CA certificate: {trust})\n\
-         next       export CAUSEWAY_SOCKET={}\n\
+         next       {}\n\
          \x20          causeway cluster status\n\
          \x20          causeway presence ls\n\
          \x20          causeway tunnel invite me | causeway login && causeway expose 22\n\
          {send}           causeway dev kill {} --dir {dir}\n\
          Press Ctrl-C to stop the fleet.\n",
         ready.derpmap_url,
-        quote::path(&ready.operator_socket),
+        program::export_command(&ready.operator_socket),
         ready.nodes.last().map_or("a-1", |node| node.name.as_str()),
     )
 }

@@ -301,9 +301,8 @@ impl Tour<'_, '_> {
              \x20  {causeway} events\n\
              \x20  {causeway} top\n\
              To type only `causeway COMMAND` there, first run:\n\
-             \x20  export PATH={}:\"$PATH\" CAUSEWAY_SOCKET={}\n",
-            program::directory(),
-            quote::shell(&node.listeners.operator_socket),
+             \x20  {}\n",
+            program::export_command(node.listeners.operator_socket.as_ref()),
         ))
     }
 }

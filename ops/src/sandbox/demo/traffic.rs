@@ -32,8 +32,8 @@ const MACHINES: [(&str, &str); 12] = [
     ("metrics", "ops"),
 ];
 
-/// Two machines in different regions, for the commands that the demo suggests.
-pub(super) const EXAMPLES: [&str; 2] = [MACHINES[0].0, MACHINES[2].0];
+/// For the commands that the demo suggests: two machines in different regions, whose nodes the tour does not kill.
+pub(super) const EXAMPLES: [&str; 2] = [MACHINES[0].0, MACHINES[1].0];
 
 /// The indices of the sender and the receiver, the mean packets per second, and the period of the variation in seconds.
 const FLOWS: [(usize, usize, f64, f64); 8] = [
