@@ -184,7 +184,7 @@ impl Status {
             epoch: self.fleet.incarnations.epoch_of(id).max(known).0,
             heard: self.fleet.reach(id) == Reach::Direct,
             fenced: node.fenced,
-            claims: owner.map_or(0, |owner| owner.claims[KeySpace::Derp] as u64),
+            claims: owner.filter(|owner| owner.validity.is_valid()).map_or(0, |owner| owner.claims[KeySpace::Derp] as u64),
             feature_level: self.fleet.level_of_node(id).unwrap_or_default(),
             role: role.into(),
             doors: self.fleet.usability.of(id).doors.clone(),
