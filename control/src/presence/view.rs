@@ -9,6 +9,7 @@ mod claims;
 mod counts;
 mod entry;
 mod event;
+pub mod feed;
 mod from_relay;
 mod from_table;
 mod from_watch;

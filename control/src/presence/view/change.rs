@@ -9,6 +9,7 @@ use causeway_proto::presence::{ClaimKey, KeySpace, LogOp, Rank};
 use super::PresenceView;
 use super::claims::{Claim, Claims};
 use super::event::PresenceEvent;
+use super::feed::{Change, ChangedClaim};
 use super::input::IngestError;
 use super::writer::{PendingEvents, Writer};
 use crate::presence::limits::check_claims_max;
@@ -130,12 +131,16 @@ impl PresenceView {
                 owner.count_added(key.space(), &claim);
                 if is_valid {
                     pending.events.push(PresenceEvent::Claimed { key, rank, home, behind_derper });
+                    writer.subscribers.send(Change::Claimed(ChangedClaim { key, rank, home, behind_derper }));
                 }
             }
             (LogOp::Release { clock_us, clean, .. }, Some(index)) if claims[index].clock_us == clock_us => {
-                owner.count_removed(key.space(), &claims.swap_remove(index));
+                let claim = claims.swap_remove(index);
+                owner.count_removed(key.space(), &claim);
                 if is_valid {
                     pending.events.push(PresenceEvent::Released { key, rank, clean });
+                    let released = ChangedClaim { key, rank, home: false, behind_derper: claim.behind_derper };
+                    writer.subscribers.send(Change::Released(released));
                 }
                 if is_valid || owner.validity_changes != owner.swept_changes {
                     pending.lost.insert(key, clean && is_valid);

@@ -145,7 +145,9 @@ impl PresenceView {
             }
             sweep_needed |= holds_any;
         }
-        self.owners.store(Arc::new(entries));
+        let entries = Arc::new(entries);
+        let before = self.owners.swap(Arc::clone(&entries));
+        writer.subscribers.send_owner_changes(&before, &entries);
         if sweep_needed {
             self.sweep_needed.notify_one();
         }

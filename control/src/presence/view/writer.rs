@@ -8,6 +8,7 @@ use causeway_proto::presence::ClaimKey;
 
 use super::claims::KeyCounts;
 use super::event::PresenceEvent;
+use super::feed::Subscribers;
 use super::input::IngestError;
 use super::owner::Owner;
 use crate::presence::limits::OWNERS_MAX;
@@ -24,6 +25,7 @@ pub(super) struct Writer {
     /// Retired slots that have been swept. The oldest is reused first, long after any reader saw a claim of its previous owner.
     pub(super) free: VecDeque<usize>,
     pub(super) keys: PerSpace<KeyCounts>,
+    pub(super) subscribers: Subscribers,
 }
 
 impl Writer {

@@ -345,7 +345,7 @@ impl Operator for OperatorService {
         let request = request.into_inner();
         let space = key_space(request.space)?;
         let key = if request.key.is_empty() { None } else { Some(claim_key("key", request.space, &request.key)?) };
-        let stream = presence::watch(Arc::clone(&self.parts), space, key, request.changes_only, wall_clock_us);
+        let stream = presence::watch(&self.parts, space, key, request.changes_only, wall_clock_us);
         Ok(Response::new(Box::pin(stream)))
     }
 
