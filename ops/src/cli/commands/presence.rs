@@ -1,7 +1,8 @@
 //! `causeway presence`: who holds which key.
 
+mod watch;
+
 use std::collections::HashMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
@@ -9,21 +10,17 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Format, Output, Table, count, note, timestamp};
-use crate::base::signals::interrupted;
+use crate::base::output::{Format, Output, Table, count, note};
 use crate::base::values::KeyArg;
 use crate::cli::args::{ClientFilter, PresenceCommand, SpaceArg};
 use crate::client::api::Operator;
-use crate::client::connection::Settings;
+use crate::client::connection::{Settings, open_monitored};
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
-use crate::client::names::{Names, kind_text, node_id_text};
-use crate::observe::presence::{Entry, Space, bytes_of, check_space, number, text_of};
+use crate::client::names::{Names, node_id_text};
+use crate::observe::presence::{Entry, Space, bytes_of, check_space, number};
 
 /// The most entries or changes whose names are looked up at once.
 const BATCH_LEN: usize = 10_000;
-
-/// The pause after a lookup during a watch, which keeps it below the request limit of the operator port.
-const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
 
 /// An [`Entry`] with the names of its client.
 #[derive(Serialize)]
@@ -41,7 +38,8 @@ impl NamedEntry {
     fn summary(&self) -> [String; 7] {
         let Self { entry: Entry { key, claims, .. }, identity, .. } = self;
         let preferred = claims.iter().find(|claim| claim.preferred);
-        let others: Vec<String> = claims.iter().filter(|claim| !claim.preferred).map(|claim| claim.node.clone()).collect();
+        let others: Vec<String> =
+            claims.iter().filter(|claim| claim.valid && !claim.preferred).map(|claim| claim.node.clone()).collect();
         let Identity { name, user, network } = identity.clone();
         let preferred = preferred.map(|claim| format!("{} ({})", claim.node, claim.region)).unwrap_or_default();
         let home = claims.iter().filter(|claim| claim.home && claim.valid).max_by_key(|claim| claim.clock_us);
@@ -53,20 +51,6 @@ impl NamedEntry {
 /// Only DERP clients have names.
 fn with_names(space: Space, keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     keys.filter(|key| space == Space::Derp && !key.is_empty()).collect()
-}
-
-#[derive(Serialize)]
-struct Change {
-    at_us: u64,
-    change: String,
-    key: String,
-    node: String,
-    node_id: String,
-    home: bool,
-    kind: &'static str,
-    clock_us: u64,
-    space: &'static str,
-    name: String,
 }
 
 #[derive(Serialize)]
@@ -87,7 +71,12 @@ struct NodeCount {
 
 /// Runs `causeway presence ...`.
 pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.open().await?;
+    let mut operator = match command {
+        PresenceCommand::Watch { .. } => {
+            open_monitored(&settings.target.clone().map_err(Failure::Usage)?, settings.timeout).await?
+        }
+        _ => settings.open().await?,
+    };
     match command {
         PresenceCommand::Get { key: client, consistent, of: SpaceArg { space } } => {
             let key = machines::resolve(&operator, client).await?;
@@ -108,7 +97,7 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
                 None => None,
             };
             let space = key.as_ref().map_or(space, |key| space.of(key));
-            watch(&mut operator, key.map(|key| key.key), space, changes_only, output).await
+            watch::run(&mut operator, key.map(|key| key.key), space, changes_only, output).await
         }
         PresenceCommand::Count { of: SpaceArg { space } } => {
             let request = v1::CountPresenceRequest { space: number(space) };
@@ -150,9 +139,13 @@ async fn get(
     };
     let identity = machines::identify(operator, with_names(space, [bytes_of(key)].into_iter())).await.into_values().next();
     let named = NamedEntry { entry, identity: identity.unwrap_or_default(), last_seen: None };
-    Ok(output.one(&named, || {
+    output.one(&named, || {
         named.entry.text().replacen('\n', &format!("{}\n", format!("  {}", named.identity.text()).trim_end()), 1)
-    })?)
+    })?;
+    if !named.entry.claims.iter().any(|claim| claim.valid) {
+        return Err(Failure::NotFound("no node in the fleet has a valid claim on this key".to_owned()));
+    }
+    Ok(())
 }
 
 /// Prints what the nodes remember of a client without claims, and fails with `why`.
@@ -182,6 +175,7 @@ async fn list(
     } else {
         HashMap::new()
     };
+    let nodes = if asked.region_id == 0 { Vec::new() } else { Names::fetch(operator).await?.0 };
     // One more than is shown tells whether there are more.
     let one_more = if is_filtered || asked.limit == 0 { 0 } else { asked.limit.saturating_add(1) };
     let mut stream =
@@ -189,6 +183,10 @@ async fn list(
     let (mut entries, mut shown, mut more) = (Vec::new(), 0, false);
     while !more && let Some(batch) = stream.next().await {
         let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+        // JSON keeps invalid claims, and marks them.
+        if output.format() == Format::Table {
+            batch.retain(|entry| entry.claims.iter().any(|claim| claim.valid && is_asked_for(claim, &asked, &nodes)));
+        }
         if is_filtered {
             batch.retain(|entry| identities.contains_key(&entry.key));
         } else {
@@ -218,6 +216,14 @@ async fn list(
     Ok(())
 }
 
+/// Whether `claim` belongs to the node and the region that the request names. `nodes` is needed only for a region.
+fn is_asked_for(claim: &v1::PresenceClaim, asked: &v1::ListPresenceRequest, nodes: &[v1::NodeSummary]) -> bool {
+    let node_id = claim.rank.unwrap_or_default().node_id;
+    let record = nodes.iter().filter_map(|summary| summary.node.as_ref()).find(|record| record.node_id == node_id);
+    let region_id = record.and_then(|record| record.region.as_ref()).map(|region| region.id);
+    (asked.node_id == 0 || asked.node_id == node_id) && (asked.region_id == 0 || Some(asked.region_id) == region_id)
+}
+
 /// The id of the node with this name or id; 0 if none is named.
 async fn find_node(operator: &mut Operator, node: Option<String>) -> Result<u64, Failure> {
     let Some(node) = node else { return Ok(0) };
@@ -243,47 +249,4 @@ async fn find_region(operator: &mut Operator, region: Option<String>) -> Result<
             Err(Failure::Usage(format!("{code_or_id:?} matches the regions {}: use the region id", ids.join(" and "))))
         }
     }
-}
-
-async fn watch(
-    operator: &mut Operator,
-    key: Option<KeyArg>,
-    space: Space,
-    changes_only: bool,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let stop = interrupted()?;
-    let names = Names::fetch(operator).await?;
-    let request = v1::WatchPresenceRequest { key: key.map(bytes_of).unwrap_or_default(), changes_only, space: number(space) };
-    let mut stream = operator.watch_presence(request).await?.into_inner().ready_chunks(BATCH_LEN);
-    while let Some(batch) = stop.run_until_cancelled(stream.next()).await {
-        let batch = batch.ok_or_else(|| Failure::Unreachable("the node closed the stream".to_owned()))?;
-        let keys = with_names(space, batch.iter().flatten().map(|change| change.key.clone()));
-        let pause = if keys.is_empty() { Duration::ZERO } else { LOOKUP_PAUSE };
-        let identities = machines::identify_quickly(operator, keys).await;
-        for change in batch {
-            let change = change?;
-            check_space(space, change.space)?;
-            let rank = change.rank.unwrap_or_default();
-            let change = Change {
-                at_us: change.at_us,
-                change: v1::PresenceChangeKind::told(change.what, &change.change),
-                key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
-                node: names.of(rank.node_id),
-                node_id: node_id_text(rank.node_id),
-                home: change.home,
-                kind: kind_text(change.kind),
-                clock_us: rank.clock_us,
-                space: space.name(),
-                name: identities.get(&change.key).map(|identity| identity.name.clone()).unwrap_or_default(),
-            };
-            output.event(&change, || {
-                let home = if change.home { " home" } else { "" };
-                let name = if change.name.is_empty() { String::new() } else { format!("  {}", change.name) };
-                format!("{}  {:<10} {} {}{home}{name}", timestamp(change.at_us), change.change, change.key, change.node)
-            })?;
-        }
-        tokio::time::sleep(pause).await;
-    }
-    Ok(())
 }

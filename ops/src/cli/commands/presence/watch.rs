@@ -1,0 +1,127 @@
+//! `causeway presence watch`: prints one node's stream of changes, and fails as soon as that stream is no longer complete.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use causeway_rpc::wire::v1::{self, PresenceChangeKind};
+use futures::StreamExt;
+use serde::Serialize;
+
+use super::{BATCH_LEN, with_names};
+use crate::base::failure::{Failure, innermost};
+use crate::base::output::{Output, timestamp};
+use crate::base::signals::interrupted;
+use crate::base::values::KeyArg;
+use crate::client::api::Operator;
+use crate::client::machines;
+use crate::client::monitor::is_ping_unanswered;
+use crate::client::names::{Names, kind_text, node_id_text};
+use crate::observe::presence::{Space, bytes_of, check_space, number, text_of};
+
+/// The pause after a lookup, which keeps the watch below the request limit of the operator port.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Serialize)]
+struct Change {
+    at_us: u64,
+    change: String,
+    key: String,
+    node: String,
+    node_id: String,
+    home: bool,
+    kind: &'static str,
+    clock_us: u64,
+    space: &'static str,
+    name: String,
+}
+
+impl Change {
+    fn text(&self) -> String {
+        let home = if self.home { " home" } else { "" };
+        let name = if self.name.is_empty() { String::new() } else { format!("  {}", self.name) };
+        format!("{}  {:<10} {} {}{home}{name}", timestamp(self.at_us), self.change, self.key, self.node)
+    }
+}
+
+/// The name that is printed for each node. It never changes during a watch, because scripts match changes by it.
+struct NodeNames {
+    latest: Names,
+    printed: HashMap<u64, String>,
+}
+
+impl NodeNames {
+    async fn of(&mut self, id: u64, operator: &mut Operator) -> String {
+        if let Some(name) = self.printed.get(&id) {
+            return name.clone();
+        }
+        // The node may have joined during the watch. If the lookup fails, its ID serves as its name.
+        let is_known = self.latest.0.iter().any(|summary| summary.node.as_ref().is_some_and(|record| record.node_id == id));
+        if id != 0
+            && !is_known
+            && let Ok(names) = Names::fetch(operator).await
+        {
+            self.latest = names;
+        }
+        self.printed.entry(id).or_insert(self.latest.of(id)).clone()
+    }
+}
+
+/// Succeeds only if it is interrupted. The connection of `operator` must be monitored, or a dead node goes unnoticed.
+pub(super) async fn run(
+    operator: &mut Operator,
+    key: Option<KeyArg>,
+    space: Space,
+    changes_only: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let stop = interrupted()?;
+    let mut nodes = NodeNames { latest: Names::fetch(operator).await?, printed: HashMap::new() };
+    let request = v1::WatchPresenceRequest { key: key.map(bytes_of).unwrap_or_default(), changes_only, space: number(space) };
+    let mut stream = operator.watch_presence(request).await?.into_inner().ready_chunks(BATCH_LEN);
+    let mut is_synced = false;
+    while let Some(batch) = stop.run_until_cancelled(stream.next()).await {
+        let batch = batch.ok_or_else(|| start_again("the node closed the stream"))?;
+        let keys = with_names(space, batch.iter().flatten().map(|change| change.key.clone()));
+        let pause = if keys.is_empty() { Duration::ZERO } else { LOOKUP_PAUSE };
+        let identities = machines::identify_quickly(operator, keys).await;
+        for change in batch {
+            let change = change.map_err(stream_failure)?;
+            check_space(space, change.space)?;
+            let what = PresenceChangeKind::told(change.what, &change.change);
+            // Nodes before 0.6.0 drop the changes that a slow reader has missed, and send another snapshot.
+            if is_synced && matches!(what.as_str(), "present" | "synced") {
+                return Err(start_again("the reader fell too far behind"));
+            }
+            is_synced |= what == "synced";
+            let rank = change.rank.unwrap_or_default();
+            let change = Change {
+                at_us: change.at_us,
+                change: what,
+                key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
+                node: nodes.of(rank.node_id, operator).await,
+                node_id: node_id_text(rank.node_id),
+                home: change.home,
+                kind: kind_text(change.kind),
+                clock_us: rank.clock_us,
+                space: space.name(),
+                name: identities.get(&change.key).map(|identity| identity.name.clone()).unwrap_or_default(),
+            };
+            output.event(&change, || change.text())?;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    Ok(())
+}
+
+fn stream_failure(status: tonic::Status) -> Failure {
+    // Only a status that was made on this side has a source.
+    match std::error::Error::source(&status) {
+        Some(_) if is_ping_unanswered(&status) => start_again("the node no longer responds"),
+        Some(source) => start_again(&format!("connection lost ({})", innermost(source))),
+        None => status.into(),
+    }
+}
+
+fn start_again(why: &str) -> Failure {
+    Failure::Unreachable(format!("{why}: start the watch again"))
+}
