@@ -46,6 +46,8 @@ fn every_invariant_holds_in_every_seeded_run() {
         ("gone notices", 100, total(|run| run.gone_told)),
         ("late heartbeats", 100, total(|run| run.late)),
         ("overlaps", 500, total(|run| run.overlaps)),
+        ("mirrors compared", 10_000, total(|run| run.mirrors_compared)),
+        ("mirrors lagged", 50, total(|run| run.mirrors_lagged)),
     ] {
         eprintln!("{name}: {count}");
         assert!(count >= least, "only {count} {name} in {} runs", runs.len());

@@ -4,6 +4,7 @@
 
 mod check;
 mod faults;
+mod mirror;
 mod node;
 mod raft;
 mod watch;
@@ -52,11 +53,15 @@ pub(crate) struct Coverage {
     pub(crate) gone_told: usize,
     pub(crate) overlaps: usize,
     pub(crate) late: usize,
+    pub(crate) mirrors_compared: usize,
+    pub(crate) mirrors_lagged: usize,
 }
 
 pub(crate) struct World {
     seed: u64,
     rng: StdRng,
+    /// Separate, so that the mirrors do not affect the faults of a seed.
+    mirror_rng: StdRng,
     now: Instant,
     now_us: u64,
     nodes: Vec<Node>,
@@ -91,6 +96,7 @@ impl World {
         let mut world = Self {
             seed,
             rng,
+            mirror_rng: StdRng::seed_from_u64(!seed),
             now,
             now_us: 1_000_000_000,
             nodes: Vec::new(),

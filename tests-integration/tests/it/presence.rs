@@ -1,5 +1,7 @@
 //! Who holds a key: one key in two places, a key that moves.
 
+mod queries;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -11,6 +11,7 @@ mod faults;
 mod hardware;
 mod history;
 mod kernel;
+mod mirrors;
 mod operator;
 mod plan;
 mod process;

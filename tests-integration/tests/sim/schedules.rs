@@ -62,6 +62,8 @@ mod common {
         a_node_cut_off_from_the_leader_stays_in_the_map(3, Init): CutLink(Leader, Follower(0)) => 30, Await(Finds(Leader, LinkDown));
         packets_cross_a_chain_of_links(4, Init):
             CutLink(N0, N1), CutLink(N0, N2), CutLink(N2, N3) => 20, Await(Finds(N0, LinkDown));
+        a_watch_keeps_no_client_of_nodes_that_restart_together(3, Init):
+            Kill(N1), Kill(N2) => 7, StartAll, Await(Healthy), Restart(N1), Await(Healthy), Stop(N0) => 3;
         a_paused_leader_is_replaced_and_returns(3, Init): Pause(Leader) => 16, Await(Quorum(Leader));
         a_voter_with_a_full_disk_does_not_count(3, Init):
             SetDisk(Follower(0), Full) => 20, Await(Finds(Leader, RaftFault)), Drain(Leader), Await(CommandFailed);

@@ -18,6 +18,7 @@ use crate::clients::Clients;
 use crate::disks::LostLog;
 use crate::hardware::{self, Hardware, MESH_PORT, host_name};
 use crate::history::History;
+use crate::mirrors::Mirror;
 use crate::operator::Operator;
 use crate::plan::{Formation, Plan, Target};
 use crate::process::{Executor, Exit, Process, Slot};
@@ -64,6 +65,8 @@ pub(crate) struct Machine {
     pub(crate) fleet: Option<String>,
     /// Its log was damaged, or deleted with votes in it.
     pub(crate) lost_log: Option<LostLog>,
+    /// The consumers of the running process's presence watch.
+    pub(crate) mirrors: Vec<Mirror>,
 }
 
 pub(crate) struct World {
@@ -141,6 +144,7 @@ impl World {
                 reuses_epoch: false,
                 fleet: None,
                 lost_log: None,
+                mirrors: Vec::new(),
             });
         }
         Self {
@@ -228,6 +232,7 @@ impl World {
         drop(slot);
         self.machines[machine].executor = None;
         self.machines[machine].restart_at = None;
+        self.machines[machine].mirrors.clear();
         self.sim.crash(host_name(machine));
         if process.is_some() {
             self.disturb();
@@ -300,6 +305,7 @@ impl World {
             self.notice_change_of_voters();
             self.supervise()?;
             self.check_replicas()?;
+            self.check_mirrors()?;
             self.collect_replies()?;
             self.continue_rotation();
             if self.now().as_millis().is_multiple_of(ROUND.as_millis()) {

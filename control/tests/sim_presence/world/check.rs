@@ -6,9 +6,13 @@ use causeway_control::presence::{Candidate, Table};
 use causeway_proto::presence::{KeySpace, LogOp, Rank};
 use rand::Rng;
 
+use super::mirror::Mirror;
 use super::{KEYS, World, key};
 use crate::reference;
 use crate::reference::Truth;
+
+/// The consumers of each view's feed.
+const MIRRORS: usize = 4;
 
 impl World {
     /// Compares every running node with the reference.
@@ -44,6 +48,15 @@ impl World {
                 self.coverage.gone_told += 1;
             }
             assert_eq!(node.present, valid_keys, "{context}: events tell exactly which keys are present");
+            let (mut valid, rng) = (expected, &mut self.mirror_rng);
+            valid.retain(|(_, owner), _| node.reference.is_valid(*owner));
+            node.mirrors.retain_mut(|mirror| {
+                let has_lagged = mirror.check(&valid, rng, &mut self.coverage, &context).is_err();
+                self.coverage.mirrors_lagged += usize::from(has_lagged);
+                // Some leave, so that feeds start in every state of the view.
+                !has_lagged && rng.random_bool(0.99)
+            });
+            node.mirrors.resize_with(MIRRORS, || Mirror::new(&node.view, &valid, rng));
             for space in KeySpace::ALL {
                 let count = valid_keys.iter().filter(|key| key.space() == *space).count();
                 assert_eq!(node.view.count(*space).keys, count, "{context}: {space:?}");

@@ -13,6 +13,7 @@ use causeway_proto::presence::ClaimKey;
 use tokio::sync::broadcast;
 
 use super::Coverage;
+use super::mirror::Mirror;
 use crate::reference;
 
 /// A message on its way from an owner to an observer.
@@ -34,6 +35,7 @@ pub(super) struct Node {
     pub(super) events: broadcast::Receiver<EventBatch>,
     /// Keys with a valid claim, by events alone.
     pub(super) present: BTreeSet<ClaimKey>,
+    pub(super) mirrors: Vec<Mirror>,
     pub(super) gone: GoneTimers,
     pub(super) reference: reference::View,
     pub(super) table: Table,
@@ -71,6 +73,7 @@ impl Node {
             log,
             events,
             present: BTreeSet::new(),
+            mirrors: Vec::new(),
             gone: GoneTimers::default(),
             reference: reference::View::new(id),
             table: stored.0.table().clone(),
