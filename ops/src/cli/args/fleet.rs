@@ -190,7 +190,7 @@ pub(crate) enum PresenceCommand {
     /// Show where a client is connected.
     ///
     /// Lists all claims on its key, and shows which one is preferred and why. For a client that has left, prints where and when
-    /// it was last seen and why it disconnected, and exits with 3.
+    /// it was last seen and why it disconnected. Exits with 3 unless a claim is valid.
     Get {
         /// A machine name, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel
         /// session name.
@@ -204,6 +204,8 @@ pub(crate) enum PresenceCommand {
         of: SpaceArg,
     },
     /// List keys and the nodes that claim them.
+    ///
+    /// The table shows connected clients. JSON also has the claims of lost nodes, with `valid` set to false.
     Ls {
         /// List only claims of this node (name or ID).
         #[arg(long, conflicts_with = "region")]
@@ -220,6 +222,9 @@ pub(crate) enum PresenceCommand {
         filter: ClientFilter,
     },
     /// Print presence changes as they happen, until Ctrl-C.
+    ///
+    /// `present` and `claimed` add a claim, `released` removes it, and `owner_lost` removes all claims of a node. Exits with 4 if
+    /// the node stops responding or the output is read too slowly: discard the claims and start again.
     Watch {
         /// Watch only this machine or key.
         #[arg(id = "client_key", value_name = "NAME|KEY", allow_hyphen_values = true)]
