@@ -237,8 +237,7 @@ fn answer<T>(answer: Result<Response<T>, Status>) -> Result<T, Failure> {
     })
 }
 
-/// Whether a call on a monitored connection failed because the node did not answer a ping.
-pub(crate) fn is_ping_unanswered(status: &Status) -> bool {
+fn is_ping_unanswered(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
     causes.any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_timeout))
 }

@@ -105,7 +105,7 @@ async fn a_watch_fails_when_its_node_freezes_stops_or_crashes() -> anyhow::Resul
 
     let mut watch = Watch::start(&cluster, "b-1", &[]).await?;
     kill_process(process(&cluster, "b-1")?, Signal::STOP)?;
-    let ended = watch.expect_end("no longer responds").await;
+    let ended = watch.expect_end("stopped responding").await;
     kill_process(process(&cluster, "b-1")?, Signal::CONT)?;
     ended?;
 
@@ -119,7 +119,7 @@ async fn a_watch_fails_when_its_node_freezes_stops_or_crashes() -> anyhow::Resul
     cluster.start_node("b-1").await?;
     let mut watch = Watch::start(&cluster, "b-1", &["--changes-only"]).await?;
     cluster.kill("b-1").await?;
-    watch.expect_end("connection lost").await?;
+    watch.expect_end("the connection was lost").await?;
     drop(client);
     cluster.finish(&["a-1"], &Expected::default().after_freeze()).await
 }

@@ -8,13 +8,12 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use super::{BATCH_LEN, with_names};
-use crate::base::failure::{Failure, innermost};
+use crate::base::failure::Failure;
 use crate::base::output::{Output, timestamp};
 use crate::base::signals::interrupted;
 use crate::base::values::KeyArg;
 use crate::client::api::Operator;
 use crate::client::machines;
-use crate::client::monitor::is_ping_unanswered;
 use crate::client::names::{Names, kind_text, node_id_text};
 use crate::observe::presence::{Space, bytes_of, check_space, number, text_of};
 
@@ -114,12 +113,11 @@ pub(super) async fn run(
 }
 
 fn stream_failure(status: tonic::Status) -> Failure {
-    // Only a status that was made on this side has a source.
-    match std::error::Error::source(&status) {
-        Some(_) if is_ping_unanswered(&status) => start_again("the node no longer responds"),
-        Some(source) => start_again(&format!("connection lost ({})", innermost(source))),
-        None => status.into(),
+    // Only a status that was made on this side has a source. It does not tell an unanswered ping from a broken connection.
+    if std::error::Error::source(&status).is_some() {
+        return start_again("the connection was lost, or the node stopped responding");
     }
+    status.into()
 }
 
 fn start_again(why: &str) -> Failure {
