@@ -1,5 +1,6 @@
 //! Presence for operators: entries with the reason of each claim's place, lists, and a stream of changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use causeway_control::presence::view::feed::{Change, Feed, FeedEnded, Scope};
@@ -101,16 +102,18 @@ pub(super) fn list(
         let in_region = || nodes.region_of(claim.node).is_some_and(|of| of.0 == region);
         (node == 0 || claim.node.0 == node) && (region == 0 || in_region())
     };
-    let mut keys = parts.view.find_keys(space, limit, |claim| claim.validity.is_valid() && wanted(claim));
-    keys.sort_unstable();
-    if keys.len() < limit {
-        // Not only invalid claims are wanted here: an owner may have returned since the first scan.
-        let mut others = parts.view.find_keys(space, limit, wanted);
-        others.retain(|key| keys.binary_search(key).is_err());
-        others.truncate(limit - keys.len());
-        keys.append(&mut others);
-        keys.sort_unstable();
+    let mut keys = parts.view.find_keys(space, limit, wanted);
+    if keys.len() == limit {
+        let valid = parts.view.find_keys(space, limit, |claim| claim.validity.is_valid() && wanted(claim));
+        let mut chosen = BTreeSet::from_iter(valid);
+        while chosen.len() < limit
+            && let Some(key) = keys.pop()
+        {
+            chosen.insert(key);
+        }
+        keys = Vec::from_iter(chosen);
     }
+    keys.sort_unstable();
     stream::iter(keys.into_iter().filter_map(move |key| {
         let claims = parts.view.claims(&key);
         // Checked after the read: a stopping node marks its healthy peers as lost.
