@@ -120,7 +120,7 @@ impl PresenceView {
             self.claims[key.space()].pin().get(key.bytes()).map_or_else(Vec::new, |claims| claims.as_slice().to_vec());
         let held = claims.iter().position(|claim| usize::from(claim.owner) == slot);
         let rank = Rank { clock_us: op.clock_us(), node: owner.node };
-        match (*op, held) {
+        let change = match (*op, held) {
             (LogOp::Claim { clock_us, home, behind_derper, .. }, held) => {
                 let claim = Claim { clock_us, owner: u16::try_from(slot).expect("at most OWNERS_MAX"), home, behind_derper };
                 match held {
@@ -131,23 +131,26 @@ impl PresenceView {
                 owner.count_added(key.space(), &claim);
                 if is_valid {
                     pending.events.push(PresenceEvent::Claimed { key, rank, home, behind_derper });
-                    writer.subscribers.send(Change::Claimed(ChangedClaim { key, rank, home, behind_derper }));
                 }
+                Change::Claimed(ChangedClaim { key, rank, home, behind_derper })
             }
             (LogOp::Release { clock_us, clean, .. }, Some(index)) if claims[index].clock_us == clock_us => {
                 let claim = claims.swap_remove(index);
                 owner.count_removed(key.space(), &claim);
                 if is_valid {
                     pending.events.push(PresenceEvent::Released { key, rank, clean });
-                    let released = ChangedClaim { key, rank, home: false, behind_derper: claim.behind_derper };
-                    writer.subscribers.send(Change::Released(released));
                 }
                 if is_valid || owner.validity_changes != owner.swept_changes {
                     pending.lost.insert(key, clean && is_valid);
                 }
+                Change::Released(ChangedClaim { key, rank, home: false, behind_derper: claim.behind_derper })
             }
             (LogOp::Release { .. }, _) => return,
-        }
+        };
         self.put(writer, &key, claims);
+        // Sent last, so that a reader who looks up the key finds the change.
+        if is_valid {
+            writer.subscribers.send(change);
+        }
     }
 }

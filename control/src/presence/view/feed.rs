@@ -1,6 +1,6 @@
 //! A feed of changes from which a consumer mirrors the view's valid claims. The operator API serves it as `WatchPresence`.
 //!
-//! The valid claims change in only two places, and both report to [`Subscribers`] under the write lock: an operation is applied to
+//! The valid claims change in only two places, and both report to `Subscribers` under the write lock: an operation is applied to
 //! a valid owner, or new owner state is published. The feed lists an owner's claims by reading the view, which may by then be ahead
 //! of the queue. That is safe, because every later change of those claims is still in the queue.
 
