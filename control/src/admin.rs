@@ -180,6 +180,12 @@ impl Admin {
             .collect()
     }
 
+    /// Tells the other nodes that this one is shutting down, so that they do not log it as lost.
+    #[doc(hidden)]
+    pub fn announce_shutdown(&self) {
+        self.fleet.usability.set_stopping();
+    }
+
     /// Lets another voter lead the fleet, if this node does and there is one: before it ends, so that nobody waits for an election.
     ///
     /// Returns after some moments, whatever came of it.

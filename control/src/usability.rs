@@ -46,6 +46,8 @@ pub(crate) struct SelfReport {
     pub(crate) doors: Published,
     /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft, or if it holds one while serving.
     pub(crate) lease: Option<v1::Lease>,
+    /// It has begun a graceful shutdown.
+    pub(crate) is_stopping: bool,
 }
 
 impl SelfReport {
@@ -77,6 +79,7 @@ impl SelfReport {
             warnings,
             doors: heartbeat.doors.into_iter().filter(|(name, address)| is_short(name, address)).take(DOORS_MAX).collect(),
             lease: lease.map(|lease| v1::Lease { node_id: peer.0, ..lease }),
+            is_stopping: heartbeat.stopping,
         }
     }
 
@@ -111,6 +114,7 @@ impl SelfReport {
             warnings: legacy::finding_texts(&self.warnings),
             doors: self.doors.clone(),
             lease: self.lease.clone(),
+            stopping: self.is_stopping,
             ..Default::default()
         }
     }
@@ -163,12 +167,16 @@ impl UsabilityBoard {
     fn publish(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, text: Usability) {
         // Peers keep only the first few, and the outages of many networks must not displace the node's own findings.
         warnings.sort_by_key(|warning| (warning.code.subject() == Subject::Admission, warning.severity));
-        update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), lease: own.lease.clone() });
+        update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), ..own.clone() });
         update(&self.own_text, |_| text);
     }
 
     pub(crate) fn set_lease(&self, lease: Option<v1::Lease>) {
         update(&self.own, |own| SelfReport { lease, ..own.clone() });
+    }
+
+    pub(crate) fn set_stopping(&self) {
+        update(&self.own, |own| SelfReport { is_stopping: true, ..own.clone() });
     }
 
     /// Reports the lease for at least as long as the returned value lives.

@@ -30,6 +30,7 @@ impl Stopper {
     /// Disconnects all clients. If they will wait for the next process, `hurry` is cancelled, and DERP clients are served until the
     /// last moment. Without `hurry` they are always sent away first.
     pub(in crate::app) async fn stop(self, hurry: Option<&CancellationToken>) {
+        self.admin.announce_shutdown();
         let hurry = match hurry {
             Some(hurry) if self.would_clients_wait().await => Some(hurry),
             _ => None,
