@@ -30,6 +30,7 @@ use crate::raft::Consensus;
 use crate::raft::fleet_state::check_record;
 use crate::records::record::TX3;
 use crate::refusals::CallsRefused;
+use crate::status::log_outages;
 use crate::task::spawn;
 use crate::watch::{Follower, WatchMetrics, WatchService};
 use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status, restart_marker};
@@ -226,6 +227,7 @@ fn start_tasks(
     spawn(tracker, fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
     spawn(tracker, fleet::keep_records_readable(Arc::clone(fleet), cancel.clone()));
     spawn(tracker, fleet::allow_all_spaces(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, log_outages(Status { fleet: Arc::clone(fleet) }, cancel.clone()));
     if config.standalone {
         spawn(tracker, fleet::keep_standalone_formed(Arc::clone(fleet), cancel.clone()));
     }

@@ -1,6 +1,7 @@
 //! What operators see of the control plane: from what this node knows, without waiting for anybody.
 
 mod observations;
+mod outages;
 mod problems;
 mod quorum;
 mod relays;
@@ -23,6 +24,7 @@ use crate::usability::Published;
 use crate::verdict::{Reach, Service, Verdict, against_readiness, judge};
 #[doc(hidden)]
 pub use observations::ProbeTarget;
+pub(crate) use outages::log_outages;
 
 /// Answers operators' questions about fleet and Raft from what this node knows; never waits.
 #[derive(Debug, Clone)]

@@ -16,6 +16,7 @@ use crate::fleet::Fleet;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::map_settings::GRACE_DEFAULT_S;
 use crate::raft::map_state::{is_relay, region_id};
+use crate::raft::types::Reply;
 use crate::verdict::Service;
 use crate::watch::WATCH_SILENCE_MAX;
 
@@ -113,9 +114,10 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
         let withdrawn = services.iter().filter(|(_, service)| **service == Service::Withdrawn).map(|(node, _)| *node).collect();
         let away = away(&view.fleet, &(&view.fenced | &held), &withdrawn);
         for command in keeper.due(&view.fleet, &away, now) {
-            tracing::info!(?command, "changing the DERP map");
-            if let Err(error) = fleet.propose(command).await {
-                tracing::debug!(%error, "a change of the DERP map was not committed; retrying");
+            match fleet.propose(command.clone()).await {
+                Ok(Reply::Refused(reason)) => tracing::debug!(reason, "a change of the DERP map was refused"),
+                Ok(_) => tracing::info!(?command, "changed the DERP map"),
+                Err(error) => tracing::debug!(%error, "a change of the DERP map was not committed; retrying"),
             }
         }
     }

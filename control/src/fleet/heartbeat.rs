@@ -116,6 +116,7 @@ pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let mut changes = fleet.consensus.machine().subscribe();
     let mut leading = false;
     let mut watched = BTreeSet::new();
+    let mut fenced = BTreeSet::new();
     while cancel.run_until_cancelled(fleet.ticker.tick(FENCE_CHECK_INTERVAL)).await.is_some() {
         let now = tokio::time::Instant::now().into_std();
         let leads = fleet.consensus.is_leader();
@@ -133,15 +134,21 @@ pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
             watched = present;
             fences.heartbeat(fleet.own.id(), fleet.own.epoch, now);
         }
+        if leading && leads {
+            for node in view.fenced.symmetric_difference(&fenced).filter(|node| watched.contains(node)) {
+                let change = if view.fenced.contains(node) { "fenced" } else { "lifted the fence of" };
+                tracing::info!("{change} {}", fleet.name_of(*node));
+            }
+        }
+        fenced.clone_from(&view.fenced);
         leading = leads;
         if !leads {
             continue;
         }
         let commands = fleet.fences.0.lock().handle_timeout(now);
         for command in commands {
-            tracing::info!(?command, "proposing a change of a fence");
             if let Err(error) = fleet.consensus.propose(Command::presence(&command)).await {
-                tracing::debug!(%error, "a fence was not committed; retrying");
+                tracing::debug!(?command, %error, "a fence was not committed; retrying");
             }
         }
     }

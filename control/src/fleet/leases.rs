@@ -18,6 +18,7 @@ use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
+use super::change::Proposed;
 use super::votes::{Member, Since, is_namesake};
 use super::{Fleet, now};
 use crate::error::AdminError;
@@ -143,19 +144,20 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         for holder in
             holders.over(leases, &alive, &needed, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
         {
-            tracing::info!(%holder, "maintenance lease ended");
-            if let Err(error) = fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {
-                tracing::debug!(%error, "failed to commit the end of a lease; retrying");
+            match fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {
+                Ok(_) => tracing::info!(%holder, "maintenance lease ended"),
+                Err(error) => tracing::debug!(%error, "failed to commit the end of a lease; retrying"),
             }
         }
         fleet.evict_replaced().await;
         if leases.values().any(|lease| lease.reason().is_permanent()) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
-                tracing::info!(%node, "removing a node that has left the fleet");
                 let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0, given_up: false });
-                if let Err(error) = fleet.commit(&|| fleet.majority_without(node), evict).await {
-                    tracing::debug!(%error, "failed to remove a node that has left; retrying");
+                match fleet.commit(&|| fleet.majority_without(node), evict).await {
+                    Ok(Proposed::Done) => tracing::info!(%node, "removed a node that has left the fleet"),
+                    Ok(_) => {}
+                    Err(error) => tracing::debug!(%error, "failed to remove a node that has left; retrying"),
                 }
             }
         }

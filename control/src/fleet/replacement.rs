@@ -8,6 +8,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command;
 
 use super::Fleet;
+use super::change::Proposed;
 use crate::reports::DialError;
 use crate::verdict::Reach;
 
@@ -33,11 +34,14 @@ impl Fleet {
                 if !state.nodes.contains_key(&old) || !self.is_replaced(old, &place) {
                     continue;
                 }
-                tracing::info!(node = %old, successor = place.node, "evicting a node that has been replaced");
                 let objection = || if self.is_dead(old) { self.majority_without(old) } else { Some("it is back".to_owned()) };
                 let evict = Command::EvictNode(v1::EvictNode { node_id: old.0, given_up: false });
-                if let Err(error) = self.commit(&objection, evict).await {
-                    tracing::debug!(%error, "failed to evict a replaced node; retrying");
+                match self.commit(&objection, evict).await {
+                    Ok(Proposed::Done) => {
+                        tracing::info!(node = %old, successor = place.node, "evicted a node that has been replaced")
+                    }
+                    Ok(_) => {}
+                    Err(error) => tracing::debug!(%error, "failed to evict a replaced node; retrying"),
                 }
             }
         }

@@ -140,7 +140,9 @@ impl Node {
         let status = self.ended().await;
         let log = self.log();
         assert_eq!(status.code(), Some(0), "{log}");
-        let log: String = log.lines().filter(|line| !line.contains("admission is open")).collect();
+        // Tests end the peers of a node at will.
+        let expected = ["admission is open", "causeway_control::status::outages"];
+        let log: String = log.lines().filter(|line| !expected.iter().any(|text| line.contains(text))).collect();
         for bad in [" ERROR ", " WARN ", "panicked", MESH_KEY] {
             assert!(!log.contains(bad), "{bad} in:\n{log}");
         }

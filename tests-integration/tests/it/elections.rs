@@ -1,5 +1,7 @@
 //! Commands that change the fleet while it has no leader. None of them is repeated by the test.
 
+mod outages;
+
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
