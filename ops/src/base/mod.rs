@@ -11,6 +11,7 @@ pub mod progress;
 pub(crate) mod prompt;
 pub(crate) mod quote;
 pub(crate) mod reported;
+pub(crate) mod short_key;
 pub(crate) mod signals;
 pub(crate) mod stdio;
 pub mod text;
