@@ -14,6 +14,7 @@ use super::monitor::complete_key;
 use super::names::key_text;
 use crate::base::failure::Failure;
 use crate::base::output::{Table, note, timestamp};
+use crate::base::short_key::ShortKey;
 use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
 
 /// The most candidates that an error lists.
@@ -194,6 +195,12 @@ pub(crate) async fn resolve(operator: &Operator, client: ClientArg) -> Result<An
         ClientArg::Key(key) => return Ok(key),
         ClientArg::Name(typed) => typed,
     };
+    // Before the names, because a client may choose one that looks like another's logged key.
+    if ShortKey::from_log(&typed).is_some() {
+        let unknown = || format!("no connected or refused client has the key {typed}: give the machine's name or its whole key");
+        let key = complete_key(operator, &typed).await?.ok_or_else(|| Failure::NotFound(unknown()))?;
+        return Ok(AnyKeyArg { key: KeyArg(key), space: None });
+    }
     let named =
         async |name: &str| find(operator, FindClientsRequest { name: name.to_owned(), ..FindClientsRequest::default() }).await;
     let mut report = Report::default();

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_proto::network::key_prefix;
 use causeway_rpc::wire::{monitor, networks, v1};
 use futures::StreamExt;
 use tokio::time::Instant;
@@ -21,6 +20,7 @@ pub(crate) use self::drops::drop_cause;
 use super::api::{Operator, receive};
 use super::connection::{Settings, Target, open_monitored};
 use crate::base::failure::Failure;
+use crate::base::short_key::ShortKey;
 
 /// How many connections one call may use.
 const ATTEMPTS_MAX: usize = 3;
@@ -204,13 +204,13 @@ async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> 
 
 /// The connected or refused key that `typed` is the start of, if any.
 pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
-    let Some(start) = key_prefix(typed).map(|digits| format!("nodekey:{digits}")) else { return Ok(None) };
-    let request = monitor::ListClientsRequest { search: start.clone(), limit: 1_000, ..Default::default() };
+    let Some(start) = ShortKey::parse(typed) else { return Ok(None) };
+    let request = monitor::ListClientsRequest { search: start.search(), limit: 1_000, ..Default::default() };
     let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
     let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
     // The search also matches names, which clients choose.
     let keys: BTreeSet<NodePublic> =
-        connected.chain(refused).filter(|key| key.starts_with(&start)).filter_map(|key| key.parse().ok()).collect();
+        connected.chain(refused).filter_map(|key| key.parse().ok()).filter(|key| start.matches(key)).collect();
     if keys.len() > 1 {
         let keys: Vec<String> = keys.iter().map(NodePublic::to_text).collect();
         return Err(Failure::Usage(format!("{typed:?} matches {} keys: use one of\n{}", keys.len(), keys.join("\n"))));
