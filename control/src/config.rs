@@ -54,7 +54,8 @@ pub type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 /// How the process traces; the control plane knows no exporter.
 #[derive(Debug, Clone, Copy)]
 pub struct Tracing {
-    /// Opens the span of a proposal made here if a trace shall start with it; else a disabled one.
+    /// Opens the span of a proposal made here if a trace shall start with it; else a disabled one. A failure is recorded
+    /// in its field `otel.status_description`.
     pub proposal: fn() -> tracing::Span,
     /// Writes the context of the current span, if that is exported, into the headers of a request to another node.
     pub inject: fn(&mut http::HeaderMap),

@@ -3,6 +3,7 @@
 //! A payload is classified once, on ingress. A packet is queued for a client as a [`ClientPacket`], which has no route, and for a
 //! link as a [`RoutedPacket`]. [`Packet`] represents either.
 
+use std::num::NonZeroU16;
 use std::ops::Deref;
 
 use bytes::Bytes;
@@ -137,6 +138,8 @@ pub struct Payload {
     class: Class,
     is_disco: bool,
     network: NetworkId,
+    /// Fits in the padding of the other fields.
+    span_slot: Option<NonZeroU16>,
 }
 
 impl Payload {
@@ -144,13 +147,13 @@ impl Payload {
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         let is_disco = is_disco(&bytes);
-        Self { class: Class::given(is_disco, &bytes), bytes, is_disco, network: NetworkId::DEFAULT }
+        Self { class: Class::given(is_disco, &bytes), bytes, is_disco, network: NetworkId::DEFAULT, span_slot: None }
     }
 
     /// Creates a payload with the class assigned by the node that forwarded it.
     #[must_use]
     pub fn of_class(bytes: Bytes, class: Class) -> Self {
-        Self { is_disco: is_disco(&bytes), bytes, class, network: NetworkId::DEFAULT }
+        Self { is_disco: is_disco(&bytes), bytes, class, network: NetworkId::DEFAULT, span_slot: None }
     }
 
     /// The same payload, from a client of `network`.
@@ -166,6 +169,19 @@ impl Payload {
     #[must_use]
     pub const fn network(&self) -> NetworkId {
         self.network
+    }
+
+    /// Where this node keeps the packet's open span, if it is sampled for tracing. It is never sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn span_slot(&self) -> Option<NonZeroU16> {
+        self.span_slot
+    }
+
+    /// Sets [`Self::span_slot`].
+    #[doc(hidden)]
+    pub const fn set_span_slot(&mut self, slot: Option<NonZeroU16>) {
+        self.span_slot = slot;
     }
 
     /// Returns the priority class.
@@ -272,6 +288,11 @@ mod tests {
             let told = Payload::of_class(Bytes::copy_from_slice(payload), Class::Data);
             assert_eq!((told.class(), told.is_disco()), (Class::Data, is_disco(payload)));
         }
+    }
+
+    #[test]
+    fn a_payload_is_one_word_larger_than_its_bytes() {
+        assert_eq!(size_of::<Payload>(), size_of::<Bytes>() + size_of::<u64>());
     }
 
     #[test]

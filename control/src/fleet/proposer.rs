@@ -140,7 +140,14 @@ async fn offer(fleet: &Fleet, command: PresenceCommand, spans: Tracing) -> (Node
             done => (own, done),
         }
     };
-    proposal.instrument((spans.proposal)()).await
+    let span = (spans.proposal)();
+    let (from, answer) = proposal.instrument(span.clone()).await;
+    match &answer {
+        Ok(Reply::Refused(reason)) => span.record("otel.status_description", reason),
+        Err(error) => span.record("otel.status_description", tracing::field::display(error)),
+        Ok(_) => &span,
+    };
+    (from, answer)
 }
 
 async fn offer_to(fleet: &Fleet, leader: NodeId, command: &PresenceCommand) -> Result<Reply, NotDone> {

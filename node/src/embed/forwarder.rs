@@ -9,7 +9,7 @@ use causeway_proto::packet::ClientPacket;
 use super::Error;
 use crate::app::host::Serving;
 use crate::dataplane::derp_mesh::{Derpers, ExternalLink};
-use crate::dataplane::forward::accounting::Tally;
+use crate::dataplane::forward::accounting::Leaving;
 use crate::dataplane::forward::{Accounting, DropReason, Neighbour, PacketForwarder, Verdict};
 
 type Forwarder = dyn PacketForwarder<ClientPacket>;
@@ -66,12 +66,14 @@ impl PacketForwarder<ClientPacket> for CountingLink {
         let Some(forwarder) = self.forwarder.upgrade() else { return Verdict::LinkDown(packet) };
         // A packet that the program keeps must not pin a whole read buffer.
         packet.payload.detach();
-        let tally = Tally::of(&packet.payload);
+        let leaving = Leaving::of(&packet.payload);
+        // The span ends here, even if the program sends the packet again.
+        packet.payload.set_span_slot(None);
         self.accounting.queued(1);
         // A panic would otherwise close the mesh link that the packet arrived on.
         let reason = match catch_unwind(AssertUnwindSafe(|| forwarder.forward(packet))) {
             Ok(Verdict::Queued) => {
-                self.accounting.delivered(Neighbour::Derper, tally.packets(), tally.bytes());
+                self.accounting.delivered_from_queue(Neighbour::Derper, leaving);
                 return Verdict::Queued;
             }
             Ok(Verdict::NotHere(_)) => DropReason::UnknownDest,
@@ -79,7 +81,7 @@ impl PacketForwarder<ClientPacket> for CountingLink {
             Ok(Verdict::Dropped(reason)) => reason,
             Err(_) => DropReason::WriteError,
         };
-        self.accounting.dropped_from_queue(reason, &tally);
+        self.accounting.dropped_from_queue(reason, leaving);
         Verdict::Dropped(reason)
     }
 }

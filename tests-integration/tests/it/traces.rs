@@ -1,5 +1,7 @@
 //! One packet or one proposal, one trace, wherever its hops are.
 
+mod outcomes;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 

@@ -7,13 +7,15 @@ use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
 use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
-use opentelemetry::trace::TracerProvider;
+use opentelemetry::trace::{Span as _, TracerProvider};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_otlp::ExporterBuildError;
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::OTelSdkError;
+use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::trace::{
+    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider, Span, SpanData, SpanProcessor,
+};
 use tokio_util::sync::CancellationToken;
 use tracing::Subscriber;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
@@ -29,6 +31,9 @@ use crate::base::config::{Problem, without_credentials};
 
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
 pub const TARGET: &str = "causeway_trace";
+
+/// The most spans of queued packets, and the most that wait for export: a connection that closes ends all of its spans at once.
+pub(crate) const SPANS_MAX: usize = 8_192;
 
 /// Shorter than the library's own timeout of 5 s.
 const FLUSH: Duration = Duration::from_secs(4);
@@ -56,6 +61,26 @@ impl From<ExporterBuildError> for TracesError {
     }
 }
 
+/// Adds attributes to every span. Some viewers neither show nor search those of the resource.
+#[derive(Debug)]
+struct AddAttributes([KeyValue; 2]);
+
+impl SpanProcessor for AddAttributes {
+    fn on_start(&self, span: &mut Span, _: &Context) {
+        span.set_attributes(self.0.clone());
+    }
+
+    fn on_end(&self, _: SpanData) {}
+
+    fn force_flush(&self) -> OTelSdkResult {
+        Ok(())
+    }
+
+    fn shutdown_with_timeout(&self, _: Duration) -> OTelSdkResult {
+        Ok(())
+    }
+}
+
 /// The trace exporter. Spans are sent in batches in the background.
 #[derive(Debug)]
 pub struct Traces {
@@ -71,24 +96,25 @@ impl Traces {
     /// [`TracesError`] if the endpoint or an `OTEL_EXPORTER_OTLP_*` variable is invalid.
     pub fn start(otlp: &Otlp, node: &str, region: &str) -> Result<Self, TracesError> {
         let exporter = Collector::load(otlp).map_err(TracesError)?.exporter()?;
+        let place = [KeyValue::new("causeway.node", node.to_owned()), KeyValue::new("causeway.region", region.to_owned())];
         let resource = Resource::builder()
             .with_service_name("causewayd")
             .with_attributes([
                 KeyValue::new("service.version", crate::VERSION),
                 KeyValue::new("service.instance.id", node.to_owned()),
-                KeyValue::new("causeway.node", node.to_owned()),
-                KeyValue::new("causeway.region", region.to_owned()),
             ])
+            .with_attributes(place.clone())
             .build();
         let abandoned = CancellationToken::new();
         let rejections = Rejections::default();
+        let exporter = ToldOnce::new(exporter, &without_credentials(&otlp.endpoint), abandoned.clone(), rejections.clone());
+        let mut batches = BatchConfigBuilder::default();
+        if std::env::var_os("OTEL_BSP_MAX_QUEUE_SIZE").is_none() {
+            batches = batches.with_max_queue_size(SPANS_MAX);
+        }
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(ToldOnce::new(
-                exporter,
-                &without_credentials(&otlp.endpoint),
-                abandoned.clone(),
-                rejections.clone(),
-            ))
+            .with_span_processor(AddAttributes(place))
+            .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(batches.build()).build())
             .with_resource(resource)
             // Roots are sampled by `sample`, before their span exists.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
@@ -136,7 +162,11 @@ impl Traces {
 /// The span of a proposal to Raft, if the sampler lets a trace start with it; else a disabled one.
 #[must_use]
 pub fn proposal() -> tracing::Span {
-    if sample() { tracing::info_span!(target: TARGET, "propose") } else { tracing::Span::none() }
+    if sample() {
+        tracing::info_span!(target: TARGET, "propose", otel.status_description = tracing::field::Empty)
+    } else {
+        tracing::Span::none()
+    }
 }
 
 /// Writes the context of the current span into the headers of a gRPC request (W3C `traceparent`); nothing if it is not exported.

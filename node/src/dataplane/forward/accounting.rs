@@ -2,12 +2,14 @@
 //!
 //! The counters are sharded by thread, so that cores share no cache line on the packet path.
 
+use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use causeway_proto::packet::Payload;
 
 use super::DropReason;
+use super::spans::{Outcome, PacketSpans};
 
 /// The kinds of packet that upstream dashboards distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -86,6 +88,33 @@ impl Tally {
     }
 }
 
+/// Queued packets that leave the node together, written or dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Leaving {
+    tally: Tally,
+    /// Of the sampled ones.
+    span_slots: Vec<NonZeroU16>,
+}
+
+impl Leaving {
+    pub(crate) fn of(payload: &Payload) -> Self {
+        let mut leaving = Self::default();
+        leaving.add(payload);
+        leaving
+    }
+
+    pub(crate) fn add(&mut self, payload: &Payload) {
+        self.tally.add(payload);
+        if let Some(slot) = payload.span_slot() {
+            self.span_slots.push(slot);
+        }
+    }
+
+    pub(crate) const fn packets(&self) -> u64 {
+        self.tally.packets()
+    }
+}
+
 /// The kind of peer that a packet comes from or goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Neighbour {
@@ -145,10 +174,11 @@ struct Shard {
     queued: AtomicI64,
 }
 
-/// Counts every packet once when it is received, and once when it is delivered or dropped.
+/// Counts every packet once when it is received, and once when it is delivered or dropped. The latter ends its span.
 #[derive(Debug, Default)]
 pub struct Accounting {
     shards: [Shard; SHARDS],
+    spans: PacketSpans,
 }
 
 /// A snapshot of the packet accounting.
@@ -221,6 +251,14 @@ impl Accounting {
         &self.shards[SHARD.with(|shard| *shard)]
     }
 
+    pub(crate) const fn spans(&self) -> &PacketSpans {
+        &self.spans
+    }
+
+    fn end_spans(&self, slots: impl IntoIterator<Item = NonZeroU16>, outcome: Outcome) {
+        slots.into_iter().for_each(|slot| self.spans.end(slot, outcome));
+    }
+
     /// Counts a received packet.
     pub fn accepted(&self, from: Neighbour, payload: &Payload) {
         self.accepted_many(from, 1, payload.len());
@@ -244,20 +282,36 @@ impl Accounting {
         shard.queued.fetch_sub(packets.cast_signed(), Ordering::Relaxed);
     }
 
+    /// As [`Self::delivered`], and ends the packets' spans.
+    pub(crate) fn delivered_from_queue(&self, to: Neighbour, written: Leaving) {
+        self.delivered(to, written.tally.packets(), written.tally.bytes());
+        self.end_spans(written.span_slots, Outcome::Written(to));
+    }
+
+    /// Counts a probe's packet as delivered to a client. Its bytes are omitted to spare the egress budget.
+    pub(crate) fn delivered_probe(&self, payload: &Payload) {
+        self.queued(1);
+        self.delivered(Neighbour::Client, 1, 0);
+        self.end_spans(payload.span_slot(), Outcome::Written(Neighbour::Client));
+    }
+
     /// Counts a dropped packet that was not queued.
     pub(crate) fn dropped(&self, reason: DropReason, payload: &Payload) {
         self.shard().dropped[reason as usize].count(&Tally::of(payload));
+        self.end_spans(payload.span_slot(), Outcome::Dropped(reason.label()));
     }
 
     pub(crate) fn dropped_for_backlog(&self, payload: &Payload) {
         self.shard().dropped_for_backlog.count(&Tally::of(payload));
+        self.end_spans(payload.span_slot(), Outcome::Dropped(DropReason::SENDER_BACKLOG));
     }
 
     /// Counts dropped packets that were queued.
-    pub(crate) fn dropped_from_queue(&self, reason: DropReason, dropped: &Tally) {
+    pub(crate) fn dropped_from_queue(&self, reason: DropReason, dropped: Leaving) {
         let shard = self.shard();
-        shard.dropped[reason as usize].count(dropped);
+        shard.dropped[reason as usize].count(&dropped.tally);
         shard.queued.fetch_sub(dropped.packets().cast_signed(), Ordering::Relaxed);
+        self.end_spans(dropped.span_slots, Outcome::Dropped(reason.label()));
     }
 
     /// Adds a sample to the average queueing delay.
@@ -359,9 +413,9 @@ mod tests {
         });
         assert_eq!(accounting.totals().queued, 4_000);
         accounting.delivered(Neighbour::Node, 3_000, 30_000);
-        let mut dropped = Tally::default();
+        let mut dropped = Leaving::default();
         (0..1_000).for_each(|_| dropped.add(&payload));
-        accounting.dropped_from_queue(DropReason::QueueHead, &dropped);
+        accounting.dropped_from_queue(DropReason::QueueHead, dropped);
         let totals = accounting.totals();
         assert_eq!((totals.imbalance(), totals.queued), (0, 0));
         assert_eq!(totals.dropped_for(DropReason::QueueHead), 1_000);

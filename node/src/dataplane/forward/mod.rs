@@ -11,6 +11,7 @@ pub mod drop_reason;
 pub(crate) mod followers;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
+pub(crate) mod spans;
 
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;

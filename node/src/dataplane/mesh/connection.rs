@@ -20,6 +20,7 @@ use super::Mesh;
 use super::link::{MeshLink, Stripe};
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::base::lifecycle::clock::now;
+use crate::dataplane::forward::spans::Step;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
@@ -317,7 +318,7 @@ impl LinkHandler {
         Ok(())
     }
 
-    fn packet(&self, packet: RoutedPacket, buffer: &mut BytesMut) {
+    fn packet(&self, mut packet: RoutedPacket, buffer: &mut BytesMut) {
         self.stripe.note_packet();
         let accounting = &self.connection.mesh.parts.pump.accounting;
         accounting.accepted(Neighbour::Node, &packet.packet.payload);
@@ -331,6 +332,11 @@ impl LinkHandler {
             }
             // Packets travel only on connections that their sender dialled.
             Direction::Incoming(_) | Direction::Dialled { .. } => {
+                if let parent @ Some(_) = packet.route.trace {
+                    let name = if packet.route.target == self.connection.mesh.parts.own { "target" } else { "transit" };
+                    let step = Step::because("the route header does not match the link that it arrived on");
+                    accounting.spans().record(&mut packet.packet, name, parent, step);
+                }
                 accounting.dropped(DropReason::BadHeader, &packet.packet.payload);
             }
         }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{buffers, wake};
-use crate::dataplane::forward::accounting::{Accounting, Neighbour, Tally};
+use crate::dataplane::forward::accounting::{Accounting, Leaving, Neighbour};
 use crate::dataplane::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
 use crate::dataplane::limits::config::Limits;
 pub use crate::dataplane::limits::config::{CLIENT_QUEUE_BYTES, MEMORY_BUDGET_BYTES};
@@ -342,7 +342,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         let first_share = if queues.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
         let taken = queues.pop_liveness(first_share, batch);
         queues.paces = false;
-        let (round_trip, mut dropped) = (self.round_trip(queues), Tally::default());
+        let (round_trip, mut dropped) = (self.round_trip(queues), Leaving::default());
         queues.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
         let freed = held - queues.held;
         let waited = batch.waited.take();
@@ -361,14 +361,14 @@ impl<C, P: Parcel> Outbox<C, P> {
         if let Some(waited) = waited {
             self.shared.accounting.waited(waited);
         }
-        self.count_dropped_oldest(&dropped);
+        self.count_dropped_oldest(dropped);
         goes_on
     }
 
-    fn count_dropped_oldest(&self, dropped: &Tally) {
+    fn count_dropped_oldest(&self, dropped: Leaving) {
         if dropped.packets() > 0 {
-            self.shared.accounting.dropped_from_queue(DropReason::QueueHead, dropped);
             self.drops.add(DropReason::QueueHead, dropped.packets());
+            self.shared.accounting.dropped_from_queue(DropReason::QueueHead, dropped);
         }
     }
 
@@ -382,9 +382,9 @@ impl<C, P: Parcel> Outbox<C, P> {
         if std::mem::replace(&mut queues.closed, true) {
             return;
         }
-        let mut dropped = Tally::default();
+        let mut dropped = Leaving::default();
         queues.liveness.iter().chain(queues.data.iter()).for_each(|waiting| dropped.add(waiting.packet.payload()));
-        self.shared.accounting.dropped_from_queue(DropReason::GoneDisconnected, &dropped);
+        self.shared.accounting.dropped_from_queue(DropReason::GoneDisconnected, dropped);
         self.shared.budget.give_back(std::mem::take(&mut queues.held));
         (queues.bytes, queues.uncopied) = (0, 0);
         queues.control = VecDeque::new();
@@ -396,7 +396,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     /// Drops packets until one of `class` and `cost` fits. Returns false if it cannot fit.
     fn make_room(&self, queues: &mut Queues<C, P>, class: Class, cost: usize) -> bool {
         let cap = if self.limits.shrinks { self.shared.budget.cap(self.limits.bytes) } else { self.limits.bytes };
-        let mut dropped = Tally::default();
+        let mut dropped = Leaving::default();
         let fits = loop {
             let (len, max) = match class {
                 Class::Liveness => (queues.liveness.len(), self.limits.liveness),
@@ -418,7 +418,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             self.shared.budget.give_back(victim.held());
             dropped.add(victim.packet.payload());
         };
-        self.count_dropped_oldest(&dropped);
+        self.count_dropped_oldest(dropped);
         fits
     }
 

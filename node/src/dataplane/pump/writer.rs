@@ -15,7 +15,7 @@ use super::buffers;
 use super::cancelled::cancelled;
 use super::queues::{Batch, Outbox, Parcel};
 use crate::dataplane::forward::DropReason;
-use crate::dataplane::forward::accounting::Tally;
+use crate::dataplane::forward::accounting::Leaving;
 
 /// Encodes the frames of one connection, and holds the writer's protocol state.
 pub trait Encode: Send {
@@ -207,7 +207,7 @@ fn next_step<'a, E: Encode>(
         return Step::Idle;
     }
     outbox.accounting().written(frames);
-    let (mut bytes, mut packets) = (buffers::take_write_buffer(), Tally::default());
+    let (mut bytes, mut packets) = (buffers::take_write_buffer(), Leaving::default());
     batch.control.into_iter().for_each(|frame| encode.control(frame, &mut bytes));
     if let Some(data) = batch.pong {
         encode.pong(data, &mut bytes);
@@ -227,14 +227,13 @@ fn next_step<'a, E: Encode>(
 /// A batch that is being written. If it is dropped before the write completes, its packets count as write errors.
 struct InFlight<'a, C, P: Parcel> {
     outbox: &'a Outbox<C, P>,
-    packets: Tally,
+    packets: Leaving,
     bytes: BytesMut,
 }
 
 impl<C, P: Parcel> InFlight<'_, C, P> {
     fn written(&mut self) {
-        let written = std::mem::take(&mut self.packets);
-        self.outbox.accounting().delivered(self.outbox.to(), written.packets(), written.bytes());
+        self.outbox.accounting().delivered_from_queue(self.outbox.to(), std::mem::take(&mut self.packets));
     }
 }
 
@@ -243,7 +242,7 @@ impl<C, P: Parcel> Drop for InFlight<'_, C, P> {
         self.outbox.budget().give_back(self.bytes.capacity());
         buffers::return_write_buffer(std::mem::take(&mut self.bytes));
         if self.packets.packets() > 0 {
-            self.outbox.accounting().dropped_from_queue(DropReason::WriteError, &self.packets);
+            self.outbox.accounting().dropped_from_queue(DropReason::WriteError, std::mem::take(&mut self.packets));
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::{ClientConnection, Delivery, NotKept, Registry};
 use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::links::NodeLinks;
+use crate::dataplane::forward::spans::Step;
 use crate::dataplane::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Network;
@@ -124,14 +125,16 @@ impl Router {
             let verdict = self.parts.registry.look_up(&dst, |connection| {
                 let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
                 let decision = self.decide(&query, network, reachable);
+                let trace = self.trace(&decision, arrival, &mut packet, followers);
                 // A packet that is dropped anyway costs no egress.
                 if is_throttled && !matches!(decision.action, Action::Drop { .. }) && !egress.admits_packet(&packet, now) {
                     reachable.inspect(|to| to.outbox().drops().add(DropReason::QueueTail, 1));
+                    self.parts.accounting.spans().update(&packet.payload, Step::because("the egress budget is spent"));
                     return Verdict::Dropped(self.drop_packet(DropReason::QueueTail, &packet));
                 }
                 match self.isolating(&decision, &packet, connection) {
                     Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
-                    None => self.execute(decision, arrival, packet, followers, reachable),
+                    None => self.execute(decision, arrival, packet, followers, reachable, trace),
                 }
             });
             packet = match verdict {
@@ -176,6 +179,8 @@ impl Router {
     /// To the sender, the destination is not connected. The claim is valid for others, so it is not reported as stale.
     fn drop_isolated(&self, isolating: &Network, arrival: &Arrival, packet: &ClientPacket) -> DropReason {
         isolating.counters.isolated.inc();
+        let step = Step::because("the destination's network is isolated from the sender's");
+        self.parts.accounting.spans().update(&packet.payload, step);
         if let Arrival::Link(route) = arrival
             && packet.payload.is_disco()
             && self.not_here.lock().take(1, now())
@@ -192,9 +197,8 @@ impl Router {
         packet: ClientPacket,
         followers: &mut Followers<'_>,
         connection: Option<&Arc<ClientConnection>>,
+        trace: Option<TraceContext>,
     ) -> Verdict<ClientPacket> {
-        let (span, trace) = trace::hop(|| trace::samples(self.parts.sampler, followers), &decision, arrival, &packet);
-        let _entered = span.enter();
         match decision.action {
             Action::Deliver => match connection {
                 Some(connection) => {

@@ -16,10 +16,15 @@ use tokio::sync::mpsc;
 
 use super::Router;
 use super::decide::{Action, Arrival, Decision, Role, RouteQuery};
+use crate::dataplane::forward::spans::Step;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, Verdict};
 
 /// No network accepts packets of this one, so a probe cannot reach a client.
 const NETWORK: NetworkId = NetworkId(u32::MAX);
+
+pub(super) fn is_probe(packet: &ClientPacket) -> bool {
+    packet.payload.network() == NETWORK
+}
 
 /// Further packets are discarded; a probe repeats its packet until one comes back.
 const MAILBOX_PACKETS: usize = 4;
@@ -63,7 +68,7 @@ impl Mailbox {
     pub(crate) fn send(&self, node: NodeId, dst: NodePublic, payload: Bytes) {
         let router = &self.router;
         // This class bypasses the egress throttle.
-        let packet =
+        let mut packet =
             ClientPacket { src: self.key, dst, payload: Payload::of_class(payload, Class::Liveness).in_network(NETWORK) };
         if node == router.own() {
             return router.mailboxes.put(node, packet);
@@ -75,9 +80,9 @@ impl Mailbox {
         if matches!(decision.action, Action::Forward { .. }) {
             router.parts.registry.networks().egress().count_probe(packet.payload.len() as u64);
             router.parts.accounting.accepted(Neighbour::Client, &packet.payload);
-            if let Verdict::LinkDown(packet) =
-                router.execute(Decision { role: Role::Origin, ..decision }, &arrival, packet, &mut Followers::default(), None)
-            {
+            let (decision, followers) = (Decision { role: Role::Origin, ..decision }, &mut Followers::default());
+            let trace = router.trace(&decision, &arrival, &mut packet, followers);
+            if let Verdict::LinkDown(packet) = router.execute(decision, &arrival, packet, followers, None, trace) {
                 router.drop_packet(DropReason::LinkDown, &packet);
             }
         }
@@ -108,11 +113,11 @@ impl Router {
     /// Delivers a probe's packet that has reached its target. Returns any other packet.
     pub(super) fn deliver_probe(&self, arrival: &Arrival, packet: ClientPacket) -> Option<ClientPacket> {
         match arrival {
-            Arrival::Link(route) if packet.payload.network() == NETWORK && route.target == self.own() => {
-                // A late retransmission is not a fault, so it counts as delivered too. The bytes are omitted to spare the egress
-                // budget.
-                self.parts.accounting.queued(1);
-                self.parts.accounting.delivered(Neighbour::Client, 1, 0);
+            Arrival::Link(route) if is_probe(&packet) && route.target == self.own() => {
+                let step = Step { is_probe: true, ..Step::because("the packet is a probe of this node") };
+                self.parts.accounting.spans().update(&packet.payload, step);
+                // A late retransmission is not a fault, so it counts as delivered too.
+                self.parts.accounting.delivered_probe(&packet.payload);
                 self.mailboxes.received.fetch_add(1, Ordering::Relaxed);
                 self.mailboxes.put(route.origin, packet);
                 None

@@ -397,7 +397,7 @@ impl ConnectionHandler {
     fn burst(
         &mut self,
         arrival: &Arrival,
-        packet: ClientPacket,
+        mut packet: ClientPacket,
         header: &[u8],
         buffer: &mut BytesMut,
         now: Instant,
@@ -407,12 +407,14 @@ impl ConnectionHandler {
         parts.accounting.accepted(from, &packet.payload);
         self.count_packets(1, len);
         if packet.src.is_zero() {
+            parts.router.trace_unrouted(&mut packet, "the source key is zero");
             parts.accounting.dropped(DropReason::BadHeader, &packet.payload);
             return Ok(());
         }
         let is_measured = is_tunnel_data(&packet.payload) && self.backlog_target().is_some();
         let is_bulk = is_measured && is_bulk(&packet.payload);
         if is_bulk && Backlog::current(&mut self.backlog, Transfer::Upload, now).takes_drop(now) {
+            parts.router.trace_unrouted(&mut packet, "the sender has a backlog, and a drop slows it down");
             parts.accounting.dropped_for_backlog(&packet.payload);
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());

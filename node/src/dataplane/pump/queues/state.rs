@@ -8,7 +8,7 @@ use causeway_proto::packet::Class;
 use super::flows::Flows;
 use super::waiting::{Parcel, Waiting};
 use super::{Batch, UNCOPIED_MAX};
-use crate::dataplane::forward::accounting::Tally;
+use crate::dataplane::forward::accounting::Leaving;
 use crate::dataplane::pump::pacer::Pacer;
 use crate::dataplane::pump::wake;
 use crate::dataplane::pump::wireguard::is_bulk;
@@ -92,7 +92,7 @@ impl<C, P: Parcel> Queues<C, P> {
     }
 
     /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that it drops to `dropped`.
-    pub(super) fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Tally) {
+    pub(super) fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Leaving) {
         if self.data.is_empty() || budget == 0 {
             return;
         }
