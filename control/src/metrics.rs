@@ -1,10 +1,12 @@
 //! What the control plane counts and measures.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use causeway_rpc::wire::v1::RaftState;
+use causeway_rpc::wire::v1::{RaftState, RegionSummary};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
@@ -65,6 +67,29 @@ impl Collector for FleetCollector {
             let metric = encoder.encode_descriptor(name, help, None, gauge.metric_type())?;
             gauge.encode(metric)?;
         }
-        Ok(())
+        let regions = self.status.region_summaries();
+        encode_by_region(&mut encoder, "causeway_fleet_region_nodes", "Nodes known", &regions, |region| region.nodes.into())?;
+        let (name, help) = ("causeway_fleet_region_nodes_heard", "Nodes reachable from this node");
+        encode_by_region(&mut encoder, name, help, &regions, |region| region.nodes_heard.into())?;
+        encode_by_region(&mut encoder, "causeway_fleet_region_claims", "Claims of DERP clients", &regions, |region| region.claims)
     }
+}
+
+fn encode_by_region(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    regions: &[RegionSummary],
+    value: fn(&RegionSummary) -> u64,
+) -> Result<(), std::fmt::Error> {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    // Two regions may share a code by mistake, and a repeated series would fail the whole scrape.
+    let mut by_code: BTreeMap<&str, u64> = BTreeMap::new();
+    for summary in regions {
+        *by_code.entry(summary.region.as_ref().map_or("", |region| &region.code)).or_default() += value(summary);
+    }
+    for (code, value) in by_code {
+        ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(family.encode_family(&[("region", code)])?)?;
+    }
+    Ok(())
 }

@@ -22,6 +22,42 @@ tests:
               summary: bad cannot be scraped
               description: Start the node, or check metrics.listen and the firewall.
 
+  - name: a node keeps its latest name in alerts, however long it is down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="causeway", instance="10.0.0.1:9100"}', values: 1x4 0x1600 }
+      - { series: 'causeway_health_node{instance="10.0.0.1:9100", node_name="a-1"}', values: 1 1 stale }
+      - { series: 'causeway_health_node{instance="10.0.0.1:9100", node_name="fra"}', values: _ _ 1 1 1 stale }
+    alert_rule_test:
+      - &named
+        alertname: CausewayNodeDown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, code: node_unreachable, job: causeway, instance: "10.0.0.1:9100", node_name: fra }
+            exp_annotations:
+              summary: fra cannot be scraped
+              description: Start the node, or check metrics.listen and the firewall.
+      - { <<: *named, eval_time: 26h }
+
+  - name: alerts about a running node have its name and their value, or else its address
+    interval: 1m
+    input_series:
+      - { series: 'causeway_health_node{instance="10.0.0.1:9100", node_name="fra"}', values: 1x1 }
+      - { series: 'causeway_egress_used_bytes{instance="10.0.0.1:9100"}', values: 85x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="10.0.0.1:9100"}', values: 100x1 }
+      - { series: 'causeway_egress_used_bytes{instance="10.0.0.2:9100"}', values: 90x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="10.0.0.2:9100"}', values: 100x1 }
+    alert_rule_test:
+      - alertname: CausewayEgressBudgetRunningOut
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: warning, code: egress_budget_low, instance: "10.0.0.1:9100", node_name: fra }
+            exp_annotations:
+              summary: fra has used 85% of its monthly egress budget
+              description: &budget causeway budget has a forecast, and causeway usage shows who used it.
+          - exp_labels: { severity: warning, code: egress_budget_low, instance: "10.0.0.2:9100" }
+            exp_annotations: { summary: "10.0.0.2:9100 has used 90% of its monthly egress budget", description: *budget }
+
   - name: a node is stopped for maintenance, and stays away after its lease has ended
     interval: 1m
     input_series:

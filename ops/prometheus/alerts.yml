@@ -1,17 +1,27 @@
 # Prometheus alert rules for a Causeway fleet. The scrape job must be named `causeway`. alerts.test.yml tests each rule.
 # The label `code` names the entry in docs/operations/troubleshooting.md.
+# An alert about one instance repeats its condition after `or`, so that it also fires if the node's name is unknown.
 groups:
   - name: causeway
     rules:
+      - record: instance:causeway_node_name:info
+        # The name of each node. One that is down keeps its name for as long as it is a scrape target.
+        expr: >-
+          topk by (instance) (1, group by (instance, node_name) (
+            causeway_health_node
+            or on (instance) (instance:causeway_node_name:info and on (instance) up)
+            or on (instance) (last_over_time(causeway_health_node[1d]) and on (instance) up)
+          ))
       - alert: CausewayNodeDown
         # A node in planned maintenance is exempt until its lease ends.
         expr: >-
-          up{job="causeway"} == 0 unless on (instance)
-          (last_over_time(causeway_health_node[15m]) and on (node_name) causeway_health_finding{severity="maintenance"})
+          ((up{job="causeway"} == 0) * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) up{job="causeway"} == 0)
+          unless on (node_name) causeway_health_finding{severity="maintenance", node_name!=""}
         for: 2m
         labels: { severity: warning, code: node_unreachable }
         annotations:
-          summary: "{{ $labels.instance }} cannot be scraped"
+          summary: "{{ or $labels.node_name $labels.instance }} cannot be scraped"
           description: Start the node, or check metrics.listen and the firewall.
       - alert: CausewayFleetDown
         # The other critical alerts need a running node.
@@ -29,23 +39,29 @@ groups:
           summary: "No scrape job is named causeway, so a dead node raises no alert"
           description: Rename the job that scrapes the nodes, or change the name in these rules.
       - alert: CausewayNoQuorum
-        expr: causeway_raft_quorum == 0
+        expr: >-
+          (causeway_raft_quorum == 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_raft_quorum == 0
         for: 2m
         labels: { severity: critical, code: no_quorum }
         annotations:
-          summary: "{{ $labels.instance }} sees no Raft quorum"
+          summary: "{{ or $labels.node_name $labels.instance }} sees no Raft quorum"
           description: Nodes keep relaying. Start the voters; if they are gone, see docs/operations/recovery.md.
       - alert: CausewayRaftStopped
-        expr: causeway_raft_stopped == 1
+        expr: >-
+          (causeway_raft_stopped == 1)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_raft_stopped == 1
         labels: { severity: critical, code: raft_fault }
         annotations:
-          summary: "{{ $labels.instance }} left Raft after a failure"
+          summary: "{{ or $labels.node_name $labels.instance }} left Raft after a failure"
           description: Run causeway status, which has the cause and the remedy.
       - alert: CausewayPeerUnreachable
         # CausewayNodeDown reports a node that cannot be scraped either.
         expr: >-
           max by (code, node_name) (causeway_health_finding{severity="failure", code=~"link_down|node_unreachable"})
-          unless on (node_name) (last_over_time(causeway_health_node[1d]) and on (instance) up{job="causeway"} == 0)
+          unless on (node_name) (instance:causeway_node_name:info and on (instance) up{job="causeway"} == 0)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -105,63 +121,90 @@ groups:
           description: Run causeway status, which names the network and the remedy.
       - alert: CausewayCertificateExpiring
         # Let's Encrypt's six-day certificates are renewed with two days left. Raise this for longer lifetimes.
-        expr: (causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600
+        expr: >-
+          ((causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) (causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600
         for: 10m
         labels: { severity: critical, code: certificate_expiring }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 36 hours"
+          summary: "The certificate of {{ or $labels.node_name $labels.instance }} expires within 36 hours"
           description: Renew it, because the node refuses new clients once it has expired.
       - alert: CausewayRenewalFailing
-        expr: increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0
+        expr: >-
+          (increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0
         for: 3h
         labels: { severity: warning, code: certificate_renewal_failing }
         annotations:
-          summary: "ACME renewal keeps failing on {{ $labels.instance }}"
+          summary: "ACME renewal keeps failing on {{ or $labels.node_name $labels.instance }}"
           description: The node's log has the CA's error. See docs/operations/certificates.md.
       - alert: CausewayAdmissionUnavailable
-        expr: rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0
+        expr: >-
+          (rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0
         for: 10m
         labels: { severity: warning, code: admission_unavailable }
         annotations:
-          summary: "{{ $labels.instance }} cannot query its admission source {{ $labels.source }}"
+          summary: "{{ or $labels.node_name $labels.instance }} cannot query its admission source {{ $labels.source }}"
           description: New clients cannot log in. /debug/check shows the error.
       - alert: CausewayEgressBudgetRunningOut
-        expr: causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1
+        expr: >-
+          (causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1
         labels: { severity: warning, code: egress_budget_low }
         annotations:
-          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its monthly egress budget"
+          summary: "{{ or $labels.node_name $labels.instance }} has used {{ $value | humanizePercentage }} of its monthly egress budget"
           description: causeway budget has a forecast, and causeway usage shows who used it.
       - alert: CausewayEgressBudgetSpent
-        expr: causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0)
+        expr: >-
+          (causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0))
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0)
         labels: { severity: critical, code: egress_budget_spent }
         annotations:
-          summary: "{{ $labels.instance }} has spent its monthly egress budget, and throttles its clients"
+          summary: "{{ or $labels.node_name $labels.instance }} has spent its monthly egress budget, and throttles its clients"
           description: Raise limits.egress_bytes_per_month where it is set, with causeway policy apply or a reload, or wait for the billing day.
       - alert: CausewayNetworkFull
-        expr: rate(causeway_network_connections_refused_total[5m]) > 0
+        expr: >-
+          (rate(causeway_network_connections_refused_total[5m]) > 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) rate(causeway_network_connections_refused_total[5m]) > 0
         for: 10m
         labels: { severity: warning, code: network_full }
         annotations:
-          summary: "{{ $labels.instance }} refuses clients of the network {{ $labels.network }}"
+          summary: "{{ or $labels.node_name $labels.instance }} refuses clients of the network {{ $labels.network }}"
           description: Raise the network's connections, or add a node.
       - alert: CausewayPacketsDropped
-        expr: rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0
+        expr: >-
+          (rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0
         for: 10m
         labels: { severity: warning, code: packets_dropped }
         annotations:
-          summary: "{{ $labels.instance }} is dropping packets: {{ $labels.reason }}"
+          summary: "{{ or $labels.node_name $labels.instance }} is dropping packets: {{ $labels.reason }}"
           description: For link_down run causeway cluster status; for queue_memory raise limits.queue_bytes_total.
       - alert: CausewayFileDescriptorsLow
-        expr: causeway_process_open_fds / causeway_process_max_fds > 0.9
+        expr: >-
+          (causeway_process_open_fds / causeway_process_max_fds > 0.9)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_process_open_fds / causeway_process_max_fds > 0.9
         for: 5m
         labels: { severity: warning, code: file_descriptors_low }
         annotations:
-          summary: "{{ $labels.instance }} uses over 90% of its file descriptors"
+          summary: "{{ or $labels.node_name $labels.instance }} uses over 90% of its file descriptors"
           description: Raise its limit on open files, or add a node.
       - alert: CausewayClonedKey
-        expr: causeway_clients_clone_alarms > 0
+        expr: >-
+          (causeway_clients_clone_alarms > 0)
+          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          or on (instance) causeway_clients_clone_alarms > 0
         for: 5m
         labels: { severity: warning, code: key_cloned }
         annotations:
-          summary: "A client key on {{ $labels.instance }} is also in use on another machine"
+          summary: "A client key on {{ or $labels.node_name $labels.instance }} is also in use on another machine"
           description: The node's log has the key. Log one of the machines out of the tailnet, and in again.

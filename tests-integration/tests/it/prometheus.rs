@@ -39,7 +39,7 @@ impl Prometheus {
     fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let targets = cluster.nodes().iter().map(|node| {
             let address = node.listeners.metrics.trim_start_matches("http://").trim_end_matches("/metrics");
-            json!({ "targets": [address], "labels": { "instance": node.name } })
+            json!({ "targets": [address] })
         });
         let config = json!({
             "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
@@ -65,13 +65,13 @@ impl Prometheus {
         Ok(Some(samples.iter().filter(|sample| sample["value"][1] != "NaN").cloned().collect()))
     }
 
-    /// Waits until exactly these alerts are in `state`, each as `NAME INSTANCE`.
+    /// Waits until exactly these alerts are in `state`, each as `ALERT NODE`.
     async fn wait_alerts(&self, state: &str, expected: &[&str]) -> anyhow::Result<()> {
         let (mut seen, what) = (BTreeSet::new(), format!("{expected:?} to be {state}"));
         let waited = wait_for(&what, DEADLINE, async || {
             let Some(alerts) = self.query(&format!("ALERTS{{alertstate='{state}'}}")).await? else { return Ok(None) };
             let label = |alert: &Value, name: &str| alert["metric"][name].as_str().unwrap_or_default().to_owned();
-            seen = alerts.iter().map(|alert| format!("{} {}", label(alert, "alertname"), label(alert, "instance"))).collect();
+            seen = alerts.iter().map(|alert| format!("{} {}", label(alert, "alertname"), label(alert, "node_name"))).collect();
             Ok(seen.iter().eq(expected).then_some(()))
         });
         waited.await.with_context(|| format!("they are {seen:?}"))
@@ -128,7 +128,7 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetRunningOut a-1"]).await?;
     set_budget(&cluster, &config, 900).await?;
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetSpent a-1"]).await?;
-    let finding = "ALERTS and on (code) causeway_health_finding{instance='b-1', code='egress_budget_spent', node_name='a-1'}";
+    let finding = "ALERTS and on (code) causeway_health_finding{code='egress_budget_spent', node_name='a-1'}";
     wait_for("the same code in the status", DEADLINE, async || {
         Ok(prometheus.query(finding).await?.filter(|found| !found.is_empty()))
     })
@@ -139,8 +139,9 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     use_every_protocol(&cluster).await?;
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)?)?;
     let targets = dashboard["panels"].as_array().into_iter().flatten().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let interpolate = |query: &str| query.replace("$node", "a-1|b-1").replace("$__rate_interval", "1m");
+    let interpolate = |query: &str| query.replace("$node", ".*").replace("$__rate_interval", "1m");
     let mut empty: Vec<String> = targets.filter_map(|target| target["expr"].as_str()).map(interpolate).collect();
+    ensure!(!read(DASHBOARD)?.contains("{{instance}}"), "a legend shows an address");
     ensure!(empty.len() > 30, "{empty:?}");
     let waited = wait_for("data in every panel", DEADLINE, async || {
         for query in empty.clone() {
@@ -183,6 +184,7 @@ fn each_rule_passes_its_unit_test() -> anyhow::Result<()> {
         let code = labels.split_once("code: ").map(|(_, code)| code.trim_end_matches(" }"));
         ensure!(code.is_none_or(|code| Code::named(code).is_some()), "not in the catalogue: {labels}");
     }
+    ensure!(!rules.contains("{{ $labels.instance }}"), "an alert names a node by its address");
     ensure!(rules.matches("- alert: ").count() == rules.matches(", code: ").count() + 2, "an alert has no code");
     Ok(())
 }
