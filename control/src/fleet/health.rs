@@ -108,7 +108,7 @@ impl Fleet {
     }
 
     /// Whether a node that this one does not follow is known to run.
-    pub(super) fn still_reports(&self, node: NodeId) -> bool {
+    pub(crate) fn still_reports(&self, node: NodeId) -> bool {
         // The last report of a node that has just died is still recent, but was made before its connections failed.
         self.report_of(node).is_some_and(|known| match self.dial_failure(node) {
             Some((_, since)) => known.made_at > since,

@@ -86,7 +86,7 @@ struct Peer {
 pub(crate) async fn log_outages(status: Status, cancel: CancellationToken) {
     let (mut peers, mut quorum) = (BTreeMap::new(), Tracker::default());
     while cancel.run_until_cancelled(status.fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
-        if status.is_stopping(status.own()) {
+        if status.fleet.usability.of(status.own()).is_stopping {
             return;
         }
         status.log_peers(&mut peers, Instant::now());
@@ -95,9 +95,9 @@ pub(crate) async fn log_outages(status: Status, cancel: CancellationToken) {
 }
 
 impl Status {
-    /// Whether the last heartbeat of `node` announced a graceful shutdown.
-    fn is_stopping(&self, node: NodeId) -> bool {
-        self.fleet.usability.of(node).is_stopping
+    /// Whether the last heartbeat of `node` announced a graceful shutdown, and it has not come back behind a broken link.
+    fn has_shut_down(&self, node: NodeId) -> bool {
+        self.fleet.usability.of(node).is_stopping && !self.fleet.still_reports(node)
     }
 
     fn log_peers(&self, peers: &mut BTreeMap<NodeId, Peer>, now: Instant) {
@@ -112,7 +112,7 @@ impl Status {
             let peer = peers.entry(id).or_default();
             peer.name.clone_from(name);
             let absence = (self.fleet.reach(id) != Reach::Direct).then(|| Absence {
-                is_planned: self.is_stopping(id) || self.fleet.leases().contains_key(&id),
+                is_planned: self.has_shut_down(id) || self.fleet.leases().contains_key(&id),
                 delay: PEER_DELAY,
             });
             match peer.tracker.observe(absence, now) {
@@ -141,7 +141,7 @@ impl Status {
         }
         // There is none while this node is in no fleet, or after its Raft has stopped, which is logged where it happens.
         let Some(finding) = self.quorum_problem(&seen) else { return };
-        let stopped: Vec<NodeId> = seen.unreachable.iter().copied().filter(|voter| self.is_stopping(*voter)).collect();
+        let stopped: Vec<NodeId> = seen.unreachable.iter().copied().filter(|voter| self.has_shut_down(*voter)).collect();
         let awaits_restart = !stopped.is_empty()
             && seen.group.tally(|voter| stopped.contains(&voter) || !seen.unreachable.contains(&voter)).is_majority();
         let absence = Absence {

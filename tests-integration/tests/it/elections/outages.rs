@@ -75,9 +75,12 @@ async fn a_graceful_stop_is_no_loss_but_a_later_crash_is() -> anyhow::Result<()>
 async fn a_cut_link_is_logged_with_the_node_that_bridges_it() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     let proxies = MeshProxies::interpose(&cluster).await?;
+    // The node that shuts down comes back behind a broken link.
+    cluster.stop("b-1").await?;
     proxies.cut("a-1", "b-1").await;
+    cluster.start_node("b-1").await?;
     wait_lines(&cluster, "a-1", &[" WARN ", "peer=\"b-1\"", "reachable_via=\"c-1\""], 1).await?;
     proxies.restore().await;
-    cluster.wait_healthy("a-1", DEADLINE).await?;
+    proxies.restart(&cluster, "b-1").await?;
     cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
