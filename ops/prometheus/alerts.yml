@@ -4,18 +4,18 @@
 groups:
   - name: causeway
     rules:
-      - record: instance:causeway_node_name:info
+      - record: instance:causeway_health_node:last
         # The name of each node. One that is down keeps its name for as long as it is a scrape target.
         expr: >-
           topk by (instance) (1, group by (instance, node_name) (
             causeway_health_node
-            or on (instance) (instance:causeway_node_name:info and on (instance) up)
+            or on (instance) (instance:causeway_health_node:last and on (instance) up)
             or on (instance) (last_over_time(causeway_health_node[1d]) and on (instance) up)
           ))
       - alert: CausewayNodeDown
         # A node in planned maintenance is exempt until its lease ends.
         expr: >-
-          ((up{job="causeway"} == 0) * on (instance) group_left (node_name) instance:causeway_node_name:info
+          ((up{job="causeway"} == 0) * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) up{job="causeway"} == 0)
           unless on (node_name) causeway_health_finding{severity="maintenance", node_name!=""}
         for: 2m
@@ -41,7 +41,7 @@ groups:
       - alert: CausewayNoQuorum
         expr: >-
           (causeway_raft_quorum == 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_raft_quorum == 0
         for: 2m
         labels: { severity: critical, code: no_quorum }
@@ -51,7 +51,7 @@ groups:
       - alert: CausewayRaftStopped
         expr: >-
           (causeway_raft_stopped == 1)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_raft_stopped == 1
         labels: { severity: critical, code: raft_fault }
         annotations:
@@ -61,7 +61,7 @@ groups:
         # CausewayNodeDown reports a node that cannot be scraped either.
         expr: >-
           max by (code, node_name) (causeway_health_finding{severity="failure", code=~"link_down|node_unreachable"})
-          unless on (node_name) (instance:causeway_node_name:info and on (instance) up{job="causeway"} == 0)
+          unless on (node_name) (instance:causeway_health_node:last and on (instance) up{job="causeway"} == 0)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -123,7 +123,7 @@ groups:
         # Let's Encrypt's six-day certificates are renewed with two days left. Raise this for longer lifetimes.
         expr: >-
           ((causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) (causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600
         for: 10m
         labels: { severity: critical, code: certificate_expiring }
@@ -133,7 +133,7 @@ groups:
       - alert: CausewayRenewalFailing
         expr: >-
           (increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0
         for: 3h
         labels: { severity: warning, code: certificate_renewal_failing }
@@ -143,7 +143,7 @@ groups:
       - alert: CausewayAdmissionUnavailable
         expr: >-
           (rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0
         for: 10m
         labels: { severity: warning, code: admission_unavailable }
@@ -153,7 +153,7 @@ groups:
       - alert: CausewayEgressBudgetRunningOut
         expr: >-
           (causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1
         labels: { severity: warning, code: egress_budget_low }
         annotations:
@@ -162,7 +162,7 @@ groups:
       - alert: CausewayEgressBudgetSpent
         expr: >-
           (causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0))
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0)
         labels: { severity: critical, code: egress_budget_spent }
         annotations:
@@ -171,7 +171,7 @@ groups:
       - alert: CausewayNetworkFull
         expr: >-
           (rate(causeway_network_connections_refused_total[5m]) > 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) rate(causeway_network_connections_refused_total[5m]) > 0
         for: 10m
         labels: { severity: warning, code: network_full }
@@ -181,7 +181,7 @@ groups:
       - alert: CausewayPacketsDropped
         expr: >-
           (rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0
         for: 10m
         labels: { severity: warning, code: packets_dropped }
@@ -191,7 +191,7 @@ groups:
       - alert: CausewayFileDescriptorsLow
         expr: >-
           (causeway_process_open_fds / causeway_process_max_fds > 0.9)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_process_open_fds / causeway_process_max_fds > 0.9
         for: 5m
         labels: { severity: warning, code: file_descriptors_low }
@@ -201,7 +201,7 @@ groups:
       - alert: CausewayClonedKey
         expr: >-
           (causeway_clients_clone_alarms > 0)
-          * on (instance) group_left (node_name) instance:causeway_node_name:info
+          * on (instance) group_left (node_name) instance:causeway_health_node:last
           or on (instance) causeway_clients_clone_alarms > 0
         for: 5m
         labels: { severity: warning, code: key_cloned }
