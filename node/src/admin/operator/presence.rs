@@ -17,6 +17,15 @@ use super::OperatorParts;
 /// How many changes may wait for the reader of a watch. Enough for all clients of one node, which can arrive at once.
 const BACKLOG_MAX: usize = 65_536;
 
+/// Replaces the node ID in the explanation of a claim by that node's name. The presence view and the router know only IDs.
+pub(super) fn with_node_name(why: String, nodes: &NodeSet) -> String {
+    let named = why.split([' ', ',']).find_map(|word| Some((word, nodes.get(word.parse().ok()?)?)));
+    match named {
+        Some((id, node)) => why.replace(id, &node.record.name),
+        None => why,
+    }
+}
+
 /// All claims on a key as this node sees them, preferred first.
 pub(super) fn entry(key: ClaimKey, claims: &[Candidate], nodes: &NodeSet) -> v1::PresenceEntry {
     let preferred = claims.iter().position(Candidate::is_usable);
@@ -29,7 +38,7 @@ pub(super) fn entry(key: ClaimKey, claims: &[Candidate], nodes: &NodeSet) -> v1:
             epoch: claim.epoch.0,
             valid: claim.validity.is_valid(),
             preferred: preferred == Some(place),
-            why: claim.why(),
+            why: with_node_name(claim.why(), nodes),
             node_name,
             region_code,
         }

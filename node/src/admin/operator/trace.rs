@@ -4,6 +4,7 @@ use causeway_rpc::convert::node_public;
 use causeway_rpc::wire::v1;
 use tonic::Status;
 
+use super::presence::with_node_name;
 use super::{NetworksService, OperatorParts};
 use crate::admin::monitor::{MonitorService, Origin, Start};
 use crate::dataplane::router::explain::{Explanation, RoutingService};
@@ -26,6 +27,9 @@ pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> 
     let question = v1::ExplainRequest { src: request.src.clone(), dst: request.dst.clone(), ..v1::ExplainRequest::default() };
     let routing = RoutingService::new(parts.router.clone(), parts.peers.clone());
     let Explanation { mut hops, unanswered } = routing.explain_path(origin, question).await?;
+    for hop in &mut hops {
+        hop.why = with_node_name(std::mem::take(&mut hop.why), &parts.nodes.borrow());
+    }
     if let (Some(last), Some(networks)) =
         (hops.last_mut().filter(|hop| hop.action == "deliver"), parts.handles.get::<NetworksService>())
         && let Some([from, to]) = networks.isolation([src, dst]).await
