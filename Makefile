@@ -24,9 +24,9 @@ help: ## Lists the recipes
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ## Brings up three regions of two nodes, sends packets across them, kills a node; Ctrl-C stops it
+demo: ## Brings up three regions of two nodes, sends packets across them, cuts a link, kills a node; Ctrl-C stops it
 	$(CARGO) $(BINARIES)
-	exec $(TARGET_DIR)/debug/causeway demo
+	exec "$(TARGET_DIR)/debug/causeway" demo
 
 .PHONY: test
 test: ## Tests every feature, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those; both include slow ones)
