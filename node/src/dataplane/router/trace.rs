@@ -26,8 +26,10 @@ impl Router {
         followers: &mut Followers<'_>,
     ) -> Option<TraceContext> {
         let parent = if let Arrival::Link(route) = arrival { route.trace } else { None };
-        let is_traced = parent.is_some() || packet.payload.span_slot().is_some();
-        if !is_traced && !(decision.role == Role::Origin && self.starts_trace(decision, followers)) {
+        let is_traced = parent.is_some()
+            || packet.payload.span_slot().is_some()
+            || (decision.role == Role::Origin && self.starts_trace(decision, followers));
+        if !is_traced {
             return None;
         }
         let (next_hop, target_node) = match decision.action {
