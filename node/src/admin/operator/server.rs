@@ -24,6 +24,7 @@ use tonic::transport::Server;
 
 use crate::base::lifecycle::tasks::grace_over;
 use crate::base::telemetry::grpc::TraceLayer;
+use crate::base::telemetry::grpc_status::RecordStatusLayer;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use authorize::AuthorizeLayer;
@@ -91,8 +92,9 @@ impl OperatorServer {
             .http2_max_header_list_size(HEADER_LIST_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .layer(AuthorizeLayer { limits })
             .layer(TraceLayer::STARTS)
+            .layer(RecordStatusLayer)
+            .layer(AuthorizeLayer { limits })
             .add_routes(routes)
             .serve_with_incoming_shutdown(ReceiverStream::new(incoming), cancel.clone().cancelled_owned());
         let run = async move {

@@ -7,6 +7,7 @@ pub(crate) mod export;
 pub mod exporter;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod grpc;
+pub(crate) mod grpc_status;
 pub(crate) mod headers;
 pub(crate) mod line;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
