@@ -4,6 +4,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::testing::fuzz::Target;
 use clap::Parser;
 
+use crate::base::short_key::ShortKey;
 use crate::base::{quote, text};
 use crate::cli::args;
 use crate::install::config::{Config, key};
@@ -22,6 +23,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("headscale_config", |data| headscale_config(&String::from_utf8_lossy(data))),
     ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),
     ("policy_file", |data| policy_file(&String::from_utf8_lossy(data))),
+    ("short_key", |data| drop(ShortKey::parse(&String::from_utf8_lossy(data)).map(|key| key.search()))),
     ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
     ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
     ("units", causeway_proto::testing::fuzz::units),

@@ -44,21 +44,19 @@ impl ShortKey {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_logged_key_matches_the_keys_that_are_logged_alike() {
-        for byte in 1..=u8::MAX {
-            let key = NodePublic::from_bytes([byte; KEY_LEN]);
+    proptest::proptest! {
+        #[test]
+        fn a_logged_key_matches_the_keys_that_are_logged_alike(bytes: [u8; KEY_LEN]) {
+            let key = NodePublic::from_bytes(bytes);
             let short = ShortKey::parse(&key.to_string()).expect("a logged key");
-            assert!(key.to_text().starts_with(&short.search()), "{key}");
+            proptest::prop_assert!(key.to_text().starts_with(&short.search()));
             let with_flipped_bit = |bit: usize| {
-                let mut bytes = *key.as_bytes();
+                let mut bytes = bytes;
                 bytes[bit / 8] ^= 0x80 >> (bit % 8);
                 NodePublic::from_bytes(bytes)
             };
-            assert!(
-                short.matches(&key) && short.matches(&with_flipped_bit(30)) && !short.matches(&with_flipped_bit(29)),
-                "{key}"
-            );
+            proptest::prop_assert!(short.matches(&key) && short.matches(&with_flipped_bit(30)));
+            proptest::prop_assert!(!short.matches(&with_flipped_bit(29)));
         }
     }
 
