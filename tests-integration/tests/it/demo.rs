@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts the demo with its files in `temporary`, so that what it leaves is seen.
 fn start(arguments: &[&str], temporary: &Path) -> anyhow::Result<Child> {
-    start_in(&repository(), &Programs::get()?.causeway(), arguments, temporary)
+    start_in(repository(), &Programs::get()?.causeway(), arguments, temporary)
 }
 
 fn start_in(dir: &Path, causeway: &Path, arguments: &[&str], temporary: &Path) -> anyhow::Result<Child> {
@@ -104,7 +104,7 @@ async fn the_demo_shows_everything_and_leaves_nothing() -> anyhow::Result<()> {
     let snapshot = snapshot.await?;
     ensure!(snapshot["busiest"]["clients"][0]["name"] != "" && snapshot["nodes"][0]["region"]["latitude"] == 50.1, "{snapshot}");
 
-    paste_commands(&shown, &repository()).await?;
+    paste_commands(&shown, repository()).await?;
     interrupt(demo, temporary.path()).await
 }
 
