@@ -201,7 +201,10 @@ async fn the_command_says_when_its_node_is_unreachable_and_when_it_is_back() -> 
     await_note("is unreachable, redialling: ").await?;
     cluster.start_node("a-1").await?;
     await_note("is reachable again").await?;
-    connected.kill().await?;
+    // The new process lacks the session, and closes each connection. That is not another outage.
+    input.write_all(b"c").await?;
+    let last = timeout(DEADLINE, notes.next_line()).await??.context("no error")?;
+    ensure!(last.contains("it has lost the session") && !connected.wait().await?.success(), "{last}");
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 

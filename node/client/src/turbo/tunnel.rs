@@ -114,7 +114,7 @@ pub enum Connectivity {
     Idle,
     /// The session has no connection, and keeps trying to get one.
     Dialling,
-    /// The node has accepted the session's current connection.
+    /// The node has accepted the session's latest connection.
     Connected,
 }
 
@@ -305,10 +305,15 @@ async fn carry_once(
     state: &watch::Sender<Reached>,
     report: impl Fn(Connectivity),
 ) -> Result<(), ConnectError> {
-    let Dialled { io, first, remote_addr, local_addr } = dialler.dial(id).await?;
+    let Dialled { io, first, remote_addr, local_addr } =
+        dialler.dial(id).await.inspect_err(|_| report(Connectivity::Dialling))?;
     state.send_modify(|state| (state.addresses, state.failure) = (Some((remote_addr, local_addr)), None));
     report(Connectivity::Connected);
     let Carried { was_heard, .. } = carriers.carry(io, BytesMut::new(), first).await;
+    if !was_heard {
+        // A node that has restarted accepts each connection, and closes it for lack of the session. It is still reachable.
+        return Err(ConnectError::Closed { addr: remote_addr, phase: Phase::Carrier });
+    }
     report(Connectivity::Dialling);
-    if was_heard { Ok(()) } else { Err(ConnectError::Closed { addr: remote_addr, phase: Phase::Carrier }) }
+    Ok(())
 }
