@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_control::presence::Validity;
 use causeway_control::{ChannelUse, PeerChannels};
 use causeway_proto::id::NodeId;
 use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};
@@ -203,9 +204,15 @@ impl Router {
         let question = RouteQuery { src: &src, dst: &dst, arrival: &arrival, ignore_local: false };
         let decision = self.explain(&question);
         let mut response = response_of(self.own(), &decision);
-        if let Action::Forward { rank_used, .. } = decision.action {
+        if let Action::Forward { rank_used, next_hop, .. } = decision.action {
             let claims = self.parts.view.claims(&dst.into());
-            if let Some(claim) = claims.iter().find(|claim| claim.rank == rank_used) {
+            if let Some(mut claim) = claims.into_iter().find(|claim| claim.rank == rank_used) {
+                // Several peers may reach the claim's node. The view names any of them, and the packet takes this one.
+                if let Validity::Vouched(transit) = &mut claim.validity
+                    && next_hop != claim.node
+                {
+                    *transit = next_hop;
+                }
                 response.why = format!("{}: {}", response.why, claim.why());
             }
         }
