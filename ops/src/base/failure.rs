@@ -102,7 +102,7 @@ impl Failure {
         }
     }
 
-    /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.
+    /// Whether a request was refused for its signature or its certificate, so that retrying cannot help.
     pub(crate) fn is_unauthorised(&self) -> bool {
         matches!(self, Self::Failed(error) if error.is::<Unauthorised>())
     }
@@ -138,6 +138,7 @@ impl From<tonic::Status> for Failure {
             tonic::Code::FailedPrecondition if Reported::by_node(&status) == Reported::Unauthorised => {
                 Self::Failed(Unauthorised(message).into())
             }
+            tonic::Code::Unauthenticated => Self::Failed(Unauthorised(message).into()),
             tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
             code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
         }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, PermissionDenied};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -19,11 +19,12 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
+use x509_parser::time::ASN1Time;
 
 use super::api::{ANSWER_LEN_MAX, Operator as Client, identity};
 use super::person;
 use crate::base::failure::{Failure, certificate_error, innermost};
-use crate::base::output::Format;
+use crate::base::output::{Format, note};
 use crate::base::values::parse_duration;
 use crate::base::{ca, text};
 
@@ -309,6 +310,7 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
         Target::Endpoint { address, cert, key, ca } => {
             let place = format!("the operator port {address}");
             let identity = identity(cert, key).map_err(Failure::usage)?;
+            warn_if_expired(&identity, cert);
             let tls = TlsConnector::from(Arc::new(client_config(identity.clone(), ca).map_err(Failure::usage)?));
             signs = Some(Arc::new(identity));
             let address = address.clone();
@@ -343,6 +345,17 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
         }
         Err(error) if is_io(&error, &[BrokenPipe, ConnectionAborted, ConnectionReset]) => Err(Failure::broken_connection(&error)),
         Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
+    }
+}
+
+/// The node's refusal often arrives only as a broken connection. Its clock decides, so this is not an error.
+fn warn_if_expired(identity: &CertifiedKey, file: &Path) {
+    static WARNING: Once = Once::new();
+    let Some(Ok((_, certificate))) = identity.cert.first().map(|der| x509_parser::parse_x509_certificate(der)) else { return };
+    let expiry = certificate.validity().not_after;
+    if expiry < ASN1Time::now() {
+        let remedy = "get a new one from `causeway operator-ca issue`";
+        WARNING.call_once(|| note(&format!("warning: the certificate {} expired on {expiry}: {remedy}", file.display())));
     }
 }
 

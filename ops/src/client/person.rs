@@ -25,11 +25,17 @@ fn person(ssh_destination: Option<&str>, environment: &dyn Fn(&str) -> Option<St
     let first_of = |names: &[&str]| names.iter().filter_map(|name| environment(name)).find(|user| !user.is_empty());
     let sudo_user = first_of(&["SUDO_USER", "DOAS_USER"]);
     let Some(destination) = ssh_destination else { return Some(format!("{} via sudo", sudo_user?)) };
-    let user = sudo_user.or_else(|| first_of(&["USER", "LOGNAME"])).unwrap_or_else(|| "unknown".to_owned());
+    let user = sudo_user.or_else(|| first_of(&["USER", "LOGNAME"])).or_else(account_name).unwrap_or_else(|| "unknown".to_owned());
     let machine = input::read_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let machine = machine.trim().split('.').next().unwrap_or_default();
     let at = if machine.is_empty() { "" } else { "@" };
     Some(format!("{user}{at}{machine} via ssh {destination}"))
+}
+
+/// For a process whose environment names no user, as in a container or a service.
+fn account_name() -> Option<String> {
+    let id = std::process::Command::new("id").arg("-un").output().ok()?;
+    Some(String::from_utf8(id.stdout).ok()?.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]
@@ -49,6 +55,11 @@ mod tests {
             let person = person_with(variables, Some("admin@fra")).unwrap_or_default();
             assert!(person.starts_with("alice") && person.ends_with(" via ssh admin@fra"), "{person}");
         }
+    }
+
+    #[test]
+    fn without_a_user_in_the_environment_the_account_is_named() {
+        assert!(person_with(&[("USER", "")], Some("fra")).is_some_and(|person| !person.starts_with("unknown")));
     }
 
     #[test]

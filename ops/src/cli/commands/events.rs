@@ -49,7 +49,7 @@ async fn list(client: &FleetClient, request: ListEventsRequest, output: &mut Out
     Ok(())
 }
 
-/// Fails only if the first request does, or the output.
+/// Fails only if the first request or the output does, or if the certificate is no longer valid.
 async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut Output<'_>) -> Result<(), Failure> {
     let since_us = request.since_us;
     let mut page = client.events(request).await?;
@@ -64,11 +64,11 @@ async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut O
             client.discover().await;
         }
         sleep(PAUSE).await;
-        page = next_page(client, ListEventsRequest { after: page.cursor, since_us, limit: 0, wait_ms: WAIT_MS }).await;
+        page = next_page(client, ListEventsRequest { after: page.cursor, since_us, limit: 0, wait_ms: WAIT_MS }).await?;
     }
 }
 
-async fn next_page(client: &FleetClient, mut request: ListEventsRequest) -> EventPage {
+async fn next_page(client: &FleetClient, mut request: ListEventsRequest) -> Result<EventPage, Failure> {
     let (mut news, mut has_failed) = (News::default(), false);
     loop {
         match client.events(request.clone()).await {
@@ -76,8 +76,9 @@ async fn next_page(client: &FleetClient, mut request: ListEventsRequest) -> Even
                 if has_failed {
                     note("reconnected");
                 }
-                return page;
+                return Ok(page);
             }
+            Err(failure) if failure.is_unauthorised() => return Err(failure),
             Err(failure) => news.tell(format!("{}; retrying", one_line(&failure.to_string()))),
         };
         // Without waiting for an event, so that the recovery is reported at once.

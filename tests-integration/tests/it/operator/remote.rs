@@ -112,6 +112,19 @@ async fn replacing_the_ca_ends_running_commands_at_every_node_but_not_the_comman
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_command_says_that_its_certificate_has_expired() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[WITH_PORT]).await?;
+    let credentials = Credentials::trusted(&cluster).await?;
+    let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(credentials.file("me-key.pem"))?)?;
+    let mut expired = rcgen::CertificateParams::default();
+    expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    std::fs::write(credentials.file("me.pem"), expired.self_signed(&key)?.pem())?;
+    let refused = credentials.command(&cluster.programs().causeway(), &cluster, "a-1", &["node", "ls"]).output().await?;
+    failed_with(&refused, 4, "me.pem expired on");
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_link_token_can_use_no_open_connection_and_holds_up_no_other_token() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 2, &[]).await?;
     let mut tokens = Vec::new();
