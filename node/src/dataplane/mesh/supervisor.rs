@@ -83,6 +83,7 @@ async fn keep_stripe(
     cancel: CancellationToken,
 ) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let mut has_logged_outage = false;
     loop {
         // The peer may return while a dial is still timing out.
         let retry = link.retry.notified();
@@ -99,6 +100,7 @@ async fn keep_stripe(
             Ok((was_up, end)) => {
                 if was_up {
                     backoff.reset();
+                    has_logged_outage = false;
                 }
                 end.to_string()
             }
@@ -107,10 +109,13 @@ async fn keep_stripe(
                 error
             }
         };
-        if *link.last_error.lock() != error {
+        // The error may change with every attempt. The node's status has the latest.
+        if std::mem::replace(&mut has_logged_outage, true) {
+            tracing::debug!(%node, stripe, %error, "link is still down");
+        } else {
             tracing::info!(%node, stripe, %error, "link is down");
-            *link.last_error.lock() = error;
         }
+        *link.last_error.lock() = error;
         tokio::select! {
             () = cancel.cancelled() => return,
             () = sleep(backoff.delay().mul_f64(rand::random_range(0.5..1.5))) => backoff.advance(),

@@ -1,7 +1,5 @@
 //! What the log says about a lost peer or quorum.
 
-use std::collections::BTreeSet;
-
 use anyhow::ensure;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
@@ -33,8 +31,10 @@ async fn a_lost_peer_and_a_lost_quorum_are_logged_when_they_begin_and_when_they_
         }
         wait_lines(&cluster, leader, &[" WARN ", "quorum", others[0], others[1]], round).await?;
         let outage = lines(&cluster, leader, &[])?.split_off(before);
-        let texts: BTreeSet<&str> = outage.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
-        ensure!(texts.len() == outage.len(), "a line repeats: {outage:#?}");
+        let mut texts: Vec<&str> = outage.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
+        texts.sort_unstable();
+        // A connection to a dying process may fail twice. A line in a retry loop has appeared five times by now.
+        ensure!(texts.chunk_by(|a, b| a == b).all(|same| same.len() <= 2), "a line repeats: {outage:#?}");
         for other in others {
             cluster.start_node(other).await?;
         }
