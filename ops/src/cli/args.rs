@@ -445,7 +445,7 @@ mod tests {
                 if !word.rsplit_once('.').is_some_and(|(section, _)| sections.contains(&section)) {
                     continue;
                 }
-                let is_file = [".toml", ".md", ".cfg", ".yaml", ".conf", ".service", ".sock", ".crt", ".key", ".pem"]
+                let is_file = [".toml", ".md", ".cfg", ".yaml", ".conf", ".service", ".sock", ".crt", ".key", ".pem", ".proto"]
                     .iter()
                     .any(|end| word.ends_with(end));
                 let is_section = sections.contains(&word);
