@@ -4,6 +4,7 @@
 //! A packet carries only the number of its slot here, which takes no room in a queue.
 
 use std::num::NonZeroU16;
+use std::panic::AssertUnwindSafe;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::packet::{ClientPacket, Payload, TraceContext};
@@ -99,8 +100,10 @@ impl Slots {
 }
 
 /// The spans of the sampled packets that are at this node. Unsampled packets never touch it.
+///
+/// The wrapper keeps the auto traits of the released types that contain this.
 #[derive(Debug, Default)]
-pub(crate) struct PacketSpans(Mutex<Slots>);
+pub(crate) struct PacketSpans(AssertUnwindSafe<Mutex<Slots>>);
 
 impl PacketSpans {
     /// Opens this node's span for `packet`, or replaces its step if it has one. Returns the context for the outgoing header.
