@@ -210,6 +210,13 @@ impl UsabilityBoard {
         }
     }
 
+    /// Forgets that the previous process of `peer` has shut down. The new one may crash before its first heartbeat.
+    pub(crate) fn restarted(&self, peer: NodeId) {
+        if let Some((report, _)) = self.peers.lock().get_mut(&peer) {
+            Arc::make_mut(report).is_stopping = false;
+        }
+    }
+
     /// A node's latest report.
     pub(crate) fn of(&self, node: NodeId) -> Arc<SelfReport> {
         if node == self.this {

@@ -179,7 +179,7 @@ impl Follower {
 
     /// Follows `peer` until `cancel` fires. `wake` skips the backoff, for example after the peer's address has changed.
     pub async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
-        let mut task = Task { follower: &self, peer, live: None, backoff: REDIAL };
+        let mut task = Task { follower: &self, peer, live: None, last_epoch: None, backoff: REDIAL };
         // Cancel safe: each message is applied to the view before the next await.
         cancel.run_until_cancelled(task.follow(&wake)).await;
         task.mark_down();
@@ -211,6 +211,8 @@ struct Task<'a> {
     peer: NodeId,
     /// The epoch that is live in the view, and when its last message arrived.
     live: Option<(Epoch, Instant)>,
+    /// That of the latest hello, also while the stream is down.
+    last_epoch: Option<Epoch>,
     backoff: Backoff,
 }
 
@@ -323,6 +325,9 @@ impl Task<'_> {
         let epoch = Epoch(hello.epoch);
         self.follower.observe_clock(self.peer, hello.clock_us);
         self.ingest(epoch, WatchInput::Hello { boot_id })?;
+        if self.last_epoch.replace(epoch) != Some(epoch) {
+            self.follower.usability.restarted(self.peer);
+        }
         if self.live.is_none() {
             self.follower.metrics.streams_live.inc();
             tracing::info!(peer = %self.peer, %epoch, resumed = hello.resumed, "watch stream is live");

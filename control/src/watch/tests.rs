@@ -28,7 +28,7 @@ use crate::presence::clock::AHEAD_MAX_US;
 use crate::presence::owner_log::RING_OPS_MAX;
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, PresenceEvent, PresenceView, Validity, unpack_claims};
-use crate::usability::{Usability, UsabilityBoard};
+use crate::usability::{SelfReport, Usability, UsabilityBoard};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -344,6 +344,24 @@ async fn a_restarted_owner_is_adopted_with_its_higher_epoch_and_its_old_claims_e
     assert!(b.view.claims(&key(1)).is_empty());
     let cursor = b.view.cursor(id);
     assert_eq!((cursor.epoch, cursor.next_seq), (Epoch(2), 2));
+}
+
+#[tokio::test]
+async fn a_shutdown_is_forgotten_before_the_first_heartbeat_of_the_next_process() {
+    let mesh_key = MeshKey::generate();
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (a, b) = (Node::start(&mesh_key, &dirs[0], 1).await, Node::start(&mesh_key, &dirs[1], 1).await);
+    let _gate = b.follow(&a).await;
+    b.until("A is followed", |view| view.hears(a.id)).await;
+    b.usability.heard(a.id, SelfReport { is_stopping: true, ..SelfReport::default() });
+    a.usability.set_stopping();
+    let id = a.id;
+    drop(a);
+    let a = Node::start(&mesh_key, &dirs[0], 2).await;
+    a.claim(1);
+    b.introduce(id, &a.addr);
+    b.until("the new process is followed", |view| view.has_valid_claim(&key(1))).await;
+    assert!(!b.usability.of(id).is_stopping);
 }
 
 #[tokio::test]
