@@ -45,14 +45,10 @@ fn server_params(node: NodeId, now: SystemTime) -> CertificateParams {
 
 /// A certificate with a new P-256 key, for the operator port. gRPC's C core, which Python, C++ and Ruby use, does not accept
 /// the node's Ed25519 key in a handshake. The mesh accepts no other, so this certificate cannot stand in for the node there.
-pub(super) fn mint_for_operator_port(
-    ca: &FleetCa,
-    node: NodeId,
-    now: SystemTime,
-) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
+pub(super) fn mint_for_operator_port(ca: &FleetCa, node: NodeId, now: SystemTime) -> (MintedCertificate, PrivateKeyDer<'static>) {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("AWS-LC generates P-256 keys");
     let certificate = server_params(node, now).signed_by(&key, ca.issuer()).expect("the fixed parameters are valid");
-    (certificate.into(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+    (MintedCertificate { der: certificate.into(), minted_at: now }, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
 }
 
 impl MintedCertificate {

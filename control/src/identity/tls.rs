@@ -114,6 +114,8 @@ struct InForce {
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     certificate: Mutex<MintedCertificate>,
+    /// Minted at the first connection, because most nodes have no operator port.
+    for_operator_port: Mutex<Option<(MintedCertificate, PrivateKeyDer<'static>)>>,
 }
 
 /// Whose connections stay open.
@@ -139,7 +141,7 @@ impl InForce {
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build().expect("there is at least one root");
         let certificate = Mutex::new(MintedCertificate::mint(&trust.current, key, SystemTime::now()));
-        Self { trust, server_verifier, client_verifier, certificate }
+        Self { trust, server_verifier, client_verifier, certificate, for_operator_port: Mutex::default() }
     }
 
     fn certificate(&self, key: &NodeKey) -> CertificateDer<'static> {
@@ -213,10 +215,15 @@ impl MeshTls {
         self.in_force.load().trust.current.certificate().clone()
     }
 
-    /// Mints a certificate and its key for the operator port, under the current fleet CA.
+    /// The certificate and its key for the operator port, under the current fleet CA.
     #[must_use]
     pub fn server_certificate(&self) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-        mint_for_operator_port(&self.in_force.load().trust.current, self.key.node_id(), SystemTime::now())
+        let (in_force, now) = (self.in_force.load(), SystemTime::now());
+        let mut minted = in_force.for_operator_port.lock();
+        minted.take_if(|(certificate, _)| certificate.is_stale(now));
+        let (certificate, key) =
+            minted.get_or_insert_with(|| mint_for_operator_port(&in_force.trust.current, self.key.node_id(), now));
+        (certificate.der.clone(), key.clone_key())
     }
 
     /// Replaces the set of nodes that are refused although they hold the mesh key.

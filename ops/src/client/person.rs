@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use causeway_secret_file::input;
 
@@ -25,18 +25,26 @@ fn person(ssh_destination: Option<&str>, environment: &dyn Fn(&str) -> Option<St
     let first_of = |names: &[&str]| names.iter().filter_map(|name| environment(name)).find(|user| !user.is_empty());
     let sudo_user = first_of(&["SUDO_USER", "DOAS_USER"]);
     let Some(destination) = ssh_destination else { return Some(format!("{} via sudo", sudo_user?)) };
-    let user = sudo_user.or_else(|| first_of(&["USER", "LOGNAME"])).or_else(account_name).unwrap_or_else(|| "unknown".to_owned());
-    let machine = input::read_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let machine = machine.trim().split('.').next().unwrap_or_default();
+    let user = sudo_user
+        .or_else(|| first_of(&["USER", "LOGNAME"]))
+        .or_else(|| ACCOUNT_NAME.clone())
+        .unwrap_or_else(|| "unknown".to_owned());
+    let machine = host_name();
+    let machine = machine.split('.').next().unwrap_or_default();
     let at = if machine.is_empty() { "" } else { "@" };
     Some(format!("{user}{at}{machine} via ssh {destination}"))
 }
 
+/// This machine's name. Empty except on Linux.
+pub(crate) fn host_name() -> String {
+    input::read_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
 /// For a process whose environment names no user, as in a container or a service.
-fn account_name() -> Option<String> {
+static ACCOUNT_NAME: LazyLock<Option<String>> = LazyLock::new(|| {
     let id = std::process::Command::new("id").arg("-un").output().ok()?;
     Some(String::from_utf8(id.stdout).ok()?.trim().to_owned()).filter(|name| !name.is_empty())
-}
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,8 @@
 //! Well-known region codes: those of cities, their airports and hosting providers' sites.
 
 use causeway_rpc::wire::v1::Region;
-use causeway_secret_file::input;
+
+use crate::client::person::host_name;
 
 /// Codes, name, latitude and longitude.
 type City = (&'static str, &'static str, f64, f64);
@@ -83,6 +84,5 @@ pub(crate) fn region(id: u64, code: &str) -> Region {
 
 /// The code that starts `host`, or else this machine's name.
 pub(crate) fn guess(host: &str) -> Option<String> {
-    let machine = input::read_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    [host, &machine].into_iter().find(|name| city(name).is_some()).map(prefix)
+    [host, &host_name()].into_iter().find(|name| city(name).is_some()).map(prefix)
 }

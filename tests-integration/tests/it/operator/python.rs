@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use causeway_test_support::{document, repository, skip};
+use causeway_test_support::{document, repository};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE};
 use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::programs::is_installed;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
@@ -34,8 +35,7 @@ async fn generate_stubs(dir: &Path) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_the_example_finds_a_client_and_mirrors_the_fleet_over_tls_and_the_socket() -> anyhow::Result<()> {
-    if Command::new(PYTHON).arg("--version").output().await.is_err() {
-        skip(format!("{PYTHON} is not installed"));
+    if !is_installed(PYTHON) {
         return Ok(());
     }
     let (cluster, dir) = (Cluster::start(3, 1, &[WITH_PORT]).await?, tempfile::tempdir()?);

@@ -19,7 +19,7 @@ use super::access::Access;
 use super::caller::Caller;
 use super::connection::Peer;
 use super::limits::{Holder, Limits};
-use super::roles::role_needed;
+use super::roles::{can_carry_change, role_needed};
 use crate::dataplane::limits::slots::Slot;
 
 #[derive(Clone)]
@@ -84,14 +84,15 @@ where
         let method = request.uri().path();
         let needed = role_needed(method);
         let needed = needed.ok_or_else(|| Status::permission_denied(format!("{method} cannot be called on this port")))?;
-        let may_change = may_change(&caller, &access, method);
-        let role = match (needed, may_change) {
-            (_, Ok(())) => Role::Operator,
-            (Role::Viewer, Err(_)) => Role::Viewer,
-            (Role::Operator, Err(refusal)) => {
+        let role = if needed == Role::Operator {
+            may_change(&caller, &access, method).inspect_err(|_| {
                 tracing::info!(target: AUDIT_TARGET, who = %caller.who, action = method, result = "denied", "an operator's action");
-                return Err(refusal);
-            }
+            })?;
+            Role::Operator
+        } else if can_carry_change(method) && may_change(&caller, &access, method).is_ok() {
+            Role::Operator
+        } else {
+            Role::Viewer
         };
         request.extensions_mut().insert(Caller { role, ..caller });
         if role == Role::Operator {

@@ -2,6 +2,11 @@
 
 use causeway_control::identity::Role;
 
+/// Whether a method that viewers may call changes something for an operator: `GetDrain` carries the actions of a rollout.
+pub(super) fn can_carry_change(method: &str) -> bool {
+    method == "/causeway.v1.Operator/GetDrain"
+}
+
 /// Which role a method needs; `None`: nobody may call it over TLS.
 pub(super) fn role_needed(method: &str) -> Option<Role> {
     const READS: [&str; 15] = [
