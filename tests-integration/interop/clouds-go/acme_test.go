@@ -77,7 +77,7 @@ func TestBootedMachinesOfThePageGetCertificatesOnceTheirRecordsArePublished(t *t
 	version := shell(t, `dpkg-deb --field "$1/first.deb" Version`, w.machines.packages)
 	deb := filepath.Join(w.root, "causeway_"+version+"_amd64.deb")
 	shell(t, `cp "$1/first.deb" "$2"`, w.machines.packages, deb)
-	w.usePageVariables(deb, w.publicKey)
+	w.usePageVariables(w.publicKey)
 	w.vars["ssh_key_file"] = w.key
 	w.vars["acme"] = object{"directory": "https://" + gateway + ":14000/dir"}
 

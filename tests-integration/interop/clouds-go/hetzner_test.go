@@ -259,8 +259,8 @@ func TestNewDefaultsAndSoldOutTypesAffectOnlyNewMachines(t *testing.T) {
 	}
 }
 
-// usePageVariables takes the variables from the manual, with the package that they name at `deb`.
-func (w *workspace) usePageVariables(deb, publicKey string) {
+// usePageVariables takes the variables from the manual. The package must be in the root's directory.
+func (w *workspace) usePageVariables(publicKey string) {
 	w.t.Helper()
 	_, variables, _ := strings.Cut(shell(w.t, "cat ../../../docs/operations/clouds.md"), "```hcl\n# fleet.auto.tfvars\n")
 	variables, _, _ = strings.Cut(variables, "```")
@@ -268,7 +268,6 @@ func (w *workspace) usePageVariables(deb, publicKey string) {
 		w.t.Fatalf("the page has %d lines of variables", lines)
 	}
 	variables = regexp.MustCompile(`ssh-ed25519 [^"]*`).ReplaceAllLiteralString(variables, publicKey)
-	variables = regexp.MustCompile(`[^"]*\.deb`).ReplaceAllLiteralString(variables, deb)
 	write(w.t, filepath.Join(w.root, "fleet.auto.tfvars"), variables)
 	write(w.t, filepath.Join(w.root, "policy.toml"), "[admission]\n")
 	w.vars = object{"cli": w.vars["cli"]}
@@ -276,8 +275,8 @@ func (w *workspace) usePageVariables(deb, publicKey string) {
 
 func TestThePageLeadsToAFleetWithoutAHostedPackage(t *testing.T) {
 	w := atHetzner(t)
-	write(t, w.root+"/causeway_1.0.0_amd64.deb", "a package")
-	w.usePageVariables("causeway_1.0.0_amd64.deb", "ssh-ed25519 AAAAC3")
+	write(t, w.root+"/causeway_1.0.0+20270104.1530.8ab36a1_amd64.deb", "a package")
+	w.usePageVariables("ssh-ed25519 AAAAC3")
 	w.vars["regions"] = object{"nbg": region(901, "nbg", 1, 1)}
 	w.refusesPlan("Hetzner has no location nbg. Choose `location` from: ash, hel1, nbg1, sin.")
 	delete(w.vars, "regions")
