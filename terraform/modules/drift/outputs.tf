@@ -1,4 +1,4 @@
 output "drift" {
   description = "What differs from the declared fleet, one line each. Empty if nothing does."
-  value       = data.external.servers.result.drift
+  value       = local.drift
 }

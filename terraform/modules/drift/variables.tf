@@ -8,3 +8,10 @@ variable "module_address" {
   type        = string
   default     = "module.operate"
 }
+
+variable "fail_on_drift" {
+  description = "Whether drift is also a planned change, so that `terraform plan -detailed-exitcode` exits with 2. An apply then fails unless it repairs the drift."
+  type        = bool
+  default     = false
+  nullable    = false
+}

@@ -10,4 +10,13 @@ run "drift_is_a_warning" {
     fleet = { program = ["causeway"], applied = "1" }
   }
   expect_failures = [check.drift]
+
+  assert {
+    condition     = length(terraform_data.in_sync) == 0
+    error_message = "drift plans a change by default"
+  }
+  assert {
+    condition     = issensitive(data.external.servers.program) && !issensitive(output.drift)
+    error_message = "a plan must hide the program, and show the drift"
+  }
 }
