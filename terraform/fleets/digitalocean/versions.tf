@@ -8,6 +8,3 @@ terraform {
     }
   }
 }
-
-# The token is in DIGITALOCEAN_TOKEN.
-provider "digitalocean" {}

@@ -14,9 +14,7 @@ terraform {
 }
 
 # Each region names itself; this one is for what is in none.
+# This block would override a caller's, so modules/fleet-hetzner-aws is the same fleet without it.
 provider "aws" {
   region = "us-east-1"
 }
-
-# The token is in HCLOUD_TOKEN.
-provider "hcloud" {}

@@ -8,6 +8,3 @@ terraform {
     }
   }
 }
-
-# The token is in HCLOUD_TOKEN.
-provider "hcloud" {}

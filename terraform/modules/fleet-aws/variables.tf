@@ -1,0 +1,1 @@
+../../fleets/aws/variables.tf

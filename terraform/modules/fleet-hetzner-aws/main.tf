@@ -1,0 +1,1 @@
+../../fleets/hetzner-aws/main.tf
