@@ -12,7 +12,7 @@ use clap_mangen::roff::{Roff, bold, roman};
 use tracing::Level;
 
 use super::cli::{Cli, EXIT_FAILED, EXIT_OK, EXIT_USAGE};
-use super::settings::{Config, FileConfig, Source, environment_overrides};
+use super::settings::{Config, FileConfig, Source, environment_overrides, restart_keys};
 use super::{Options, preflight, run_process};
 use crate::base::config::{self, Problem};
 use crate::base::telemetry::config::LogFormat;
@@ -23,7 +23,9 @@ use crate::base::telemetry::stderr::StandardError;
 #[must_use]
 pub fn main() -> ExitCode {
     let hidden = |name: &'static str| Arg::new(name).long(name).hide(true).action(ArgAction::SetTrue);
-    let command = Cli::command().args([hidden("man").exclusive(true), hidden("print-overrides"), hidden("is-evicted")]);
+    let restart_for = hidden("restart-for").action(ArgAction::Set);
+    let command =
+        Cli::command().args([hidden("man").exclusive(true), hidden("print-overrides"), hidden("is-evicted"), restart_for]);
     let matches = match command.try_get_matches() {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() && *IS_JOURNAL => {
@@ -37,6 +39,9 @@ pub fn main() -> ExitCode {
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if matches.get_flag("print-overrides") {
         return print_overrides(&cli);
+    }
+    if let Some(candidate) = matches.get_one::<String>("restart-for") {
+        return print_restart_keys(&cli.config, Path::new(candidate));
     }
     let environment = match environment_overrides(std::env::vars_os()) {
         Ok(environment) => environment,
@@ -88,6 +93,17 @@ fn print_overrides(cli: &Cli) -> ExitCode {
     match config::parse_with_table::<FileConfig>(&cli.config, "", &cli.sets)
         .map(|(table, _)| write!(std::io::stdout(), "{table}"))
     {
+        Ok(Ok(())) => ExitCode::from(EXIT_OK),
+        Ok(Err(error)) => fail(LogFormat::Text, EXIT_FAILED, &error),
+        Err(error) => fail(LogFormat::Text, EXIT_USAGE, &error),
+    }
+}
+
+/// Prints the keys for which a node with the configuration `current` must restart to use `candidate`, for `causeway machine apply`.
+fn print_restart_keys(current: &Path, candidate: &Path) -> ExitCode {
+    let load = |path| config::load::<FileConfig>(path, &[]);
+    let keys = load(current).and_then(|current| Ok(restart_keys(&current, &load(candidate)?)));
+    match keys.map(|keys| writeln!(std::io::stdout(), "{}", keys.join(" "))) {
         Ok(Ok(())) => ExitCode::from(EXIT_OK),
         Ok(Err(error)) => fail(LogFormat::Text, EXIT_FAILED, &error),
         Err(error) => fail(LogFormat::Text, EXIT_USAGE, &error),

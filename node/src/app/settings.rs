@@ -27,6 +27,7 @@ use crate::server::{admission, certificates, http, listener};
 pub use environment::environment_overrides;
 pub use source::Source;
 pub(crate) use source::changed_fields;
+pub(super) use source::restart_keys;
 
 /// Declares the whole file, and what becomes of it: a line for each section.
 macro_rules! sections {

@@ -42,8 +42,8 @@ impl Source {
         let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { self.read_file()? };
         let config = Config::validate(&self.path, &file)?;
         let changed = changed_fields(&self.file, &file);
-        let fixed = changed.iter().filter(|field| !is_live(field));
-        let problems: Vec<Problem> = fixed
+        let problems: Vec<Problem> = restart_keys(&self.file, &file)
+            .iter()
             .map(|field| {
                 Problem::new(field.as_str(), "cannot be changed without a restart: restart the node, or revert the change")
             })
@@ -66,6 +66,11 @@ impl Source {
         }
         Ok(file)
     }
+}
+
+/// The changed fields that a reload cannot apply.
+pub(in crate::app) fn restart_keys(old: &FileConfig, new: &FileConfig) -> Vec<String> {
+    changed_fields(old, new).into_iter().filter(|field| !is_live(field)).collect()
 }
 
 /// Whether a running node takes up a change of the field.
