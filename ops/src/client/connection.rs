@@ -34,6 +34,8 @@ pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to answer a question that is then repeated.
 pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Over SSH, the first call of a connection also waits for a session and a process on the server.
+const SSH_SESSION_TIME: Duration = Duration::from_secs(8);
 /// How long a connection may take to come up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a monitored connection may be silent during a call before it is pinged.
@@ -464,6 +466,7 @@ pub struct Asked {
 impl Asked {
     /// Connects to it. Each call may take `timeout`.
     pub(crate) async fn open(&self, timeout: Duration) -> Result<Client, Failure> {
-        open(&Target::Socket(self.socket.clone()), timeout).await
+        let session = if person::is_forwarded(&self.socket) { SSH_SESSION_TIME } else { Duration::ZERO };
+        open(&Target::Socket(self.socket.clone()), timeout + session).await
     }
 }

@@ -14,6 +14,10 @@ pub(crate) fn record_forwarding(socket: &Path, destination: String) {
     FORWARDED.lock().unwrap_or_else(PoisonError::into_inner).insert(socket.to_owned(), destination);
 }
 
+pub(super) fn is_forwarded(socket: &Path) -> bool {
+    FORWARDED.lock().unwrap_or_else(PoisonError::into_inner).contains_key(socket)
+}
+
 /// The user agent for calls through `socket`. `None` if the account that the node sees is the person's own.
 pub(super) fn user_agent(socket: &Path) -> Option<String> {
     let destination = FORWARDED.lock().unwrap_or_else(PoisonError::into_inner).get(socket).cloned();

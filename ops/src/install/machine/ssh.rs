@@ -3,6 +3,7 @@
 mod bridge;
 mod login;
 mod output;
+mod pinned;
 
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
@@ -17,6 +18,7 @@ use causeway_secret_file::input;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::bridge::Bridge;
 #[cfg(target_os = "linux")]
@@ -84,16 +86,15 @@ enum Input<'a> {
 /// The way to one machine.
 #[derive(Debug)]
 pub struct Ssh<'a> {
-    /// Pins the host key. `None` leaves everything to the user's configuration.
+    /// `None` for a destination that the user has typed.
     machine: Option<&'a Machine>,
     /// For messages.
     name: &'a str,
     /// The destination for `ssh`.
     host: &'a str,
     dir: TempDir,
-    /// Used only without `machine`. The wrapper keeps the auto traits of this released type.
+    /// The wrapper keeps the auto traits of this released type.
     login: AssertUnwindSafe<Arc<Login>>,
-    is_known: bool,
 }
 
 impl<'a> Ssh<'a> {
@@ -149,64 +150,25 @@ impl<'a> Ssh<'a> {
     /// Without a key anybody may answer, so nothing may be told or believed on this way.
     fn with_key(machine: &'a Machine, key: Option<&str>) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
-        if let Some(key) = key {
-            std::fs::write(dir.path().join("known_hosts"), format!("{} {}\n", machine.name, key.trim()))?;
-        }
-        let login = AssertUnwindSafe(Login::to(&machine.ssh.host));
-        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, login, is_known: key.is_some() })
+        let login = AssertUnwindSafe(Login::pinned(&machine.ssh, key)?);
+        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, login })
     }
 
     /// Connects as `ssh DESTINATION` would. Within [`sharing_logins`], all values for one destination share a login.
     pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
-        Ok(Self {
-            machine: None,
-            name: destination,
-            host: destination,
-            dir,
-            login: AssertUnwindSafe(Login::to(destination)),
-            is_known: true,
-        })
+        Ok(Self { machine: None, name: destination, host: destination, dir, login: AssertUnwindSafe(Login::to(destination)) })
     }
 
     fn is_root(&self) -> bool {
         self.machine.map_or_else(|| self.host.starts_with("root@"), |machine| machine.ssh.user == "root")
     }
 
-    /// `ssh` with the options for a connection of its own. The destination and the remote command come last.
-    fn command(&self) -> Command {
-        let mut command = ssh_command();
-        let Some(Machine { ssh: access, .. }) = self.machine else { return command };
-        for (option, value) in [
-            ("BatchMode", "yes".to_owned()),
-            ("StrictHostKeyChecking", if self.is_known { "yes" } else { "accept-new" }.to_owned()),
-            // A connection that is shared would be one whose key was not looked at.
-            ("ControlPath", "none".to_owned()),
-            ("ForwardAgent", "no".to_owned()),
-            ("UserKnownHostsFile", self.dir.path().join("known_hosts").display().to_string()),
-            ("GlobalKnownHostsFile", "/dev/null".to_owned()),
-            ("HostKeyAlias", self.name.to_owned()),
-            ("UpdateHostKeys", "no".to_owned()),
-            ("LogLevel", "ERROR".to_owned()),
-        ] {
-            command.arg("-o").arg(format!("{option}={value}"));
-        }
-        if let Some(key) = access.key_path() {
-            // Terraform's state may have the path of another checkout. ssh then warns, and tries the agent's keys.
-            if key.exists() {
-                command.args(["-o", "IdentitiesOnly=yes"]);
-            }
-            command.arg("-i").arg(key);
-        }
-        command.args(["-l", &access.user, "-p", &access.port.to_string()]);
-        command
-    }
-
     /// Whether the user's configuration reaches `machine` through jump hosts, and the last of them accepts a login.
     pub(super) async fn has_working_jump_host(machine: &'a Machine) -> bool {
         let logs_in = async {
             let ssh = Self::with_key(machine, None).ok()?;
-            let config = ssh.command().args(["-G", "--", ssh.host]).stdin(Stdio::null()).output().await.ok()?.stdout;
+            let config = ssh.login.command().args(["-G", "--", ssh.host]).stdin(Stdio::null()).output().await.ok()?.stdout;
             let config = String::from_utf8_lossy(&config);
             let hops = config.lines().find_map(|line| line.strip_prefix("proxyjump "))?;
             let mut command = ssh_command();
@@ -253,7 +215,7 @@ impl<'a> Ssh<'a> {
 
     /// Runs a command there, and returns what it prints; `None` if there is no such program.
     async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
-        let mut command = if self.machine.is_some() { self.command() } else { self.login.session().await? };
+        let mut command = self.login.session(self.name).await?;
         command.args(["--", self.host, &self.as_root(arguments)?]);
         let (stdin, text) = match input {
             Input::Nothing => (Stdio::piped(), None),
@@ -271,7 +233,7 @@ impl<'a> Ssh<'a> {
         };
         let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
         let ended = ended.context("ssh")?;
-        let (name, host) = (self.name, self.host);
+        let name = self.name;
         let said = output::errors(&ended.stderr);
         let printed = output::after_marker(&ended.stdout);
         match ended.status.code() {
@@ -280,7 +242,7 @@ impl<'a> Ssh<'a> {
             }
             Some(0) => Ok(printed),
             Some(NO_PROGRAM) => Ok(None),
-            Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
+            Some(NO_WAY) => Err(self.login.failure(name, &said)),
             Some(NO_SUDO) => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
             _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
         }
@@ -319,8 +281,8 @@ impl<'a> Ssh<'a> {
 
     /// Replaces a file there atomically. The length check covers a connection that breaks.
     pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
-        let script =
-            r#"umask 077 && rm -f "$1.new" && set -C && cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
+        let script = r#"umask 077 && mkdir -p "${1%/*}" && rm -f "$1.new" && set -C &&
+            cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
         let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
         Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
     }
@@ -372,9 +334,14 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer.
     pub async fn operator(self) -> Result<Tunnel, Failure> {
-        let ssh = self.forward(None).await?;
         record_forwarding(&self.local_socket(), self.destination());
-        Ok(Tunnel { socket: self.local_socket(), _ssh: ssh, _dir: self.dir })
+        let bridge = self.bridge(Some(Path::new(DEFAULT_SOCKET))).await?.map(|bridge| bridge.task);
+        let forwarding = if bridge.is_some() { None } else { Some(self.forward(None).await?) };
+        Ok(Tunnel { socket: self.local_socket(), _bridge: bridge, _forwarding: forwarding, _dir: self.dir })
+    }
+
+    async fn bridge(&self, remote: Option<&Path>) -> Result<Option<bridge::Open>, Failure> {
+        Bridge::open(Arc::clone(&self.login), self.name, &self.local_socket(), remote).await
     }
 
     /// Runs `work` with settings that lead to the operator socket there, or to `socket`. Reconnects when ssh exits.
@@ -386,8 +353,11 @@ impl<'a> Ssh<'a> {
     ) -> Result<T, Failure> {
         record_forwarding(&self.local_socket(), self.destination());
         let settings = Settings { target: Ok(Target::Socket(self.local_socket())), ..settings.clone() };
-        if let Some(_bridge) = Bridge::open(Arc::clone(&self.login), &self.local_socket(), socket).await? {
-            return work(settings).await;
+        if let Some(mut bridge) = self.bridge(socket).await? {
+            return match bridge.no_node.take() {
+                Some(failure) => Err(failure),
+                None => work(settings).await,
+            };
         }
         let mut ssh = Some(self.forward(socket).await?);
         if let Err(Failure::Unreachable(_)) = async { Ok(settings.open().await?.cluster_status().await?) }.await {
@@ -419,7 +389,7 @@ impl<'a> Ssh<'a> {
         self.dir.path().join("operator.sock")
     }
 
-    /// Has sshd forward the socket: for `causeway machine`, and for a server that cannot run the bridge.
+    /// Has sshd forward the socket, for a server that cannot run the bridge.
     async fn forward(&self, remote: Option<&Path>) -> Result<Child, Failure> {
         let socket = self.local_socket();
         remove_file(&socket)?;
@@ -430,7 +400,7 @@ impl<'a> Ssh<'a> {
         } else {
             (remote.and_then(Path::to_str).unwrap_or(DEFAULT_SOCKET), output::marked(&["sh", "-c", "echo && exec cat"])?)
         };
-        let mut command = self.command();
+        let mut command = self.login.command();
         command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
         // It ends with its standard input, so also if this program is killed.
         command.args(["--", self.host, &remote_command]).stdin(Stdio::piped());
@@ -439,7 +409,7 @@ impl<'a> Ssh<'a> {
         let stdout = ssh.stdout.as_mut().context("ssh has no output")?;
         if output::skip_greeting(stdout).await.is_err() || stdout.read_u8().await.is_err() {
             let said = output::errors(&ssh.wait_with_output().await.context("ssh")?.stderr);
-            return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.name)));
+            return Err(self.login.failure(self.name, &said));
         }
         Ok(ssh)
     }
@@ -450,7 +420,8 @@ impl<'a> Ssh<'a> {
 pub struct Tunnel {
     /// Leads there.
     pub socket: PathBuf,
-    _ssh: Child,
+    _bridge: Option<AbortOnDropHandle<()>>,
+    _forwarding: Option<Child>,
     _dir: TempDir,
 }
 

@@ -28,38 +28,57 @@ const CONNECTIONS_MAX: usize = 32;
 
 pub(super) struct Bridge {
     login: Arc<Login>,
+    /// The server, for messages.
+    name: String,
     /// For the remote shell.
     line: String,
 }
 
+/// A bridge that serves until it is dropped.
+pub(super) struct Open {
+    pub(super) task: AbortOnDropHandle<()>,
+    /// Set if the node did not listen when the bridge was opened. Later clients may still reach it.
+    pub(super) no_node: Option<Failure>,
+}
+
+enum Attempt {
+    Connected(Box<Session>),
+    NoNode(Failure),
+    /// The server has no program that could be its end of the bridge.
+    NoProgram,
+}
+
 impl Bridge {
-    /// Connects the clients of `local` to the node, until the result is dropped. `None` if the server has no program for that.
+    /// Connects the clients of `local` to the node. `None` if the server has no program for that.
     pub(super) async fn open(
         login: Arc<Login>,
+        name: &str,
         local: &Path,
         remote: Option<&Path>,
-    ) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
+    ) -> Result<Option<Open>, Failure> {
         let script: Vec<&str> = SCRIPT.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
         let remote = remote.map(Path::to_string_lossy).unwrap_or_default();
-        let bridge =
-            Self { login, line: output::marked(&["sh", "-c", &script.join(" "), "sh", MARKER, DEFAULT_SOCKET, &remote])? };
+        let line = output::marked(&["sh", "-c", &script.join(" "), "sh", MARKER, DEFAULT_SOCKET, &remote])?;
+        let bridge = Self { login, name: name.to_owned(), line };
         remove_file(local)?;
         let clients = listen(local).with_context(|| format!("--ssh: failed to listen at {}", local.display()))?;
         // This session reports any failure, and then serves the first client.
-        let mut first = bridge.connect().await?;
-        if first.is_none() {
-            return Ok(None);
-        }
+        let (mut first, no_node) = match bridge.connect().await? {
+            Attempt::Connected(session) => (Some(*session), None),
+            Attempt::NoNode(failure) => (None, Some(failure)),
+            Attempt::NoProgram => return Ok(None),
+        };
         let serve =
             async move { clients.for_each_concurrent(CONNECTIONS_MAX, |client| bridge.serve(client, first.take())).await };
-        Ok(Some(AbortOnDropHandle::new(TaskTracker::new().spawn(serve))))
+        Ok(Some(Open { task: AbortOnDropHandle::new(TaskTracker::new().spawn(serve)), no_node }))
     }
 
     /// The client sees a failure as a closed connection.
     async fn serve(&self, client: io::Result<impl AsyncRead + AsyncWrite>, mut session: Option<Session>) {
         let Ok(client) = client else { return };
         if !session.as_mut().is_some_and(Session::is_open) {
-            session = self.connect().await.ok().flatten();
+            let Ok(Attempt::Connected(new)) = self.connect().await else { return };
+            session = Some(*new);
         }
         let Some(mut session) = session else { return };
         let (mut requests, mut responses) = split(client);
@@ -69,30 +88,31 @@ impl Bridge {
         }
     }
 
-    async fn connect(&self) -> Result<Option<Session>, Failure> {
-        let name = &self.login.destination;
-        let mut command = self.login.session().await?;
+    async fn connect(&self) -> Result<Attempt, Failure> {
+        let Self { login, name, line } = self;
+        let mut command = login.session(name).await?;
         // Ctrl-C must not cut off a command that cleans up. In a group of its own, ssh cannot prompt.
         #[cfg(unix)]
         command.process_group(0).args(["-o", "BatchMode=yes"]);
-        let mut ssh = command.args(["--", name, &self.line]).stdin(Stdio::piped()).spawn().context(NO_CLIENT)?;
+        let mut ssh = command.args(["--", &login.destination, line]).stdin(Stdio::piped()).spawn().context(NO_CLIENT)?;
         let stdin = ssh.stdin.take().context("ssh has no input")?;
         let mut stdout = ssh.stdout.take().context("ssh has no output")?;
         let started = output::skip_greeting(&mut stdout).await;
         // The second marker says that the socket is connected.
         if started.is_ok() && output::skip_greeting(&mut stdout).await.is_ok() {
-            return Ok(Some(Session { ssh, stdin, stdout }));
+            return Ok(Attempt::Connected(Box::new(Session { ssh, stdin, stdout })));
         }
         drop((stdin, stdout));
         let ended = ssh.wait_with_output().await.context("ssh")?;
         let errors = abridged(output::errors(&ended.stderr).trim_start_matches("causeway: "));
         let why = match (ended.status.code(), started) {
-            (Some(NO_WAY), _) => format!("{name}: SSH connection failed: {errors}"),
+            (Some(NO_WAY), _) => return Err(login.failure(name, &errors)),
             (_, Err(greeting)) => output::not_started(name, &greeting, &ended.stderr),
-            (Some(NO_PROGRAM), _) => return Ok(None),
+            (Some(NO_PROGRAM), _) => return Ok(Attempt::NoProgram),
             (Some(code), _) if code == i32::from(NO_NODE) => {
                 let socket = errors.lines().last().unwrap_or_default().trim_start_matches("causeway: ");
-                format!("{name}: no node answers at {socket}: check `systemctl status causeway` there")
+                let why = format!("{name}: no node answers at {socket}: check `systemctl status causeway` there");
+                return Ok(Attempt::NoNode(Failure::Unreachable(why)));
             }
             (Some(code), _) if code == i32::from(NO_PERMISSION) => {
                 return Err(anyhow::anyhow!(

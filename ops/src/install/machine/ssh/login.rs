@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -16,9 +17,11 @@ use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::pinned::Pinned;
 use super::{NO_CLIENT, OPTIONS, RECONNECT_PAUSE, output, private_dir, ssh_command};
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::install::machine::spec::Access;
 
 /// Runs ssh until standard input closes, so it also ends if this program is killed, and then removes the directory `$0`.
 /// It outlasts Ctrl-C, after which a command may still have to clean up on the server.
@@ -50,6 +53,8 @@ pub(crate) async fn sharing_logins<T>(command: impl Future<Output = T>) -> T {
 #[derive(Debug)]
 pub(super) struct Login {
     pub(super) destination: String,
+    /// `None` leaves everything to the user's configuration.
+    pinned: Option<Pinned>,
     state: Mutex<State>,
 }
 
@@ -61,52 +66,85 @@ enum State {
     Open(Box<Master>),
     Failed {
         at: Instant,
-        why: String,
+        messages: String,
     },
 }
 
 impl Login {
     /// Makes no connection yet.
     pub(super) fn to(destination: &str) -> Arc<Self> {
-        let new = Arc::new(Self { destination: destination.to_owned(), state: Mutex::default() });
-        let shared =
-            LOGINS.try_with(|logins| Arc::clone(logins.borrow_mut().entry(destination.to_owned()).or_insert(Arc::clone(&new))));
-        shared.unwrap_or(new)
+        Self { destination: destination.to_owned(), pinned: None, state: Mutex::default() }.shared_as(destination.to_owned())
     }
 
-    /// `ssh` with the options for one more session. Logs in first, unless the connection is up.
-    pub(super) async fn session(&self) -> Result<Command, Failure> {
+    /// A login that accepts only `host_key`. Without one it accepts any server, and is not shared.
+    pub(super) fn pinned(access: &Access, host_key: Option<&str>) -> anyhow::Result<Arc<Self>> {
+        let Access { host, port, user, key_file, .. } = access;
+        let login = Self { destination: host.clone(), pinned: Some(Pinned::new(access, host_key)?), state: Mutex::default() };
+        Ok(match host_key {
+            Some(host_key) => login.shared_as(format!("{user}@{host} {port} {key_file:?} {}", host_key.trim())),
+            None => Arc::new(login),
+        })
+    }
+
+    fn shared_as(self, key: String) -> Arc<Self> {
+        let new = Arc::new(self);
+        LOGINS.try_with(|logins| Arc::clone(logins.borrow_mut().entry(key).or_insert(Arc::clone(&new)))).unwrap_or(new)
+    }
+
+    fn options(&self) -> &[OsString] {
+        self.pinned.as_ref().map_or(&[], |pinned| &pinned.options)
+    }
+
+    /// `ssh` with the options for a connection of its own. The destination and the remote command come last.
+    pub(super) fn command(&self) -> Command {
         let mut command = ssh_command();
+        command.args(self.options());
+        command
+    }
+
+    /// The error of a connection to the server `name`, of which ssh has printed `messages`.
+    pub(super) fn failure(&self, name: &str, messages: &str) -> Failure {
+        Failure::Unreachable(match self.pinned {
+            Some(_) => format!("{name}: SSH connection to {} failed: {}", self.destination, Pinned::without_banner(messages)),
+            None => format!("{name}: SSH connection failed: {messages}"),
+        })
+    }
+
+    /// `ssh` with the options for one more session with the server `name`. Logs in first, unless the connection is up.
+    pub(super) async fn session(&self, name: &str) -> Result<Command, Failure> {
+        let mut command = self.command();
         command.args(["-o", "ControlMaster=no", "-o", "ClearAllForwardings=yes"]);
-        if let Some(socket) = self.connect().await? {
+        if let Some(socket) = self.connect(name).await? {
             command.arg("-S").arg(socket);
         }
         Ok(command)
     }
 
     /// Returns the control socket, or `None` for the one in the user's configuration.
-    async fn connect(&self) -> Result<Option<PathBuf>, Failure> {
+    async fn connect(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
         let mut state = self.state.lock().await;
         if let State::Open(master) = &mut *state
             && master.is_up()
         {
             return Ok(Some(master.socket()));
         }
-        if let State::Failed { at, why } = &*state
+        if let State::Failed { at, messages } = &*state
             && at.elapsed() < RECONNECT_PAUSE
         {
-            return Err(Failure::Unreachable(why.clone()));
+            return Err(self.failure(name, messages));
         }
         *state = State::Closed;
-        if self.query(&["-O", "check"]).await?.status.success() {
+        // The user's own master has not checked a pinned key.
+        let may_use_own_master = self.pinned.is_none();
+        if may_use_own_master && self.query(&["-O", "check"]).await?.status.success() {
             return Ok(None);
         }
-        let is_persistent = self.is_persistent().await?;
-        let mut master = Master::start(&self.destination, is_persistent).context(NO_CLIENT)?;
-        if let Err(messages) = master.await_login(&self.destination).await {
-            let why = format!("{}: SSH connection failed: {messages}", self.destination);
-            *state = State::Failed { at: Instant::now(), why: why.clone() };
-            return Err(Failure::Unreachable(why));
+        let is_persistent = may_use_own_master && self.is_persistent().await?;
+        let mut master = Master::start(self, is_persistent).context(NO_CLIENT)?;
+        if let Err(messages) = master.await_login(name).await {
+            let failure = self.failure(name, &messages);
+            *state = State::Failed { at: Instant::now(), messages };
+            return Err(failure);
         }
         if is_persistent {
             return Ok(None);
@@ -149,10 +187,12 @@ struct Master {
 
 impl Master {
     /// With `is_persistent`, it hands the connection to a background process of ssh, and exits.
-    fn start(destination: &str, is_persistent: bool) -> anyhow::Result<Self> {
+    fn start(login: &Login, is_persistent: bool) -> anyhow::Result<Self> {
+        let destination = login.destination.as_str();
         let dir = private_dir(&std::env::temp_dir())?;
         let mut command = Command::new("sh");
         command.args(["-c", UNTIL_INPUT_CLOSES]).arg(dir.path()).args(OPTIONS).args(["-o", "ClearAllForwardings=yes"]);
+        command.args(login.options());
         if is_persistent {
             command.args(["--", destination, "true"]);
         } else {
