@@ -49,7 +49,8 @@ fn headscale_config(text: &str) {
 
 fn installer_node(json: &str) {
     drop(local::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
-    drop((apply::desired::Desired::parse(json), apply::Found::parse(json)));
+    drop((apply::desired::Desired::parse(json), apply::Found::parse(json), apply::Inventory::parse(json)));
+    drop(apply::destroy::Kept::parse(json));
     if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
         assert!(config.parse::<toml::Table>().is_ok(), "{config}");
     }

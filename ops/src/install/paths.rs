@@ -12,6 +12,12 @@ pub const NONCE: &str = "/etc/causeway/nonce";
 pub const SEEDS: &str = "/etc/causeway/seeds.json";
 /// The IDs of the nodes that `causeway machine` has created in this fleet.
 pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
+/// Whose Terraform manages this server, and the routes to the other servers of that fleet.
+pub(super) const INVENTORY: &str = "/etc/causeway/inventory.json";
+/// The digest of the release that Terraform has installed, and that of its programs.
+pub(super) const RELEASE_RECORD: &str = "/etc/causeway/release.sha256";
+/// Whom the policy admits that Terraform has applied last.
+pub(super) const DECLARED_ACCESS: &str = "/etc/causeway/declared-access.json";
 /// Where a node keeps the mesh key that it was enrolled with.
 pub(super) const ENROLLED_MESH_KEY: &str = "/var/lib/causeway/mesh.key";
 /// The name and generation of the node that Terraform has installed or adopted. It is written before the node's data.

@@ -4,6 +4,7 @@
 //! the text refers to it as `fleet:NAME`. Units and key lists are rewritten as release 0.3.0 reads them, for a mixed fleet and a
 //! rollback. Nodes validate the rest.
 
+pub(crate) mod access;
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "`init` makes most of the edits"))]
 pub(crate) mod edit;
 mod identity;

@@ -8,6 +8,7 @@ mod gate;
 mod lock;
 mod order;
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -87,6 +88,9 @@ pub(crate) struct RolloutArgs {
     /// Continue while the fleet is unhealthy, as a rollback to a lower version does. A new failure still stops the rollout.
     #[arg(long)]
     pub(crate) even_if_unhealthy: bool,
+    /// The nodes in `only` are upgraded even if they report the target version.
+    #[arg(skip)]
+    pub(crate) reinstalls: bool,
     /// Command to run for each node, with `{node}` replaced by its name. It must install the release, restart the node
     /// and be idempotent.
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "dry_run")]
@@ -131,8 +135,9 @@ pub(crate) async fn run_with(
 ) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
-    let only = args.only.iter().map(|node| names.id_of(node));
-    let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
+    let only: BTreeSet<u64> = args.only.iter().map(|node| names.id_of(node)).collect::<Result<_, _>>()?;
+    let other_builds = if args.reinstalls { only.clone() } else { BTreeSet::new() };
+    let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only, other_builds };
     let (status, health) = operator.cluster_health().await?;
     if let Some(warning) = downgrade::warning(&health, &rollout.to) {
         note(&warning);
@@ -215,6 +220,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
                     next.name
                 ))
             })?;
+            self.rollout.other_builds.remove(&next.node.0);
             self.replaced.push(next.name);
         }
         self.await_end_of_lease().await;

@@ -27,7 +27,7 @@ pub(crate) trait Store {
 }
 
 /// The working data of the Terraform root that runs this command.
-pub(crate) fn terraform_data_dir() -> PathBuf {
+fn terraform_data_dir() -> PathBuf {
     std::env::var_os("TF_DATA_DIR").unwrap_or_else(|| ".terraform".into()).into()
 }
 

@@ -7,7 +7,7 @@ mod failover;
 mod feed;
 pub(crate) mod headscale;
 mod job;
-mod names;
+pub(crate) mod names;
 pub(crate) mod other_regions;
 mod own_port;
 pub(crate) mod public_regions;

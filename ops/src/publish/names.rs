@@ -23,7 +23,7 @@ const POLL_PAUSE: Duration = Duration::from_secs(10);
 /// A long list is polled less often: the pause is at least this many times as long as Headscale took.
 const PAUSE_FACTOR: u32 = 50;
 
-const NOT_UPDATED: &str = "the machines' names are not updated";
+pub(crate) const NOT_UPDATED: &str = "the machines' names are not updated";
 
 pub(super) struct NamePusher<'a> {
     pub(super) headscale: Api,

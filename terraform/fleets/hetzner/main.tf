@@ -94,5 +94,6 @@ module "operate" {
   wait          = local.waits_for_dns ? "30m" : "10m"
   watch         = var.watch
 
-  external_dns_records = local.waits_for_dns ? module.plan.dns_records : {}
+  overwrite_revocations = var.overwrite_revocations
+  external_dns_records  = local.waits_for_dns ? module.plan.dns_records : {}
 }

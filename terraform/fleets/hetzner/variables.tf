@@ -35,13 +35,13 @@ variable "birth" {
 }
 
 variable "release" {
-  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A change triggers a rolling upgrade. If null, nodes run the release in `birth`."
+  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A local file name may contain `*`, which must match exactly one file. A change triggers a rolling upgrade. If null, nodes run the release in `birth`."
   type        = object({ source = string, version = optional(string), sha256 = optional(string) })
   default     = null
 
   validation {
     condition     = var.release != null || var.birth.release != null
-    error_message = "release is required, such as { source = \"causeway_0.6.0_amd64.deb\" }, unless birth.release names a package to download."
+    error_message = "release is required, such as { source = \"causeway_*_amd64.deb\" }, unless birth.release names a package to download."
   }
 }
 
@@ -148,4 +148,10 @@ variable "cli" {
   description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
   default     = { path = "causeway" }
+}
+
+variable "overwrite_revocations" {
+  description = "Whether an apply may undo a hand edit that has withdrawn access, such as a key removed with `causeway policy`. Set it for one apply, with `-var`."
+  type        = bool
+  default     = false
 }

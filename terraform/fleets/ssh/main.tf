@@ -78,6 +78,6 @@ module "operate" {
   wait          = var.wait
   watch         = var.watch
 
-  checks_removal       = true
-  external_dns_records = local.dns_records
+  overwrite_revocations = var.overwrite_revocations
+  external_dns_records  = local.dns_records
 }

@@ -45,7 +45,7 @@ variable "hosts" {
 }
 
 variable "release" {
-  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A change triggers a rolling upgrade."
+  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A local file name may contain `*`, which must match exactly one file. A change triggers a rolling upgrade."
   type        = object({ source = string, version = optional(string), sha256 = optional(string) })
 }
 
@@ -155,4 +155,10 @@ variable "watch" {
   description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string
   default     = "10s"
+}
+
+variable "overwrite_revocations" {
+  description = "Whether an apply may undo a hand edit that has withdrawn access, such as a key removed with `causeway policy`. Set it for one apply, with `-var`."
+  type        = bool
+  default     = false
 }

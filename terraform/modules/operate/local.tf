@@ -23,6 +23,7 @@ resource "terraform_data" "whole" {
 resource "terraform_data" "mesh_key" {
   count            = local.is_local && var.mesh_key_file != null ? 1 : 0
   triggers_replace = [filesha256(var.mesh_key_file)]
+  depends_on       = [terraform_data.place]
 
   provisioner "local-exec" {
     interpreter = concat(local.local_command, ["mesh-key"], local.local_options, ["--file"])
@@ -84,5 +85,28 @@ resource "terraform_data" "derp_map" {
   provisioner "local-exec" {
     interpreter = concat(local.local_command, ["derpmap"], local.local_options, ["--settings"])
     command     = local.derp_map
+  }
+}
+
+resource "terraform_data" "status" {
+  count = local.is_local ? 1 : 0
+  input = local.status_file
+  triggers_replace = concat(
+    [terraform_data.converge[*].id, terraform_data.initialise[*].id, terraform_data.rollout[*].id, terraform_data.derp_map[*].id, var.plan.digest],
+    terraform_data.policy[*].id,
+  )
+  depends_on = [terraform_data.first_policy]
+
+  provisioner "local-exec" {
+    interpreter = concat(local.local_command, ["status", "--state-dir", var.state_dir, "--wait", "healthy=${var.wait}", "--file"])
+    command     = local.status_file
+    quiet       = true
+  }
+
+  # The file was written for Terraform, so it goes with it.
+  provisioner "local-exec" {
+    when        = destroy
+    interpreter = ["rm", "-f"]
+    command     = self.output
   }
 }

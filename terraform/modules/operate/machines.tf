@@ -17,8 +17,9 @@ locals {
     link_arguments = var.headscale.link_arguments
   }
 
-  declared = jsonencode({
-    name = var.fleet.name
+  declared = {
+    name  = var.fleet.name
+    state = one(terraform_data.teardown[*].id)
     nodes = [for ssh in values(local.ssh) : {
       machine  = jsondecode(ssh.machine)
       node     = merge(jsondecode(ssh.node), { seeds = [] })
@@ -33,54 +34,75 @@ locals {
     headscale     = local.headscale
     wait          = var.wait
     watch         = var.watch
-  })
+
+    expects_fleet = local.has_existing_servers
+  }
+  apply = merge(local.declared, { status_file = local.status_file, overwrite_revocations = var.overwrite_revocations })
+
+  has_existing_servers = anytrue(values(local.ssh)[*].is_existing)
+
+  # `formation` has the time of the plan that created it.
+  is_first_apply = try(terraform_data.formation[0].triggers_replace == plantimestamp(), false)
 }
 
-# Undoes the link before the first node is removed. It is created before `converge`, so that it covers an apply that fails halfway.
-resource "terraform_data" "link" {
-  count      = local.has_link ? 1 : 0
-  input      = { cli = var.cli.path, name = var.fleet.name, machine = jsonencode(local.link_machine), machines = local.machines }
+# Goes only with the whole fleet, so it must never be replaced. Its ID tells the servers that this state is theirs.
+resource "terraform_data" "teardown" {
+  count      = local.is_local ? 0 : 1
   depends_on = [terraform_data.place]
 
+  # A plan would print the earlier `output` in full, so this is one line. It is no secret.
+  input = sensitive(base64encode(jsonencode({
+    cli = var.cli.path
+    fleet = {
+      name        = var.fleet.name
+      machines    = [for ssh in values(local.ssh) : jsondecode(ssh.machine)]
+      seeds       = values(var.machines)[*].internal
+      ports       = distinct(flatten([for ports in values(local.ports) : [for port in split(",", ports) : tonumber(port)]]))
+      link        = local.link_machine
+      status_file = local.status_file
+    }
+  })))
+
+  # The second argument of each `try` reads the state of release 0.5.0.
   provisioner "local-exec" {
     when        = destroy
-    interpreter = [self.output.cli, "machine", "unlink", "--name", self.output.name, "--machines", self.output.machines, "--machine"]
-    command     = self.output.machine
-    quiet       = true
+    interpreter = [nonsensitive(try(jsondecode(base64decode(self.output)).cli, self.output.cli)), "machine"]
+    command     = "destroy"
+    environment = {
+      CAUSEWAY_FLEET = nonsensitive(jsonencode(merge({ state = self.id }, try(
+        jsondecode(base64decode(self.output)).fleet,
+        { name = try(self.output.name, ""), machines = jsondecode(self.output.machines), link = try(jsondecode(self.output.machine), null) },
+      ))))
+    }
   }
 }
 
-# Goes before the link and the nodes, and only with the whole fleet: later no node is left that could say whether a silent machine still
-# runs one. It is updated together with the places, also by an apply that then fails, so it checks the logins that they will use.
-resource "terraform_data" "removal_check" {
-  count      = var.checks_removal ? 1 : 0
-  input      = { cli = var.cli.path, machines = local.machines }
-  depends_on = [terraform_data.place, terraform_data.link]
+# The first apply that succeeds on existing servers, and the only one that may start a new fleet there. A later one that finds only empty
+# servers has lost track of its fleet.
+resource "terraform_data" "formation" {
+  count            = local.has_existing_servers ? 1 : 0
+  triggers_replace = plantimestamp()
+  depends_on       = [terraform_data.external_dns]
+
+  lifecycle {
+    ignore_changes = all
+  }
 
   provisioner "local-exec" {
-    when        = destroy
-    interpreter = [self.output.cli, "machine", "check-removal", "--machines"]
-    command     = self.output.machines
-    quiet       = true
+    interpreter = [var.cli.path, "machine"]
+    command     = "apply"
+    environment = { CAUSEWAY_FLEET = jsonencode(merge(local.apply, { expects_fleet = false })) }
   }
 }
 
 resource "terraform_data" "converge" {
   count      = local.is_local ? 0 : 1
-  input      = { cli = var.cli.path, machines = local.machines }
-  depends_on = [terraform_data.place, terraform_data.link, terraform_data.removal_check, terraform_data.external_dns]
+  depends_on = [terraform_data.external_dns]
 
   # A plan shows what differs here. Files appear as digests, and without their paths, which differ between checkouts.
   triggers_replace = {
-    name = var.fleet.name
-    nodes = { for name, ssh in local.ssh : name => {
-      machine  = var.machines[name].id
-      ssh      = jsondecode(ssh.machine).ssh
-      config   = jsondecode(ssh.node).config
-      ssh_keys = ssh.ssh_keys
-    } }
-    voters    = var.plan.voters
-    release   = var.release == null ? null : { version = var.release.version, sha256 = var.release.sha256 }
+    name      = var.fleet.name
+    nodes     = local.shown_nodes
     mesh_key  = var.mesh_key_file == null ? null : filesha256(var.mesh_key_file)
     policy    = try(var.policy.digest, null)
     derp_map  = local.derp_map
@@ -88,17 +110,42 @@ resource "terraform_data" "converge" {
   }
 
   provisioner "local-exec" {
-    interpreter = [var.cli.path, "machine"]
+    interpreter = local.is_first_apply ? ["true"] : [var.cli.path, "machine"]
     command     = "apply"
-    environment = { CAUSEWAY_FLEET = local.declared }
+    environment = { CAUSEWAY_FLEET = jsonencode(local.apply) }
   }
+}
 
-  # Lets the next run find a node on its old server. Without that, it refuses to move the node.
-  provisioner "local-exec" {
-    when        = destroy
-    interpreter = [self.output.cli, "machine", "remember", "--machines"]
-    command     = self.output.machines
-    on_failure  = continue
-    quiet       = true
+locals {
+  # Unknown until `converge` has written the file.
+  written_status = local.is_local ? null : "${local.status_file}${substr(terraform_data.converge[0].id, 0, 0)}"
+}
+
+# Copies the status file into the state, so that every checkout has the same outputs. It is sensitive only to keep it out of plans.
+resource "terraform_data" "result" {
+  count            = local.is_local ? 0 : 1
+  triggers_replace = sensitive({ file = abspath(local.written_status), text = try(file(local.written_status), "") })
+
+  lifecycle {
+    ignore_changes       = [triggers_replace]
+    replace_triggered_by = [terraform_data.converge]
   }
+}
+
+# The state of release 0.5.0 has `link` if the fleet is linked, and `removal_check` if its servers are not in a cloud. The first of
+# these that exists becomes `teardown`, so that a destroy works before any apply.
+moved {
+  from = terraform_data.removal_check
+  to   = terraform_data.link
+}
+
+moved {
+  from = terraform_data.link
+  to   = terraform_data.teardown
+}
+
+# It has `report` once an apply has succeeded.
+moved {
+  from = terraform_data.report
+  to   = terraform_data.formation
 }

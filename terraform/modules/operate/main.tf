@@ -4,7 +4,6 @@
 locals {
   is_local    = var.ssh == null
   ssh         = local.is_local ? {} : var.ssh
-  machines    = "[${join(",", values(local.ssh)[*].machine)}]"
   status_file = "${var.state_dir}/status.json"
 
   # A machine that answers on one of these ports is not gone. The state omits the defaults.
@@ -28,17 +27,19 @@ locals {
   })
 }
 
-# Lives as long as a node's name, whatever becomes of its machines. So it goes only when nobody follows, and before the machine and its firewalls do.
+# Lets a node leave before Terraform deletes its cloud machine or local process. It lives as long as the node's name, whatever becomes of its
+# machines, so it goes only when nobody follows, and before the firewalls do. `machine apply` itself removes the nodes of existing servers.
 resource "terraform_data" "place" {
-  for_each = var.machines
+  for_each = { for name, machine in var.machines : name => machine if !try(local.ssh[name].is_existing, false) }
   input = merge({
     interpreter = concat([var.cli.path], local.is_local ? ["local", "leave", "--state-dir", var.state_dir, "--node"] : ["machine", "remove", "--machine"])
     command     = local.is_local ? each.key : var.ssh[each.key].machine
   }, lookup(local.ports, each.key, "443,7443") == "443,7443" ? {} : { ports = local.ports[each.key] })
 
+  # Before 0.6.0, a node on an existing server had a place too. Its host key is a string, and it must stay.
   provisioner "local-exec" {
     when        = destroy
-    interpreter = self.output.interpreter
+    interpreter = can(trimspace(jsondecode(self.output.command).ssh.host_key)) ? ["printf", "${each.key} is not removed by this step%.0s\n"] : self.output.interpreter
     command     = self.output.command
     environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
   }
@@ -52,45 +53,8 @@ resource "terraform_data" "external_dns" {
   provisioner "local-exec" {
     interpreter = ["printf", "%s\\n"]
     command = join("\n", flatten([
-      "Publish these DNS records now. The nodes then order their certificates, and this apply waits up to ${var.wait} for them:",
+      "Publish these DNS records now. Each node that was not adopted then orders its certificate, and this apply waits up to ${var.wait} for them:",
       [for record in values(var.external_dns_records) : [for value in record.values : "${record.name}. ${record.ttl} IN ${record.type} ${value}"]],
     ]))
-  }
-}
-
-resource "terraform_data" "status" {
-  input = local.status_file
-  triggers_replace = concat(
-    [terraform_data.converge[*].id, terraform_data.initialise[*].id, terraform_data.rollout[*].id, terraform_data.derp_map[*].id, var.plan.digest],
-    terraform_data.policy[*].id,
-  )
-  depends_on = [terraform_data.first_policy]
-
-  provisioner "local-exec" {
-    interpreter = concat(
-      [var.cli.path],
-      local.is_local ? ["local", "status", "--state-dir", var.state_dir] : ["machine", "status", "--machines", local.machines],
-      ["--wait", "healthy=${var.wait}", "--file"],
-    )
-    command = local.status_file
-    quiet   = true
-  }
-
-  # The file was written for Terraform, so it goes with it.
-  provisioner "local-exec" {
-    when        = destroy
-    interpreter = ["rm", "-f"]
-    command     = self.output
-  }
-}
-
-# Copies the status file into the state, so that every checkout has the same outputs. The file is read only when this is replaced.
-resource "terraform_data" "report" {
-  count            = local.is_local ? 0 : 1
-  triggers_replace = [terraform_data.status.id]
-  input            = { file = abspath(terraform_data.status.output), text = try(file(terraform_data.status.output), "") }
-
-  lifecycle {
-    ignore_changes = [input]
   }
 }

@@ -1,5 +1,5 @@
 locals {
-  report = local.is_local ? { file = terraform_data.status.output, text = try(file(terraform_data.status.output), "") } : terraform_data.report[0].output
+  report = local.is_local ? { file = terraform_data.status[0].output, text = try(file(terraform_data.status[0].output), "") } : nonsensitive(terraform_data.result[0].triggers_replace)
   status = try(jsondecode(local.report.text), {})
 }
 
@@ -24,5 +24,5 @@ output "releases" {
 
 output "drift" {
   description = "Input of the module `drift`. Null for local nodes."
-  value       = local.is_local ? null : { program = [var.cli.path, "--output", "json", "machine", "diff", "--fleet", local.declared], applied = terraform_data.status.id }
+  value       = local.is_local ? null : { program = [var.cli.path, "--output", "json", "machine", "diff", "--fleet", jsonencode(local.declared)], applied = terraform_data.result[0].id }
 }

@@ -121,7 +121,7 @@ variable "state_dir" {
 
 variable "ssh" {
   description = "SSH access and desired state of each machine, merged from the `ssh` outputs of the region modules. If null, the nodes are local."
-  type        = map(object({ machine = string, node = string, ssh_keys = optional(list(string)) }))
+  type        = map(object({ machine = string, node = string, ssh_keys = optional(list(string)), is_existing = optional(bool, false) }))
   default     = null
 }
 
@@ -138,7 +138,7 @@ variable "release" {
 }
 
 variable "checks_removal" {
-  description = "Whether a destroy first checks that it can remove every node. Set it for machines that outlive the fleet."
+  description = "Unused since 0.6.0: a destroy always checks existing servers first."
   type        = bool
   default     = false
 }
@@ -164,4 +164,10 @@ variable "wait" {
     condition     = can(regex("^[1-9][0-9]{0,5}(ms|s|m|h)$", var.wait))
     error_message = "wait must be a number and a unit, such as 120s or 5m."
   }
+}
+
+variable "overwrite_revocations" {
+  description = "Whether an apply may undo a hand edit that has withdrawn access, such as a key removed with `causeway policy`. Set it for one apply, with `-var`."
+  type        = bool
+  default     = false
 }

@@ -2,7 +2,9 @@
 
 mod converge;
 mod day_two;
+mod module;
 mod readme;
+mod reconcile;
 pub(crate) mod root;
 mod ssh;
 

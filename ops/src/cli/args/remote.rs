@@ -41,9 +41,14 @@ pub(crate) struct FleetArg {
 pub(crate) enum MachineCommand {
     /// Make the whole fleet as declared.
     ///
-    /// Reads and checks every server first. Then installs, adopts, starts, reconfigures, replaces and upgrades nodes, applies the
-    /// policy, and links Headscale. If a check fails, only the policy is applied.
+    /// Reads and checks every server first. Then applies the policy, installs, adopts, starts, reconfigures, replaces and upgrades
+    /// nodes, and links Headscale. Removes the nodes that are no longer declared last. If a check fails, only the policy is applied.
     Apply(FleetArg),
+    /// Undo the link, and remove all nodes that `machine apply` has installed.
+    ///
+    /// Checks first that every server is either reachable or gone. Leaves the servers of other fleets alone. The nodes leave one at
+    /// a time, unless CAUSEWAY_TEARDOWN=1 is set in the environment.
+    Destroy(FleetArg),
     /// Show what `machine apply` would repair.
     ///
     /// Changes nothing, and exits with 0 also if there is drift.
@@ -58,7 +63,7 @@ pub(crate) enum MachineCommand {
         #[command(flatten)]
         machines: MachinesArg,
     },
-    /// Record where the nodes were, for the next `machine apply`.
+    /// Does nothing. The Terraform modules of release 0.5.0 call it.
     #[command(hide = true)]
     Remember(MachinesArg),
     /// Install a node on a machine and wait until it serves.

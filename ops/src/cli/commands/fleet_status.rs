@@ -18,7 +18,7 @@ pub(super) fn print(
     asked: &StatusArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let text = format!("{}\n", serde_json::to_string_pretty(status).context("the status cannot be rendered")?);
+    let text = json(status)?;
     if let Some(file) = &asked.file {
         write_atomically(file, &text, 0o644)?;
     }
@@ -28,6 +28,11 @@ pub(super) fn print(
         output.one(status, || format!("{}\n{nodes}", properties(health, details)))?;
     }
     if asked.wait.is_some() { health.require_healthy() } else { Ok(()) }
+}
+
+/// The text of the status file.
+pub(super) fn json(status: &impl Serialize) -> anyhow::Result<String> {
+    Ok(format!("{}\n", serde_json::to_string_pretty(status).context("the status cannot be rendered")?))
 }
 
 fn properties(health: &Summary, details: &[(&str, &str)]) -> Table {

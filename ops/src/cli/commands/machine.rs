@@ -10,16 +10,18 @@ use std::time::Duration;
 use super::fleet_status;
 use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::failure::Failure;
-use crate::base::files::make_private_dir;
+use crate::base::files::{make_private_dir, write_atomically};
 use crate::base::output::{Format, Output, Table};
 use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
+use crate::install::machine::apply::converge::{self, Converged};
 use crate::install::machine::apply::desired::Desired;
-use crate::install::machine::apply::{converge, drift, link, previous};
+use crate::install::machine::apply::destroy::{self, Kept};
+use crate::install::machine::apply::{Owner, drift, link};
 use crate::install::machine::fleet::Fleet;
 use crate::install::machine::removal::{self, Removal};
 use crate::install::machine::spec::{Machine, parse};
-use crate::install::machine::ssh::Ssh;
+use crate::install::machine::ssh::{Ssh, sharing_logins};
 use crate::install::machine::{remote, staging};
 use crate::observe::health::Summary;
 use crate::operate::formation::{self, Init};
@@ -37,15 +39,34 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             "`causeway machine` forwards Unix sockets over SSH: run it on Linux, macOS or WSL".to_owned(),
         ));
     }
+    sharing_logins(Box::pin(run_command(command, settings, output))).await
+}
+
+async fn apply(desired: &Desired, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    // The steps are progress, not the result.
+    let submit = async |file: &Path, voter: &Settings| {
+        super::policy::submit(file, voter, &mut Output::new(Format::Table, &mut stderr())).await
+    };
+    let Converged { status, warnings } =
+        converge::run(desired, settings, submit, &mut Output::new(Format::Table, &mut stderr())).await?;
+    if let Some(file) = &desired.status_file {
+        file.parent().into_iter().try_for_each(make_private_dir)?;
+        write_atomically(file, &fleet_status::json(&status)?, 0o644)?;
+    }
+    let text = match warnings.as_str() {
+        "" => "the fleet is as declared, and healthy".to_owned(),
+        warnings => format!("the fleet is as declared, and `causeway status` reports:\n\n{warnings}"),
+    };
+    Ok(output.one(&serde_json::json!({ "converged": true, "warnings": warnings }), || text)?)
+}
+
+async fn run_command(command: MachineCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
-        MachineCommand::Apply(fleet) => {
-            // The steps are progress, not the result.
-            let submit = async |file: &Path, voter: &Settings| {
-                super::policy::submit(file, voter, &mut Output::new(Format::Table, &mut stderr())).await
-            };
-            converge::run(&Desired::parse(&fleet.fleet)?, settings, submit, &mut Output::new(Format::Table, &mut stderr()))
-                .await?;
-            Ok(output.one(&serde_json::json!({ "converged": true }), || "the fleet is as declared, and healthy".to_owned())?)
+        MachineCommand::Apply(fleet) => apply(&Desired::parse(&fleet.fleet)?, settings, output).await,
+        MachineCommand::Destroy(fleet) => {
+            let nodes = destroy::run(Kept::parse(&fleet.fleet)?).await?;
+            let said = if nodes.is_empty() { "no node was removed".to_owned() } else { format!("removed {}", nodes.join(", ")) };
+            Ok(output.one(&serde_json::json!({ "nodes": nodes }), || said)?)
         }
         MachineCommand::Diff(fleet) => {
             let drift = drift::find(&Desired::parse(&fleet.fleet)?).await?.join("\n");
@@ -55,11 +76,12 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         }
         MachineCommand::Unlink { name, machine, machines } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
-            let unlinked = link::remove(&name, &parse("--machine", &machine.machine)?, &machines).await?;
+            let unlinked =
+                link::remove(&Owner { name, state: None }, "", &parse("--machine", &machine.machine)?, &machines).await?;
             let said = if unlinked { "the link is removed" } else { "no link of this fleet was found" };
             Ok(output.one(&serde_json::json!({ "unlinked": unlinked }), || said.to_owned())?)
         }
-        MachineCommand::Remember(machines) => Ok(previous::save(&parse::<Vec<Machine>>("--machines", &machines.machines)?)?),
+        MachineCommand::Remember(_) => Ok(()),
         MachineCommand::Install { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             remote::install(&machine, &parse("--node", &node)?, wait).await?;
@@ -72,12 +94,11 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         }
         MachineCommand::Remove { machine, how } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
-            let outcome = match removal::remove(&machine, how).await? {
+            let outcome = match removal::remove(&machine, &removal::ports_of_environment(), how).await? {
                 Removal::Uninstalled => "is removed",
                 Removal::Skipped => "was not reached, so nothing was uninstalled there",
                 Removal::Foreign => "is not the node on that server, so nothing was uninstalled there",
             };
-            previous::forget(&machine.name)?;
             Removals::of_terraform().add(&machine.name);
             Ok(output.one(&Named { node: &machine.name }, || format!("{} {outcome}", machine.name))?)
         }

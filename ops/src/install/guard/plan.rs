@@ -88,13 +88,37 @@ impl Plan {
         if is_state {
             return Err(NoPlan::State);
         }
-        let plan = Self::deserialize(value).map_err(NoPlan::Other)?;
+        let mut plan = Self::deserialize(value).map_err(NoPlan::Other)?;
+        plan.add_existing_servers();
         let regions = plan.variable("regions").as_object().map_or(0, serde_json::Map::len);
         if regions.max(plan.lost().len()) > NODES_MAX {
             let why = format!("it has too many regions, or removes too many nodes: the limit is {NODES_MAX}");
             return Err(NoPlan::Other(serde::de::Error::custom(why)));
         }
         Ok(plan)
+    }
+
+    /// Gives each node on an existing server a machine. Since 0.6.0 no resource stands for it, and only `converge` lists it.
+    fn add_existing_servers(&mut self) {
+        let Some([before, after]) = self.converged().map(|fleets| fleets.map(|fleet| fleet["nodes"].clone())) else { return };
+        // The resource that an earlier release had for a node goes, but the node stays.
+        let stays = |resource: &ResourceChange| resource.node().is_some_and(|node| !after[node]["server"].is_null());
+        self.resource_changes.retain(|resource| !(resource.is_machine() && stays(resource)));
+        for (node, was) in before.as_object().into_iter().flatten().filter(|(_, was)| !was["server"].is_null()) {
+            let actions: &[&str] = match &after[node] {
+                Value::Null => &["delete"],
+                is if is["generation"] != was["generation"] => &["delete", "create"],
+                _ => &[],
+            };
+            let actions = actions.iter().map(|action| (*action).to_owned()).collect();
+            self.resource_changes.push(ResourceChange {
+                address: node.clone(),
+                module_address: format!("{NODE_CALL}{node}\"]"),
+                kind: "terraform_data".to_owned(),
+                name: "machine".to_owned(),
+                change: Change { actions, before: was.clone(), after: after[node].clone() },
+            });
+        }
     }
 
     /// Machines of nodes, changed or not.
@@ -166,6 +190,8 @@ impl Plan {
         let before = triggers.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(str::to_owned);
         let converged = self.converged().into_iter().filter_map(|[before, _]| before["voters"].as_array()).flatten();
         let before = before.chain(converged.filter_map(Value::as_str).map(str::to_owned));
+        let nodes = self.converged().into_iter().filter_map(|[before, _]| before["nodes"].as_object()).flatten();
+        let before = before.chain(nodes.filter(|(_, node)| node["voter"] == true).map(|(name, _)| name.clone()));
         let regions = self.variable("regions").as_object().into_iter().flatten();
         let wished = regions.flat_map(|(code, region)| {
             // No fleet has more voters than that; a number may be anything.

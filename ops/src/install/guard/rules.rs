@@ -66,8 +66,11 @@ pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
 }
 
 fn numbers_declared(fleet: &Value) -> impl Iterator<Item = (String, u64)> {
-    let regions = fleet["nodes"].as_object().into_iter().flatten().map(|(_, node)| &node["config"]["region"]);
-    regions.filter_map(|region| Some((region["code"].as_str()?.to_owned(), region["id"].as_u64()?)))
+    fleet["nodes"].as_object().into_iter().flatten().filter_map(|(name, node)| {
+        // Release 0.5.0 has the whole configuration.
+        let id = node["region.id"].as_u64().or_else(|| node["config"]["region"]["id"].as_u64())?;
+        Some((name.rsplit_once('-')?.0.to_owned(), id))
+    })
 }
 
 /// The numbers of the regions in the DERP map that the root puts out, as it was.

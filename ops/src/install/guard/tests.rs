@@ -136,6 +136,27 @@ fn a_fleet_of_machines_is_judged_by_what_it_converges_to() {
 }
 
 #[test]
+fn nodes_on_existing_servers_are_judged_without_a_resource_of_their_own() {
+    let node = |id: u64, generation: u64| json!({ "server": "root@192.0.2.1:22", "region.id": id, "generation": generation });
+    let with = |before: Value, after: Value, more: &[Value]| {
+        let [before, after] = [before, after].map(|nodes| json!({ "triggers_replace": { "nodes": nodes } }));
+        let change = json!({ "actions": ["delete", "create"], "before": before, "after": after });
+        let converge = json!({ "address": "c", "type": "terraform_data", "name": "converge", "change": change });
+        rules(&json!({ "planned_values": {}, "resource_changes": ([&[converge], more].concat()) }).to_string())
+    };
+    let both = json!({ "fra-1": node(901, 1), "fra-2": node(901, 1) });
+    assert_eq!(with(both.clone(), json!({ "fra-1": node(901, 1) }), &[]), []);
+    assert_eq!(with(both.clone(), json!({ "fra-1": node(901, 2) }), &[]), [Rule::Region]);
+    assert_eq!(with(both.clone(), json!({ "fra-1": node(902, 1) }), &[]), [Rule::RegionId]);
+
+    let stand_in = json!({
+        "address": "m", "module_address": "module.region[\"fra\"].module.node[\"fra-1\"]", "type": "terraform_data", "name": "machine",
+        "change": { "actions": ["delete"], "before": {} }
+    });
+    assert_eq!(with(json!({ "fra-1": { "config": {} } }), both, &[stand_in]), [], "the upgrade from 0.5.0");
+}
+
+#[test]
 fn a_running_fleet_gets_its_first_policy_in_an_apply_of_its_own() {
     let step = |name: &str, change: Value| json!({ "address": name, "type": "terraform_data", "name": name, "change": change });
     let steps = [step("first_policy", json!({ "actions": ["create"] })), step("initialise", json!({ "before": {} }))];

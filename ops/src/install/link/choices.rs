@@ -139,14 +139,25 @@ impl Link {
         Ok(())
     }
 
-    /// Stores the URL once Headscale has accepted the key.
+    /// Stores the URL once Headscale has accepted the key. Replaces a stored key that it rejects, as after its expiry.
     async fn use_names(&mut self, url: &str) -> Result<(), Failure> {
-        if self.publisher.get(KEY_VARIABLE).is_none() {
-            let key = create_api_key("headscale".as_ref(), self.publisher.get(CONFIG_VARIABLE)).await?;
-            self.publisher.set(KEY_VARIABLE, key);
-            note("created a Headscale API key for reading the machines' names; it stays on this machine");
+        let api = |key: &str| Api::new(url, key, None, DEFAULT_TIMEOUT);
+        let mut rejection = None;
+        if let Some(key) = self.publisher.get(KEY_VARIABLE) {
+            let api = api(key)?;
+            api.check_address()?;
+            match api.machines().await {
+                Err(rejected @ Failure::Usage(_)) if std::env::var_os(KEY_VARIABLE).is_none() => rejection = Some(rejected),
+                outcome => drop(outcome?),
+            }
         }
-        Api::new(url, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), None, DEFAULT_TIMEOUT)?.machines().await?;
+        if rejection.is_some() || self.publisher.get(KEY_VARIABLE).is_none() {
+            let created = create_api_key("headscale".as_ref(), self.publisher.get(CONFIG_VARIABLE)).await;
+            let key = created.map_err(|error| rejection.unwrap_or_else(|| error.into()))?;
+            self.publisher.set(KEY_VARIABLE, &key);
+            note("created a Headscale API key for reading the machines' names; it stays on this machine");
+            api(&key)?.machines().await?;
+        }
         self.publisher.names = Some(url.trim().to_owned());
         self.publisher.unset(NO_NAMES_VARIABLE);
         Ok(())

@@ -78,7 +78,7 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
 }
 
 /// Installs `release` unless the machine has it. A package restarts the node at once, so this is not for one that serves.
-pub(super) async fn ensure_release(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
+async fn ensure_release(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
     if let Some(release) = release
         && !rollout::runs(&ssh.installed().await?, &release.version)
     {

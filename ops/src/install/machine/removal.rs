@@ -7,18 +7,20 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::remote::birth_owner;
-use super::spec::{HostKey, Machine};
+use super::spec::{Access, Machine};
 use super::ssh::Ssh;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::reported::SshFailure;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
-use crate::install::paths::{BIRTH, CONFIG};
+use crate::install::paths::{BIRTH, CONFIG, INVENTORY};
 use crate::operate::leave::{self, GoArgs};
 use crate::operate::members::SILENCE_WAIT;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server that is to be removed may be silent before it counts as gone.
+pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
 /// Names the machines, separated by commas, that the operator knows to be gone. A destroy provisioner takes no new arguments.
 const GONE_VARIABLE: &str = "CAUSEWAY_GONE";
 /// The node's DERP and mesh ports, separated by commas, if they are not [`DEFAULT_PORTS`].
@@ -33,8 +35,17 @@ pub(crate) enum Removal {
     Foreign,
 }
 
-/// Lets the node leave its fleet, and cleans the machine. Skips a machine that is gone.
-pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }: GoArgs) -> Result<Removal, Failure> {
+/// The ports that a destroy provisioner has named.
+pub(crate) fn ports_of_environment() -> Vec<u16> {
+    list(PORTS_VARIABLE, DEFAULT_PORTS).iter().filter_map(|port| port.parse().ok()).collect()
+}
+
+/// Lets the node leave its fleet, and cleans the machine. Skips a machine that is gone, and so is silent on the node's `ports` too.
+pub(crate) async fn remove(
+    machine: &Machine,
+    ports: &[u16],
+    GoArgs { successor, wait, after }: GoArgs,
+) -> Result<Removal, Failure> {
     let name = &machine.name;
     let teardown = leave::is_teardown();
     let is_declared_gone = is_declared_gone(machine);
@@ -60,7 +71,7 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
             if !teardown {
                 ssh.causeway(&leave).await?;
             }
-            ssh.causeway(&["machine", "here", "remove"]).await.map(|_| Removal::Uninstalled)
+            uninstall(&ssh).await.map(|()| Removal::Uninstalled)
         };
         let why = match attempt.await {
             Err(Failure::Unreachable(why)) => why,
@@ -69,7 +80,7 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
         let cause = SshFailure::of(&why);
         let reason = if is_declared_gone {
             format!("{GONE_VARIABLE} declares the machine gone")
-        } else if teardown && is_in_cloud(machine) {
+        } else if teardown && machine.is_in_cloud() {
             "the node ends when its cloud deletes the machine".to_owned()
         } else if matches!(cause, SshFailure::LoginRefused | SshFailure::OtherHostKey) {
             // Retrying cannot help, and could get this address banned.
@@ -79,12 +90,28 @@ pub(crate) async fn remove(machine: &Machine, GoArgs { successor, wait, after }:
             sleep(RETRY_PAUSE).await;
             continue;
         } else {
-            check_gone(machine, &why, cause).await?;
+            check_gone(machine, &why, None, ports).await?;
             "assuming that the machine no longer exists".to_owned()
         };
         note(&format!("{why}; {reason}"));
         return Ok(Removal::Skipped);
     }
+}
+
+/// Stops the node at once, and removes it with its programs. A server that never got the programs may still have been marked.
+pub(super) async fn uninstall(ssh: &Ssh<'_>) -> Result<(), Failure> {
+    if ssh.causeway(&["machine", "here", "remove"]).await?.is_none() {
+        ssh.script(r#"rm -f "$1"; rmdir "${1%/*}" 2>/dev/null || true"#, &[INVENTORY]).await?;
+    }
+    Ok(())
+}
+
+/// How long to keep trying a machine that is to be removed, after this `failure`.
+pub(super) fn patience(machine: &Machine, failure: &Failure) -> Duration {
+    let Failure::Unreachable(why) = failure else { return Duration::ZERO };
+    // Retrying a refused login cannot help, and could get this address banned.
+    let is_final = matches!(SshFailure::of(why), SshFailure::LoginRefused | SshFailure::OtherHostKey);
+    if is_final || leave::is_teardown() || is_declared_gone(machine) { Duration::ZERO } else { GONE_AFTER }
 }
 
 /// Fails if [`remove`] would leave a node of `machines` running. Changes nothing.
@@ -121,17 +148,20 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
             let heard = heard_by(&node).await;
             let Some((name, why)) = skipped.iter().find(|(name, _)| heard.contains(name)) else { break };
             if Instant::now() >= deadline {
-                return Err(Failure::Unreachable(format!(
-                    "{why}\nNothing was removed, because {} still reaches {name}. Make SSH to {name} work, or run `causeway node \
-                     leave {name}` on {0} and uninstall it yourself, and try again. If the last apply refused a new `host`, apply the \
-                     previous one first.",
-                    witness.name
-                )));
+                return Err(still_reached(name, why, &witness.name));
             }
             sleep(RETRY_PAUSE).await;
         }
     }
     Ok(())
+}
+
+/// For the node `name`, whose SSH connection has failed with `why`.
+pub(super) fn still_reached(name: &str, why: &str, witness: &str) -> Failure {
+    Failure::Unreachable(format!(
+        "{why}\n{name} was not removed, because {witness} still reaches {name}. Make SSH to it work, or run `causeway node leave \
+         {name}` on {witness} and uninstall it yourself, and try again."
+    ))
 }
 
 /// The names of the nodes that `node` reaches. Empty if it does not answer.
@@ -143,11 +173,6 @@ async fn heard_by(node: &Asked) -> Vec<String> {
 
 fn is_declared_gone(machine: &Machine) -> bool {
     list(GONE_VARIABLE, "").contains(&machine.name)
-}
-
-/// Terraform deletes such a machine after this command.
-const fn is_in_cloud(machine: &Machine) -> bool {
-    matches!(machine.ssh.host_key, HostKey::Vouched { .. })
 }
 
 /// For a server without a node, whose SSH connection has failed with `why`: fails unless the server is gone.
@@ -164,41 +189,66 @@ async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) ->
         SshFailure::Unanswered => true,
         SshFailure::NoGreeting if Ssh::has_working_jump_host(machine).await => true,
         // One whose first boot has failed accepts the login, but cannot vouch for its key.
-        _ => is_in_cloud(machine),
+        _ => machine.is_in_cloud(),
     };
     if is_silent { Ok(()) } else { Err(refusal(machine, why, cause)) }
 }
 
-/// Fails unless both the machine's SSH port and its node's ports are silent.
-async fn check_gone(machine: &Machine, why: &str, cause: SshFailure) -> Result<(), Failure> {
-    check_ssh_is_silent(machine, why, cause).await?;
+/// For a machine whose SSH connection has failed with `why`: fails unless it is gone. `witness` is a node that still reaches its node.
+pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&str>, ports: &[u16]) -> Result<(), Failure> {
+    let (cause, is_declared_gone) = (SshFailure::of(why), is_declared_gone(machine));
+    if !is_declared_gone {
+        check_ssh_is_silent(machine, why, cause).await?;
+    }
+    if let Some(witness) = witness {
+        return Err(still_reached(&machine.name, why, witness));
+    }
+    if is_declared_gone {
+        return Ok(());
+    }
     let host = machine.ssh.host.as_str();
-    let dial = async |port: String| {
-        let port: u16 = port.parse().ok()?;
-        timeout(DIAL_TIMEOUT, TcpStream::connect((host, port))).await.ok()?.ok().map(|_| port)
-    };
-    match join_all(list(PORTS_VARIABLE, DEFAULT_PORTS).into_iter().map(dial)).await.into_iter().flatten().next() {
+    let dial = async |port: &u16| timeout(DIAL_TIMEOUT, TcpStream::connect((host, *port))).await.ok()?.ok().map(|_| *port);
+    match join_all(ports.iter().map(dial)).await.into_iter().flatten().next() {
         Some(port) => Err(refusal(machine, &format!("{why}\n{host} still answers on port {port}."), cause)),
         None => Ok(()),
     }
 }
 
-fn refusal(machine: &Machine, why: &str, cause: SshFailure) -> Failure {
-    let Machine { name, ssh } = machine;
-    let remedy = match (cause, ssh.key_path()) {
+/// The `failure` to read a declared machine, and for one of SSH what to correct.
+pub(super) fn with_remedy(machine: &Machine, failure: &Failure) -> String {
+    match failure {
+        Failure::Unreachable(why) if !machine.is_in_cloud() => format!("{why}\n{}.", remedy(machine, SshFailure::of(why))),
+        _ => failure.to_string(),
+    }
+}
+
+fn remedy(machine: &Machine, cause: SshFailure) -> String {
+    let (Access { host, port, user, .. }, variable) = (&machine.ssh, machine.variable());
+    match (cause, machine.ssh.key_path()) {
         (SshFailure::LoginRefused, Some(file)) if !file.exists() => {
-            format!("The key file {} does not exist: load the key with `ssh-add`, or link it to that path", file.display())
+            format!("The `ssh_key_file` {} does not exist: load the key with `ssh-add`, or link it to that path", file.display())
         }
-        (SshFailure::LoginRefused, Some(file)) => {
-            format!("Authorise the key in {} for {}, and load it with `ssh-add` if it has a passphrase", file.display(), ssh.user)
+        (SshFailure::LoginRefused, Some(file)) => format!(
+            "Check `user` in {variable}, authorise the `ssh_key_file` {} for {user}, and load it with `ssh-add` if it has a passphrase",
+            file.display()
+        ),
+        (SshFailure::LoginRefused, None) => {
+            format!("Check `user` in {variable}, and load a key of {user} with `ssh-add` or set `ssh_key_file`")
         }
-        (SshFailure::LoginRefused, None) => format!("Load a key of {} with `ssh-add`", ssh.user),
-        (SshFailure::OtherHostKey, _) => "If the machine has a new host key, set it as `host_key`".to_owned(),
-        _ => format!("Make `ssh -p {} {}@{}` work from here", ssh.port, ssh.user, ssh.host),
-    };
+        (SshFailure::OtherHostKey, _) => format!(
+            "`ssh-keyscan -p {port} -t ed25519 {host}` prints the server's key. If that is the right server, set it as `host_key` in \
+             {variable}"
+        ),
+        _ if machine.is_in_cloud() => format!("Make `ssh -p {port} {user}@{host}` work from here"),
+        _ => format!("Check `host` and `port` in {variable}, and make `ssh -p {port} {user}@{host}` work from here"),
+    }
+}
+
+fn refusal(machine: &Machine, why: &str, cause: SshFailure) -> Failure {
+    let (name, remedy) = (&machine.name, remedy(machine, cause));
     Failure::Unreachable(format!(
-        "{why}\n{name} was not removed, and its node may still run. {remedy}, and try again. Terraform removes a machine with the \
-         SSH settings of the last apply, so apply new ones first, with {name} still listed.\nIf the machine is gone or was \
+        "{why}\n{name} was not removed, and its node may still run. {remedy}, and try again. A machine is removed with the SSH \
+         settings of an earlier apply, so apply new ones first, with {name} still listed.\nIf the machine is gone or was \
          reinstalled, set {GONE_VARIABLE}={name} in the environment."
     ))
 }

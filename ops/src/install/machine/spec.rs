@@ -13,6 +13,9 @@ use crate::install::config::{Config, key};
 use crate::install::paths;
 use crate::operate::release::Release;
 
+/// The name that Terraform gives to Headscale's server. That of a node ends in a number.
+const HEADSCALE: &str = "headscale";
+
 /// A machine and the way there. Nothing in it is secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -139,6 +142,20 @@ impl Access {
 }
 
 impl Machine {
+    /// Terraform creates and deletes such a machine itself.
+    pub(super) const fn is_in_cloud(&self) -> bool {
+        matches!(self.ssh.host_key, HostKey::Vouched { .. })
+    }
+
+    pub(super) fn has_address_of(&self, other: &Self) -> bool {
+        (&self.ssh.host, self.ssh.port) == (&other.ssh.host, other.ssh.port)
+    }
+
+    /// The Terraform variable that describes it, in backticks.
+    pub(super) fn variable(&self) -> String {
+        if self.name == HEADSCALE { "`headscale.ssh`".to_owned() } else { format!("`hosts.{}`", self.name) }
+    }
+
     /// Checks what cannot be seen by its form.
     ///
     /// # Errors

@@ -8,14 +8,14 @@ use crate::install::paths::CONFIG;
 use crate::operate::release::{INSTALL, Release};
 
 /// Holds both programs, and the file as `release`. /tmp may forbid execution.
-const DIR: &str = "/var/lib/causeway-release";
+pub(super) const DIR: &str = "/var/lib/causeway-release";
 
 const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
 /// A shell reports a missing loader with the code of a missing program.
 const VERSION: &str = r#""$1/causewayd" --version || exit 1"#;
 const CHECK: &str = r#"[ ! -e "$2" ] || "$1/causewayd" --config "$2" --check"#;
 /// Reads the configuration from standard input, and puts it beside the real one, because paths in it may be relative. Unless `$3` is
-/// `true`, stand-ins replace the node's data and the files that its installation writes.
+/// `true`, stand-ins replace the node's data and the files that its installation writes. Prints the keys that need a restart.
 const CHECK_CANDIDATE: &str = r#"
 umask 077
 dir=$(mktemp -d)
@@ -28,6 +28,7 @@ if [ "$3" != true ]; then
     sed -i -E "s,\"(/etc/causeway(/mesh.key|/seeds.json)|/var/lib/causeway)\",\"$dir\\2\"," "$candidate"
 fi
 [ ! -x "$1/causewayd" ] || "$1/causewayd" --config "$candidate" --check
+[ "$3" != true ] || "$1/causewayd" --config "$2" --restart-for "$candidate" 2>/dev/null || true
 "#;
 /// If `$4` is `true`, restarts the node, unless the package has done so.
 const INSTALL_STAGED: &str = r#"
@@ -61,10 +62,19 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
 }
 
 /// Checks that a node would start with `config`, under the staged release or else the installed one.
-pub(super) async fn check_config(ssh: &Ssh<'_>, is_staged: bool, has_data: bool, config: &str) -> Result<(), Failure> {
+///
+/// Returns the changed keys for which the present node must restart. `None` if that release, before 0.6.0, does not tell.
+pub(super) async fn check_config(
+    ssh: &Ssh<'_>,
+    is_staged: bool,
+    has_data: bool,
+    config: &str,
+) -> Result<Option<Vec<String>>, Failure> {
     let programs = if is_staged { DIR } else { "/usr/bin" };
     let checked = ssh.script_reading(CHECK_CANDIDATE, &[programs, CONFIG, &has_data.to_string()], config).await;
-    checked.map(drop).map_err(|failure| explain(failure, "a node would not start with the declared configuration and release"))
+    let keys =
+        checked.map_err(|failure| explain(failure, "a node would not start with the declared configuration and release"))?;
+    Ok((!keys.is_empty()).then(|| keys.split_whitespace().map(str::to_owned).collect()))
 }
 
 /// Installs the release. A package restarts a running node at once.

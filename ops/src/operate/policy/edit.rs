@@ -123,6 +123,6 @@ impl Document {
     }
 }
 
-fn sources(network: &dyn TableLike) -> Vec<&str> {
+pub(super) fn sources(network: &dyn TableLike) -> Vec<&str> {
     network.get("sources").and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
 }

@@ -212,7 +212,7 @@ mod tests {
     }
 
     fn next(status: &v1::ClusterStatus, to: &str) -> Next {
-        Rollout { to: to.to_owned(), only: BTreeSet::new() }.order(status).remove(0)
+        Rollout { to: to.to_owned(), ..Rollout::default() }.order(status).remove(0)
     }
 
     fn decision(status: &v1::ClusterStatus, to: &str) -> Option<(u64, Turn)> {

@@ -15,11 +15,13 @@ use crate::client::names::node_id_text;
 const LEASES_LEVEL: u32 = 5;
 
 /// What the fleet shall become.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Rollout {
     pub(super) to: String,
     /// Node ids; empty: all.
     pub(super) only: BTreeSet<u64>,
+    /// Node ids that are left although they report `to`, because they run another build of it.
+    pub(super) other_builds: BTreeSet<u64>,
 }
 
 /// A node that the rollout applies to.
@@ -62,7 +64,8 @@ impl Rollout {
     /// what is installed there now.
     pub(super) fn order(&self, status: &v1::ClusterStatus) -> Vec<Next> {
         let is_running = |node: &Next| node.is_heard || node.verdict >= v1::Verdict::Unverified;
-        self.selected(status).into_iter().filter(|node| !is_running(node) || !runs(&node.version, &self.to)).collect()
+        let is_current = |node: &Next| runs(&node.version, &self.to) && !self.other_builds.contains(&node.node.0);
+        self.selected(status).into_iter().filter(|node| !is_running(node) || !is_current(node)).collect()
     }
 
     /// All nodes that the rollout applies to, in order.
@@ -145,7 +148,7 @@ mod tests {
     }
 
     fn rollout(only: &[u64]) -> Rollout {
-        Rollout { to: "1.1.0".to_owned(), only: only.iter().copied().collect() }
+        Rollout { to: "1.1.0".to_owned(), only: only.iter().copied().collect(), ..Rollout::default() }
     }
 
     fn names(nodes: &[Next]) -> Vec<&str> {
@@ -165,8 +168,9 @@ mod tests {
             node.node.as_mut().expect("a record").version = version.to_owned();
         }
         assert_eq!(names(&rollout(&[]).order(&fleet)), ["n4", "n5", "n3"]);
-        let of_a_build = Rollout { to: "1.1.0+def".to_owned(), only: BTreeSet::new() };
+        let of_a_build = Rollout { to: "1.1.0+def".to_owned(), ..Rollout::default() };
         assert_eq!(names(&of_a_build.order(&fleet)), ["n4", "n5", "n1", "n3"]);
+        assert_eq!(names(&Rollout { other_builds: [2].into(), ..rollout(&[1, 2]) }.order(&fleet)), ["n2"]);
     }
 
     #[test]
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_rollback_starts_at_the_node_that_a_rollout_left_down() {
-        let (mut fleet, back) = (fleet(), Rollout { to: "1.0.0".to_owned(), only: BTreeSet::new() });
+        let (mut fleet, back) = (fleet(), Rollout { to: "1.0.0".to_owned(), ..Rollout::default() });
         let turn = |fleet: &v1::ClusterStatus| back.order(fleet).into_iter().map(|node| node.is_away).collect::<Vec<_>>();
         let lease = |why: &str| vec![v1::Lease { node_id: 4, why: why.to_owned(), ..Default::default() }];
         fleet.nodes[3].heard = false;

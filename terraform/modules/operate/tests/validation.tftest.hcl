@@ -14,7 +14,7 @@ run "the_status_lies_with_the_fleet" {
   command = plan
 
   assert {
-    condition     = terraform_data.status.input == "/nowhere/status.json"
+    condition     = terraform_data.status[0].input == "/nowhere/status.json"
     error_message = "wrong file"
   }
 }

@@ -14,12 +14,12 @@ use super::day_two::Target as _;
 use super::ssh::{Fleet, region};
 use crate::example_policy::{is_connected, log_in};
 
-const LIMIT: Duration = Duration::from_secs(900);
-const REPAIR: &str = "-replace=module.operate.terraform_data.converge[0]";
+pub(super) const LIMIT: Duration = Duration::from_secs(900);
+pub(super) const REPAIR: &str = "-replace=module.operate.terraform_data.converge[0]";
 const POLICY: &str = "[admission]\nsources = ['deny_file']\ndeny_file = 'deny'\n";
 
 /// The variables of a fleet with one node in each region, of which the first votes. All its paths are relative.
-fn describe(site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Fleet>> {
+pub(super) fn describe(site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Fleet>> {
     let Some(mut fleet) = Fleet::new(site, nodes)? else { return Ok(None) };
     let regions = nodes.iter().zip(901..).map(|(node, id)| (node[..3].to_owned(), region(id, 1, u32::from(id == 901))));
     fleet.root.set("regions", &regions.collect());
@@ -31,19 +31,19 @@ fn describe(site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Fleet>>
 }
 
 /// The ID and the process of each node.
-fn identities(fleet: &Fleet) -> anyhow::Result<Vec<[Value; 2]>> {
+pub(super) fn identities(fleet: &Fleet) -> anyhow::Result<Vec<[Value; 2]>> {
     let identity = |node: &&str| fleet.ask(node, "node get").map(|own| [own["node_id"].clone(), own["pid"].clone()]);
     fleet.machines.keys().map(identity).collect()
 }
 
-fn expect_refusal(fleet: &Fleet, text: &str) -> anyhow::Result<()> {
+pub(super) fn expect_refusal(fleet: &Fleet, text: &str) -> anyhow::Result<()> {
     let refusal = fleet.root.apply(&[]).err().context("the apply has succeeded")?.to_string();
     ensure!(refusal.split_whitespace().collect::<Vec<_>>().join(" ").contains(text), "expected {text:?}: {refusal}");
     Ok(())
 }
 
 /// What the module `drift` would report.
-fn drift(fleet: &Fleet) -> anyhow::Result<String> {
+pub(super) fn drift(fleet: &Fleet) -> anyhow::Result<String> {
     let program: Vec<String> = serde_json::from_value(fleet.root.outputs()?["drift"]["program"].clone())?;
     let output = std::process::Command::new(&program[0]).args(&program[1..]).current_dir(fleet.root.path()).output()?;
     let result: Value = serde_json::from_slice(&output.stdout).context(String::from_utf8(output.stderr)?)?;
@@ -199,11 +199,12 @@ async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
             fleet.root.apply(&[])?;
             let (before, map) = (identities(&fleet)?, fleet.root.derp_map()?);
             fleet.root.use_modules_of(None)?;
-            let said = fleet.root.apply(&[])?;
-            ensure!(
-                !said.contains("terraform_data.machine must be replaced") && !said.contains("terraform_data.machine will be"),
-                "{said}"
-            );
+            // Nothing has recorded a route yet.
+            let regions = fleet.root.variables["TF_VAR_regions"].clone();
+            fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
+            expect_refusal(&fleet, "declare nyc-1 on that server and apply once")?;
+            fleet.root.variables.insert("TF_VAR_regions".to_owned(), regions);
+            ensure!(fleet.root.apply(&[])?.contains("no node needs to change"));
             ensure!(identities(&fleet)? == before && fleet.root.derp_map()? == map, "a node has changed");
             fleet.root.plan_is_empty(&[])?;
             fleet.root.destroy(&[])?;

@@ -201,6 +201,7 @@ struct Steps {
     form: &'static str,
     rotate: &'static str,
     upgrade: &'static str,
+    remove: &'static str,
     replace: &'static str,
 }
 
@@ -217,7 +218,7 @@ async fn accidents(fleet: &mut dyn Target, steps: Steps) -> anyhow::Result<()> {
 
     let mut two = json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) });
     fleet.root().set("regions", &two);
-    apply_after_interruptions(fleet, &["\"] (local-exec): Executing"]).await?;
+    apply_after_interruptions(fleet, &[steps.remove]).await?;
     is_whole(fleet, 2, &["fra-1"])?;
 
     // The only voter.
@@ -256,8 +257,14 @@ async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() -> anyhow::Result<()> {
     let Some(mut fleet) = Workspace::new()? else { return Ok(()) };
-    let steps =
-        Steps { install: "\"start\"", form: "\"init\"", rotate: "\"mesh-key\"", upgrade: "\"rollout\"", replace: "--successor" };
+    let steps = Steps {
+        install: "\"start\"",
+        form: "\"init\"",
+        rotate: "\"mesh-key\"",
+        upgrade: "\"rollout\"",
+        remove: "\"] (local-exec): Executing",
+        replace: "--successor",
+    };
     accidents(&mut fleet, steps).await?;
     fleet.is_clean()
 }
@@ -272,6 +279,7 @@ async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_ssh_machines() ->
             form: "forming the fleet",
             rotate: "rotating",
             upgrade: "checking the new process",
+            remove: "removing the node",
             replace: "replacing",
         };
         accidents(&mut fleet, steps).await

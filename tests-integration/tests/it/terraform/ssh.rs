@@ -357,7 +357,7 @@ async fn only_a_silent_machine_counts_as_gone() -> anyhow::Result<()> {
         for (ssh_config, cause) in [("HostName 127.0.0.1", "fra-1 still reaches fra-2"), ("ProxyCommand false", "work from here")]
         {
             expect(&format!("Host {target}\n{ssh_config}"), "CAUSEWAY_TEARDOWN=1 terraform destroy", &[cause])?;
-            ensure!(fleet.root.shell("terraform state list")?.contains(r#"terraform_data.place["fra-1"]"#));
+            ensure!(fleet.installed()? == ["fra-1", "fra-2"]);
         }
         // Only the SSH port is closed.
         expect("HostName 127.0.0.1", "CAUSEWAY_TEARDOWN=1 terraform destroy", &["still answers on port 8443"])?;

@@ -9,15 +9,14 @@ use tokio::time::timeout;
 
 use super::desired::Desired;
 use super::installer::config_of;
-use super::plan::Step;
-use super::survey::{Server, Survey};
+use super::plan::{Plan, Task};
+use super::programs::{self, Staged};
+use super::survey::Server;
 use crate::base::failure::Failure;
-use crate::base::output::note;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
 use crate::install::machine::ssh::Ssh;
 use crate::install::machine::staging;
-use crate::operate::rollout;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Prints `refused` or `dropped` if a TCP connection to `$1`, port `$2`, fails.
@@ -33,17 +32,35 @@ perl -MIO::Socket::IP -e '
 ' "$1" "$2" </dev/null 2>/dev/null || true
 "#;
 
+/// What a running node needs for its declared configuration.
+#[derive(Debug, Default)]
+pub(super) enum Reconfiguration {
+    #[default]
+    None,
+    Reload,
+    /// For these keys.
+    Restart(Vec<String>),
+    /// Its release does not tell in advance.
+    Unknown,
+}
+
+/// What the checks of a task have learned.
+#[derive(Debug, Default)]
+pub(super) struct Checked {
+    pub(super) staged: Staged,
+    pub(super) reconfiguration: Reconfiguration,
+}
+
 /// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
 /// configuration.
-pub(super) async fn check(desired: &Desired, survey: &Survey<'_>, server: &Server<'_>, step: Step) -> Result<(), Failure> {
-    let name = server.name();
-    let text = config_of(server, step, true).with_context(|| name.to_owned())?;
+pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -> Result<Checked, Failure> {
+    let (name, found) = (task.name(), &task.server.found);
+    let text = config_of(task, true).with_context(|| name.to_owned())?;
     let wanted: Config = text.parse().context("the declared configuration")?;
-    let is_moving = server.is_moving();
-    let running: Option<Config> = server.found.config.parse().ok().filter(|_| server.found.is_running && !is_moving);
+    let running: Option<Config> = found.config.parse().ok().filter(|_| found.is_running);
 
     let held = running.as_ref().map(ports).unwrap_or_default();
-    if let Some(port) = ports(&wanted).iter().find(|port| server.found.taken_ports.contains(port) && !held.contains(port)) {
+    if let Some(port) = ports(&wanted).iter().find(|port| found.taken_ports.contains(port) && !held.contains(port)) {
         return Err(
             anyhow!("{name}: another program on its server has the port {port}: stop that, or change `fleet.ports`").into()
         );
@@ -52,23 +69,30 @@ pub(super) async fn check(desired: &Desired, survey: &Survey<'_>, server: &Serve
         check_addresses(running, &wanted).await.with_context(|| name.to_owned())?;
     }
 
-    let has = |version: &str| !is_moving && !server.found.release.is_empty() && rollout::runs(server.release(), version);
-    let release = desired.release.as_ref().filter(|release| !has(&release.version));
-    if let Some(release) = release {
-        note(&format!("{name}: copying and checking release {}", release.version));
-    }
-    let ssh = Ssh::to(&server.desired.machine).await?;
-    if is_moving && let Some(other) = survey.servers.iter().find(|other| other.name() != name && other.cluster.is_some()) {
+    let ssh = Ssh::to(&task.desired.machine).await?;
+    let removes_nodes = !plan.retiring.is_empty() || plan.tasks.iter().any(|task| task.outgoing().next().is_some());
+    if removes_nodes
+        && task.is_new()
+        && !found.is_running
+        && let Some(other) = plan.survey.all().find(|other| other.cluster.is_some())
+    {
         check_firewalls(&ssh, &wanted, other).await.with_context(|| name.to_owned())?;
     }
-    if let Some(release) = release {
-        let version = staging::stage(&ssh, release).await?;
-        if !rollout::runs(&version, &release.version) {
-            return Err(anyhow!("{name}: `release.version` is {}, but its file has {version}", release.version).into());
+    let staged = match &desired.release {
+        Some(release) => programs::stage(&ssh, name, release).await?,
+        None => Staged::Nothing,
+    };
+    let has_data = !task.is_new() && found.key.is_some();
+    let restart_keys = staging::check_config(&ssh, staged != Staged::Nothing, has_data, &text).await?;
+    let reconfiguration = match restart_keys {
+        _ if !found.is_running || task.is_new() || running.is_some_and(|running| running.has_same_values(&wanted)) => {
+            Reconfiguration::None
         }
-    }
-    let has_data = !matches!(step, Step::Install | Step::Replace) && server.found.key.is_some();
-    staging::check_config(&ssh, release.is_some(), has_data, &text).await
+        Some(keys) if keys.is_empty() => Reconfiguration::Reload,
+        Some(keys) => Reconfiguration::Restart(keys),
+        None => Reconfiguration::Unknown,
+    };
+    Ok(Checked { staged, reconfiguration })
 }
 
 /// The ports that a node takes on all addresses.
@@ -82,9 +106,9 @@ fn ports(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// A node that has left cannot return, so its new server must exchange mesh connections with `other`, and be open to clients.
-async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server<'_>) -> anyhow::Result<()> {
-    let other_ssh = Ssh::to(&other.route).await?;
+/// A node that has left cannot return, so a server that takes over must exchange mesh connections with `other`, and be open to clients.
+async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server) -> anyhow::Result<()> {
+    let other_ssh = Ssh::to(&other.machine).await?;
     let mesh = |config: &Config| public_address(config, key::MESH_LISTEN).filter(|_| config.get(key::ADVERTISE_MESH).is_none());
     let no_mesh = |at: SocketAddr| {
         format!(

@@ -1,12 +1,16 @@
 //! The fleet as Terraform declares it: the JSON of `--fleet`. Nothing in it is secret.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 
+use super::ownership::Owner;
+use super::survey::Scope;
 use crate::base::failure::Failure;
 use crate::base::values::parse_duration;
+use crate::install::config::{Config, key};
 use crate::install::machine::spec::{Machine, NodeWanted, parse};
 use crate::operate::release::Release;
 use crate::publish::settings::MapSettings;
@@ -15,6 +19,16 @@ use crate::publish::settings::MapSettings;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Desired {
     pub(super) name: String,
+    /// See [`Owner::state`].
+    pub(super) state: Option<String>,
+    /// An earlier apply has formed the fleet.
+    #[serde(default)]
+    pub(super) expects_fleet: bool,
+    /// The apply may undo a hand edit that has withdrawn access.
+    #[serde(default)]
+    pub(super) overwrite_revocations: bool,
+    /// Where to write the JSON of `machine status` at the end.
+    pub(crate) status_file: Option<PathBuf>,
     pub(super) nodes: Vec<DesiredNode>,
     pub(super) voters: Vec<String>,
     /// The mesh addresses of all nodes.
@@ -58,7 +72,7 @@ pub(super) struct Headscale {
 impl Desired {
     pub(crate) fn parse(json: &str) -> Result<Self, Failure> {
         let desired: Self = parse("--fleet", json)?;
-        if let Some(voter) = desired.voters.iter().find(|voter| desired.nodes.iter().all(|node| node.name() != *voter)) {
+        if let Some(voter) = desired.voters.iter().find(|voter| !desired.declares(voter)) {
             return Err(Failure::Usage(format!("--fleet: the voter {voter:?} is not among the nodes")));
         }
         for node in &desired.nodes {
@@ -66,6 +80,26 @@ impl Desired {
             node.node.config_toml()?;
         }
         Ok(desired)
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        Owner { name: self.name.clone(), state: self.state.clone() }
+    }
+
+    pub(super) fn scope(&self) -> Scope {
+        let configs = self.nodes.iter().filter_map(|node| node.node.config_toml().ok()?.parse::<Config>().ok());
+        let listeners = configs.flat_map(|config| [key::DERP_LISTEN, key::MESH_LISTEN].map(|key| config.get(key)));
+        let ports: BTreeSet<u16> = listeners.flatten().map(|address| address.port()).collect();
+        let machines = self.nodes.iter().map(|node| node.machine.clone()).collect();
+        Scope { owner: self.owner(), machines, seeds: self.seeds.clone(), ports: ports.into_iter().collect() }
+    }
+
+    pub(super) fn declares(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name() == name)
+    }
+
+    pub(super) fn link_machine(&self) -> Option<&Machine> {
+        self.headscale.as_ref()?.machine.as_ref()
     }
 
     pub(super) const fn has_policy(&self) -> bool {
@@ -92,4 +126,28 @@ fn map_settings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Map
     let json = Option::<String>::deserialize(deserializer)?;
     json.map(|json| MapSettings::parse_json(&json).map_err(|why| serde::de::Error::custom(format!("derp_map: {why}"))))
         .transpose()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    pub(in super::super) fn mesh_address(name: &str) -> String {
+        format!("{name}.example:7443")
+    }
+
+    /// The fleet `f` with the state `s`, whose nodes have the generation 2.
+    pub(in super::super) fn desired(names: &[&str]) -> Desired {
+        let node = |name: &&str| {
+            let ssh = json!({ "host": format!("{name}.example"), "host_key": "ssh-ed25519 AAAA", "key_file": "id" });
+            let node = json!({ "generation": 2, "mesh_key_file": "k", "config": { "name": name } });
+            json!({ "machine": { "name": name, "ssh": ssh }, "node": node })
+        };
+        let (nodes, seeds): (Vec<_>, Vec<_>) = names.iter().map(|name| (node(name), mesh_address(name))).unzip();
+        let fleet =
+            json!({ "name": "f", "state": "s", "nodes": nodes, "voters": [], "seeds": seeds, "wait": "1s", "watch": "1s" });
+        Desired::parse(&fleet.to_string()).expect("valid")
+    }
 }

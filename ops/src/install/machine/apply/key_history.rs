@@ -5,7 +5,7 @@ use causeway_proto::key::MeshKey;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use super::survey::Found;
+use super::found::Found;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Stale {

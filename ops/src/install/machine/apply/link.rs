@@ -3,27 +3,31 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use causeway_proto::checks::Code;
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
-use causeway_rpc::wire::monitor::MapLink;
+use causeway_rpc::wire::monitor::{Finding, Health, MapLink};
 use causeway_rpc::wire::networks::GetNamesDigestRequest;
 use causeway_rpc::wire::tokens::token_change::Action;
 use semver::Version;
 use tokio::time::{Instant, sleep};
 
 use super::desired::{Desired, Headscale};
+use super::ownership::Owner;
+use super::programs::{self, Programs, Staged};
+use super::survey::{Scope, Survey};
 use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::client::token::LINK_TOKEN_VARIABLE;
 use crate::install::machine::fleet::Fleet;
-use crate::install::machine::remote::ensure_release;
 use crate::install::machine::removal;
 use crate::install::machine::spec::Machine;
 use crate::install::machine::ssh::Ssh;
 use crate::install::paths::{CONFIG, LINK_SETTINGS};
-use crate::operate::{members, rollout, tokens};
+use crate::operate::{members, tokens};
+use crate::publish::names::NOT_UPDATED;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a link whose map is served may take to report failover, before that counts as lasting.
@@ -38,6 +42,7 @@ const SURVEY: &str = r#"
 flag() { if "$@" >/dev/null 2>&1; then echo yes; else echo; fi; }
 echo "$(/usr/bin/causewayd --version 2>/dev/null)"
 echo "$(cat "$1/terraform" 2>/dev/null)"
+echo "$(cat "$1/terraform-state" 2>/dev/null)"
 echo "$(sed -n "s/^$3=\"\(.*\)\"\$/\1/p" "$1/default.env" 2>/dev/null)"
 flag test -e "$1/default.manager.json"
 flag test -d /run/systemd/system
@@ -47,11 +52,12 @@ flag sh -c 'systemctl is-active causeway-link@default && systemctl is-active cau
 
 /// Reads the token from standard input. Without its unit, `link` would stay in the foreground.
 const INSTALL: &str = r#"
-dir=$1 fleet=$2
-shift 2
+dir=$1 fleet=$2 state=$3
+shift 3
 [ -e /usr/lib/systemd/system/causeway-link@.service ] || { echo "the link needs the Debian package as \`release\`" >&2; exit 1; }
 install -d -m 700 "$dir"
 echo "$fleet" >"$dir/terraform"
+echo "$state" >"$dir/terraform-state"
 said=$(/usr/bin/causeway link - --manage "$@" 2>&1) || { echo "$said" >&2; exit 1; }
 echo "$said" | sed 's/^causeway: //'
 "#;
@@ -60,15 +66,15 @@ echo "$said" | sed 's/^causeway: //'
 const REMOVE: &str = r#"
 [ ! -e "$1/default.manager.json" ] || /usr/bin/causeway link - --unmanage >&2
 [ ! -e "$1/default.env" ] || systemctl disable --quiet --now causeway-link@default
-rm -f "$1/default.env" "$1/terraform"
+rm -f "$1/default.env" "$1/terraform" "$1/terraform-state"
 [ -e "$2" ] || /usr/bin/causeway machine here remove
 "#;
 
 /// What is on Headscale's server.
 pub(super) struct Installed {
     release: String,
-    /// The name of the fleet whose Terraform has installed the link.
-    owner: String,
+    /// Whose Terraform has installed the link. Its name is empty if none has.
+    owner: Owner,
     token: Option<Ticket>,
     is_managed: bool,
     has_systemd: bool,
@@ -84,7 +90,7 @@ impl Installed {
         let mut next = || lines.next().unwrap_or_default();
         Ok(Self {
             release: next().trim_start_matches("causewayd ").to_owned(),
-            owner: next().to_owned(),
+            owner: Owner { name: next().to_owned(), state: Some(next().to_owned()).filter(|state| !state.is_empty()) },
             token: Ticket::parse(Kind::Link, next()).ok(),
             is_managed: !next().is_empty(),
             has_systemd: !next().is_empty(),
@@ -97,15 +103,18 @@ impl Installed {
         self.token.as_ref().map(|token| token_id(&secret_hash(token.secret())))
     }
 
-    fn needs_release(&self, desired: &Desired) -> bool {
-        !self.has_node && desired.release.as_ref().is_some_and(|release| !rollout::runs(&self.release, &release.version))
+    /// Whether `owner` has installed the link, if only under a state that is lost. `fleet_id` is empty if no node answers.
+    fn belongs_to(&self, owner: &Owner, fleet_id: &str) -> bool {
+        let is_of_fleet = self.token.as_ref().is_some_and(|token| token.is_of_fleet(fleet_id));
+        !self.owner.name.is_empty() && (owner.has_marked(&self.owner) || (is_of_fleet && self.owner.name == owner.name))
     }
 
     /// Why the link cannot be installed for the fleet `fleet_id`, which is empty for a new one.
-    pub(super) fn obstacle(&self, desired: &Desired, headscale: &Headscale, fleet_id: &str) -> Option<&'static str> {
+    fn obstacle(&self, desired: &Desired, headscale: &Headscale, fleet_id: &str) -> Option<&'static str> {
         let version = desired.release.as_ref().map_or(&self.release, |release| &release.version);
         let is_archive = |source: &str| [".tar", ".tar.gz", ".tgz"].iter().any(|ending| source.ends_with(ending));
-        let is_foreign = self.owner != desired.name && self.token.as_ref().is_some_and(|token| !token.is_of_fleet(fleet_id));
+        let is_foreign =
+            !self.belongs_to(&desired.owner(), fleet_id) && self.token.as_ref().is_some_and(|token| !token.is_of_fleet(fleet_id));
         if !self.has_systemd {
             Some("the link needs systemd: omit `headscale.ssh`, and run `causeway link` yourself")
         } else if version.is_empty() || desired.release.as_ref().is_some_and(|release| is_archive(&release.source)) {
@@ -120,15 +129,22 @@ impl Installed {
     }
 
     /// How the link differs from the declared one.
-    pub(super) async fn drift(&self, desired: &Desired, operator: &mut Operator) -> Result<Option<String>, Failure> {
+    pub(super) async fn drift(
+        &self,
+        desired: &Desired,
+        machine: &Machine,
+        operator: &mut Operator,
+    ) -> Result<Option<String>, Failure> {
         Ok(if self.token.is_none() || !self.is_managed {
             Some("it has no managed link".to_owned())
         } else if !self.is_running {
             Some("its link does not run".to_owned())
         } else if self.valid_token(operator).await?.is_none() {
             Some("the fleet does not accept its link's token".to_owned())
-        } else if self.needs_release(desired) {
-            Some(format!("it has release {}", self.release))
+        } else if let Some(problem) = names_problem(&operator.cluster_health().await?.1) {
+            Some(problem)
+        } else if let Some(release) = desired.release.as_ref().filter(|_| !self.has_node) {
+            Programs::drift(&Ssh::to(machine).await?, release).await?
         } else {
             None
         })
@@ -141,17 +157,87 @@ impl Installed {
     }
 }
 
+/// What the link reports if it cannot update the machines' names, as with an expired API key.
+fn names_problem(health: &Health) -> Option<String> {
+    let is_of_link = |finding: &&Finding| finding.code == Code::MapLinkProblem.entry().name;
+    let network = format!("`{DEFAULT_NETWORK}`");
+    let mut messages = health.findings.iter().filter(is_of_link).map(|finding| &finding.message);
+    messages.find(|message| message.contains(NOT_UPDATED) && message.contains(&network)).map(|message| one_line(message))
+}
+
+/// What the checks of the links have learned.
+#[derive(Default)]
+pub(super) struct Checked {
+    staged: Staged,
+    /// The servers with a link that is no longer declared.
+    pub(super) former: Vec<Machine>,
+    /// For the announcement.
+    pub(super) actions: Vec<String>,
+}
+
+/// Checks that the declared link can be installed, and that any former one can be removed.
+pub(super) async fn check(desired: &Desired, survey: &Survey) -> Result<Checked, String> {
+    let (scope, fleet_id) = (desired.scope(), survey.fleet().map_or("", |fleet| &fleet.fleet_id));
+    let (mut checked, mut token_id) = (Checked::default(), None);
+    if let (Some(headscale), Some(machine)) = (&desired.headscale, desired.link_machine()) {
+        let (name, host) = (&machine.name, &machine.ssh.host);
+        let installed = Installed::on(machine).await.map_err(|failure| removal::with_remedy(machine, &failure))?;
+        if let Some(obstacle) = installed.obstacle(desired, headscale, fleet_id) {
+            return Err(format!("{name}: {obstacle}"));
+        }
+        if let Some(release) = desired.release.as_ref().filter(|_| !installed.has_node) {
+            let stage = async { programs::stage(&Ssh::to(machine).await?, name, release).await };
+            checked.staged = stage.await.map_err(|failure| failure.to_string())?;
+        }
+        if !installed.is_managed {
+            checked.actions.push(format!("{name}: install the link on {host}, which restarts Headscale"));
+        } else if checked.staged == Staged::Different {
+            checked.actions.push(format!("{name}: upgrade the link from {}", installed.release));
+        }
+        token_id = installed.token_id();
+    }
+    for machine in former_routes(&scope, survey, desired.link_machine()) {
+        let installed = find(&scope.owner, fleet_id, &machine).await.map_err(|failure| failure.to_string())?;
+        // One server may have two routes that have nothing in common.
+        if installed.is_some_and(|installed| token_id.is_none() || installed.token_id() != token_id) {
+            checked
+                .actions
+                .push(format!("{}: undo the link on {}, which restarts Headscale, last", machine.name, machine.ssh.host));
+            checked.former.push(machine);
+        }
+    }
+    Ok(checked)
+}
+
+/// The recorded routes to a link that do not evidently lead to the `declared` server.
+pub(super) fn former_routes(scope: &Scope, survey: &Survey, declared: Option<&Machine>) -> Vec<Machine> {
+    let is_declared = |route: &&Machine| {
+        declared.is_some_and(|machine| machine.has_address_of(route) || machine.ssh.host_key == route.ssh.host_key)
+    };
+    let routes = survey.inventory.iter().flat_map(|inventory| &inventory.links);
+    routes.filter(|route| !is_declared(route)).map(|route| scope.with_key(route)).collect()
+}
+
+/// The link that `owner` has installed on `machine`. `None` if there is none, or if the server is gone.
+pub(super) async fn find(owner: &Owner, fleet_id: &str, machine: &Machine) -> Result<Option<Installed>, Failure> {
+    match Installed::on(machine).await {
+        Err(Failure::Unreachable(why)) => removal::skip_if_silent(machine, &why).await.map(|()| None),
+        installed => Ok(Some(installed?).filter(|installed| installed.belongs_to(owner, fleet_id))),
+    }
+}
+
 /// Installs or repairs the link, and waits until Headscale serves the fleet's map.
 pub(super) async fn install(
     desired: &Desired,
     headscale: &Headscale,
     machine: &Machine,
+    checked: &Checked,
     operator: &mut Operator,
 ) -> Result<(), Failure> {
     let installed = Installed::on(machine).await?;
     let ssh = Ssh::to(machine).await?;
     if !installed.has_node {
-        ensure_release(&ssh, &machine.name, desired.release.as_ref()).await?;
+        programs::complete(&ssh, &machine.name, desired.release.as_ref(), checked.staged).await?;
     }
     let token = match installed.valid_token(operator).await? {
         Some(token) => token,
@@ -162,7 +248,7 @@ pub(super) async fn install(
             tokens::create_link(operator, DEFAULT_NETWORK).await?
         }
     };
-    let mut arguments = vec![LINK_SETTINGS, &desired.name];
+    let mut arguments = vec![LINK_SETTINGS, &desired.name, desired.state.as_deref().unwrap_or_default()];
     if let Some(choice) = headscale.public_relays.as_deref().or((!installed.is_managed).then_some("drop")) {
         arguments.extend(["--public-relays", choice]);
     }
@@ -177,7 +263,9 @@ pub(super) async fn install(
     }
     match outcome {
         // A rerun would repeat its whole summary.
-        Ok(said) if installed.is_managed => said.lines().filter(|line| line.to_lowercase().contains("warning")).for_each(note),
+        Ok(said) if installed.is_managed => {
+            said.lines().filter(|line| line.to_lowercase().contains("warning") || line.starts_with("created")).for_each(note);
+        }
         Ok(said) => note(said.trim_end()),
         Err(failure) => {
             // Otherwise every failed attempt would leave a token.
@@ -195,12 +283,15 @@ async fn wait_served(operator: &mut Operator, token_id: &str, needs_names: bool,
     let (deadline, mut news, mut served_since) = (Instant::now() + wait, News::default(), None);
     loop {
         let (_, health) = operator.cluster_health().await?;
+        let stale_names = names_problem(&health).map(|problem| format!("the link to update the names: {problem}"));
         let link: MapLink = health.map_links.into_iter().find(|link| link.token == token_id).unwrap_or_default();
         let names = GetNamesDigestRequest { network: DEFAULT_NETWORK.to_owned() };
         let awaited = if link.state != "alive" || link.served != "current" {
             "Headscale to serve the fleet's map"
         } else if needs_names && operator.networks()?.get_names_digest(names).await?.into_inner().digest.is_empty() {
             "the names of Headscale's machines; to do without, add \"--no-names\" to `headscale.link_arguments`"
+        } else if let Some(stale_names) = stale_names.as_deref().filter(|_| needs_names) {
+            stale_names
         } else if link.failover {
             note("Headscale serves the fleet's map, with failover");
             return Ok(());
@@ -219,15 +310,9 @@ async fn wait_served(operator: &mut Operator, token_id: &str, needs_names: bool,
     }
 }
 
-/// Gives Headscale its own settings back, and removes the link, if the Terraform of `fleet` has installed it. Returns whether it had.
-pub(crate) async fn remove(fleet: &str, machine: &Machine, nodes: &[Machine]) -> Result<bool, Failure> {
-    let installed = match Installed::on(machine).await {
-        Err(Failure::Unreachable(why)) => return removal::skip_if_silent(machine, &why).await.map(|()| false),
-        installed => installed?,
-    };
-    if installed.owner != fleet {
-        return Ok(false);
-    }
+/// Gives Headscale its own settings back, and removes the link, if `owner` has installed it. Returns whether it had.
+pub(crate) async fn remove(owner: &Owner, fleet_id: &str, machine: &Machine, nodes: &[Machine]) -> Result<bool, Failure> {
+    let Some(installed) = find(owner, fleet_id, machine).await? else { return Ok(false) };
     let token = installed.token.as_ref().map(Ticket::expose_text).unwrap_or_default();
     Ssh::to(machine).await?.script_reading(REMOVE, &[LINK_SETTINGS, CONFIG], &token).await?;
     if let Some(id) = installed.token_id()

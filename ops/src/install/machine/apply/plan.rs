@@ -1,15 +1,14 @@
 //! Decides what happens to each server, and what stands in the way. No I/O.
 
-use std::collections::BTreeSet;
-
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
 
-use super::adoption;
-use super::desired::Desired;
+use super::desired::{Desired, DesiredNode};
 use super::key_history::Keys;
-use super::survey::{Server, Survey};
+use super::survey::{Server, Survey, holds_fleet};
+use super::{admission, adoption, ownership};
 use crate::install::machine::remote::birth;
+use crate::install::machine::removal;
 use crate::install::paths::MESH_KEY;
 use crate::operate::{leave, members};
 
@@ -21,58 +20,74 @@ pub(super) enum Step {
     Adopt,
     /// The declared node is there, but does not run.
     Start,
-    /// No node runs, and a new one is wanted.
+    /// A new node is wanted, and no running one is in its way.
     Install,
-    /// A node runs that must leave for a new one.
+    /// A node runs that must leave for the new one, because it has its name or its server.
     Replace,
 }
 
+/// What happens to one declared node.
+pub(super) struct Task<'a> {
+    pub(super) desired: &'a DesiredNode,
+    /// The declared server.
+    pub(super) server: &'a Server,
+    /// The server that has a node of that name now, if it is another one.
+    pub(super) previous: Option<&'a Server>,
+    pub(super) step: Step,
+}
+
+impl<'a> Task<'a> {
+    pub(super) fn name(&self) -> &'a str {
+        self.desired.name()
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        matches!(self.step, Step::Install | Step::Replace)
+    }
+
+    /// The servers whose nodes must go before the new one is installed.
+    pub(super) fn outgoing(&self) -> impl Iterator<Item = &'a Server> + use<'a> {
+        let occupied = Some(self.server).filter(|server| self.is_new() && !server.found.is_empty());
+        occupied.into_iter().chain(self.previous)
+    }
+}
+
 pub(super) struct Plan<'a> {
-    /// The servers that have a step.
-    pub(super) steps: Vec<(&'a Server<'a>, Step)>,
+    /// For the declared nodes that have no problem.
+    pub(super) tasks: Vec<Task<'a>>,
+    /// The servers that are no longer declared, and whose nodes have no successor. They are removed last.
+    pub(super) retiring: Vec<&'a Server>,
     /// `None` if there is a problem with the key file.
     pub(super) keys: Option<Keys>,
     /// Any of these stops the apply. Each has its remedy.
     pub(super) problems: Vec<String>,
-    is_one_fleet: bool,
+    pub(super) survey: &'a Survey,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(desired: &Desired, survey: &'a Survey<'a>, key: Option<&MeshKey>) -> Self {
-        let fleet_ids: BTreeSet<&str> = survey.servers.iter().filter_map(fleet_of).map(|fleet| &*fleet.fleet_id).collect();
-        let is_one_fleet = fleet_ids.len() <= 1;
-        let mut plan = Self { steps: Vec::new(), keys: None, problems: survey.unreachable.clone(), is_one_fleet };
-        for server in &survey.servers {
-            match step(desired, server, survey) {
-                Ok(step) => plan.steps.push((server, step)),
-                Err(problem) => plan.problems.push(format!("{}: {problem}", server.name())),
+    pub(super) fn new(desired: &'a Desired, survey: &'a Survey, key: Option<&MeshKey>) -> Self {
+        let retiring = survey.former.iter().filter(|server| !moves(desired, server)).collect();
+        let mut plan = Self { tasks: Vec::new(), retiring, keys: None, problems: survey_problems(desired, survey), survey };
+        for node in &desired.nodes {
+            let Some(server) = survey.servers.iter().find(|server| server.machine.name == node.name()) else { continue };
+            let previous = survey.former.iter().find(|former| former.found.owner() == Some(node.name()));
+            match step(desired, node, server, previous) {
+                Ok(step) => plan.tasks.push(Task { desired: node, server, previous, step }),
+                Err(problem) => plan.problems.push(format!("{}: {problem}", node.name())),
             }
-        }
-        if !is_one_fleet {
-            let members =
-                survey.servers.iter().filter_map(|server| Some(format!("{} in {}", server.name(), fleet_of(server)?.fleet_id)));
-            let members = members.collect::<Vec<_>>().join(", ");
-            plan.problems.push(format!("the nodes are in different fleets ({members}): merge them with `causeway join` first"));
         }
         // A server that has a problem may still have its node.
         if plan.problems.is_empty() {
-            plan.problems.extend(plan.lost_quorum());
+            plan.problems.extend(plan.lost_fleet(desired).or_else(|| plan.lost_quorum()));
         }
-        let new: Vec<&str> = plan.servers(&[Step::Install, Step::Replace]).map(Server::name).collect();
-        if !new.is_empty() && survey.servers.iter().filter_map(fleet_of).any(members::is_closed) {
+        let new: Vec<&str> = plan.tasks.iter().filter(|task| task.is_new()).map(Task::name).collect();
+        if !new.is_empty() && survey.all().filter_map(Server::fleet).any(members::is_closed) {
             plan.problems.push(members::kept_out(&new.join(", ")).to_string());
         }
-        if let [(server, Step::Replace)] = plan.steps[..]
-            && fleet_of(server).is_some_and(is_linked_and_alone)
-            && !leave::is_teardown()
-        {
-            plan.problems.push(format!(
-                "{} is the only node, so its clients would have no relay while it is replaced. Add a second node first, or accept \
-                 the outage and a new fleet ID with CAUSEWAY_TEARDOWN=1",
-                server.name()
-            ));
-        }
-        let found: Vec<_> = plan.steps.iter().map(|(server, _)| &server.found).collect();
+        plan.problems.extend(plan.outage());
+        plan.problems.extend(plan.tasks.iter().filter_map(|task| admission::undone_edit(desired, task, survey)));
+
+        let found: Vec<_> = plan.tasks.iter().map(|task| task.server).chain(&survey.former).map(|server| &server.found).collect();
         match Keys::compare(&found, key) {
             Ok(keys) => plan.keys = Some(keys),
             Err(stale) => plan.problems.push(format!(
@@ -84,31 +99,43 @@ impl<'a> Plan<'a> {
     }
 
     /// The running nodes through which the policy may be applied, even if the apply stops after that.
-    pub(super) fn policy_servers(&self) -> Vec<&'a Server<'a>> {
-        if self.problems.is_empty() {
-            self.servers(&[Step::Keep, Step::Replace, Step::Adopt]).collect()
-        } else if self.is_one_fleet {
-            // A fleet that has not been adopted is not ours to change.
-            self.servers(&[Step::Keep, Step::Replace]).collect()
-        } else {
-            Vec::new()
-        }
+    pub(super) fn policy_servers(&self) -> Vec<&'a Server> {
+        // A fleet that has not been adopted is not ours to change.
+        let is_ours = |server: &&Server| self.problems.is_empty() || server.found.owner().is_some();
+        let servers: Vec<&Server> = self.survey.all().filter(|server| server.found.is_running).filter(is_ours).collect();
+        if ownership::different_fleets(&servers).is_some() { Vec::new() } else { servers }
     }
 
-    /// Whether the fleet has a member whose server was removed or reinstalled.
+    /// Whether the node on a retiring server takes part in the fleet until it is removed.
+    pub(super) fn is_member(&self, server: &Server) -> bool {
+        server.found.is_running && (server.fleet().is_some() || self.survey.witness_of(server.name()).is_some())
+    }
+
+    /// Whether the fleet has a member whose server is gone or was reinstalled, or that is stopped and will not start again.
     pub(super) fn has_lost_member(&self) -> bool {
-        let mut members = self.steps.iter().filter_map(|(server, _)| fleet_of(server)).flat_map(|fleet| &fleet.nodes);
-        members.any(|member| self.is_lost(member))
+        self.survey.all().filter_map(Server::fleet).flat_map(|fleet| &fleet.nodes).any(|member| self.is_lost(member))
     }
 
     fn is_lost(&self, member: &v1::NodeSummary) -> bool {
-        let is_its = |server: &Server<'_>| member.node.as_ref().is_some_and(|record| record.name == server.name());
-        !member.heard && !self.servers(&[Step::Keep, Step::Adopt, Step::Start, Step::Replace]).any(is_its)
+        let running = self.survey.all().filter(|server| server.found.is_running);
+        let mut live = running.chain(self.tasks(&[Step::Start]).map(|task| task.server));
+        !member.heard && !live.any(|server| member.node.as_ref().is_some_and(|record| record.name == server.name()))
+    }
+
+    /// A new fleet would leave the existing one running, with no route to its servers.
+    fn lost_fleet(&self, desired: &Desired) -> Option<String> {
+        let scope = desired.scope();
+        let is_held = self.survey.servers.iter().any(|server| holds_fleet(&scope, server) || !server.found.is_empty());
+        (desired.expects_fleet && !is_held).then(|| {
+            "no declared server holds the existing fleet, so its nodes cannot be found. Keep one of its servers in `hosts` until the \
+             new ones have joined. If all of its servers are lost, run `terraform destroy`, and then apply to start a new fleet"
+                .to_owned()
+        })
     }
 
     /// New nodes cannot join a fleet whose majority of voters is permanently lost.
     fn lost_quorum(&self) -> Option<String> {
-        let (server, fleet) = self.steps.iter().find_map(|(server, _)| Some((server, fleet_of(server)?)))?;
+        let (server, fleet) = self.survey.all().find_map(|server| Some((server, server.fleet()?)))?;
         let votes = |member: &&v1::NodeSummary| member.node.as_ref().is_some_and(|record| fleet.voters.contains(&record.node_id));
         let lost: Vec<&str> = fleet
             .nodes
@@ -126,46 +153,65 @@ impl<'a> Plan<'a> {
         })
     }
 
-    pub(super) fn servers(&self, steps: &[Step]) -> impl Iterator<Item = &'a Server<'a>> {
-        self.steps.iter().filter(|(_, step)| steps.contains(step)).map(|(server, _)| *server)
+    /// A linked fleet must not lose all of its nodes at once.
+    fn outage(&self) -> Option<String> {
+        let ([task], Some(fleet)) = (&self.tasks[..], self.survey.fleet()) else { return None };
+        let is_linked = fleet.health.as_ref().is_some_and(|health| !health.map_links.is_empty());
+        let leaves_none = task.step == Step::Replace && fleet.nodes.len() <= task.outgoing().count();
+        (is_linked && leaves_none && !leave::is_teardown()).then(|| {
+            format!(
+                "{} is the only node, so its clients would have no relay while it is replaced. Add a second node first, or accept \
+                 the outage and a new fleet ID with CAUSEWAY_TEARDOWN=1",
+                task.name()
+            )
+        })
+    }
+
+    pub(super) fn tasks(&self, steps: &[Step]) -> impl Iterator<Item = &Task<'a>> {
+        self.tasks.iter().filter(|task| steps.contains(&task.step))
     }
 }
 
-pub(super) fn fleet_of<'a>(server: &'a Server<'_>) -> Option<&'a v1::ClusterStatus> {
-    server.cluster.as_ref().filter(|cluster| !cluster.fleet_id.is_empty())
+/// Whether the node on a former server is declared on another one.
+fn moves(desired: &Desired, former: &Server) -> bool {
+    former.found.owner().is_some_and(|name| desired.declares(name))
 }
 
-fn is_linked_and_alone(fleet: &v1::ClusterStatus) -> bool {
-    fleet.nodes.len() == 1 && fleet.health.as_ref().is_some_and(|health| !health.map_links.is_empty())
+/// What keeps the survey from being complete.
+fn survey_problems(desired: &Desired, survey: &Survey) -> Vec<String> {
+    let unreached = survey.unreached.iter().map(|server| removal::with_remedy(&server.machine, &server.failure));
+    let foreign = survey.foreign.iter().map(|(server, why)| format!("{}: {why}", server.machine.name));
+    let unaccounted = survey.unaccounted(&desired.scope()).into_iter().map(|v1::NodeRecord { name, mesh_addr, .. }| {
+        format!(
+            "{name} still runs at {mesh_addr}, which is not a declared server, and no route to it is recorded: {}",
+            ownership::route_remedy(name)
+        )
+    });
+    let twice = desired.nodes.iter().enumerate().filter_map(|(index, node)| {
+        let other = desired.nodes[..index].iter().find(|other| other.machine.has_address_of(&node.machine))?;
+        Some(format!("{}: its server is also that of {}: correct {}", node.name(), other.name(), node.machine.variable()))
+    });
+    let split = ownership::different_fleets(&survey.all().collect::<Vec<_>>());
+    unreached.chain(foreign).chain(unaccounted).chain(twice).chain(split).collect()
 }
 
-/// The record of a running node that has the name of the empty `server`.
-pub(super) fn runs_elsewhere<'a>(server: &Server<'_>, survey: &'a Survey<'_>) -> Option<&'a v1::NodeRecord> {
-    let heard = survey.servers.iter().filter_map(fleet_of).flat_map(|fleet| &fleet.nodes).filter(|summary| summary.heard);
-    heard.filter_map(|summary| summary.node.as_ref()).find(|record| server.found.is_empty() && record.name == server.name())
-}
-
-fn step(desired: &Desired, server: &Server<'_>, survey: &Survey<'_>) -> Result<Step, String> {
-    let Server { desired: node, found, .. } = server;
-    let name = node.name();
-    let is_declared = found.birth == birth(name, node.node.generation).trim() && !server.is_moving();
-    if let Some(other) = found.owner().filter(|owner| *owner != name) {
-        return Err(format!("its server runs {other}: correct the host"));
+fn step(desired: &Desired, node: &DesiredNode, server: &Server, previous: Option<&Server>) -> Result<Step, String> {
+    let (name, found) = (node.name(), &server.found);
+    let is_declared = found.birth == birth(name, node.node.generation).trim();
+    if let Some(other) = found.owner().filter(|owner| *owner != name && desired.declares(owner)) {
+        return Err(format!(
+            "its server runs {other}, which is still declared: correct {}, or move {other} away in an apply of its own",
+            node.machine.variable()
+        ));
     }
     if node.is_in_cloud() && !is_declared {
         return Err("its machine does not have the declared node: increment its `generation`".to_owned());
-    }
-    if let Some(record) = runs_elsewhere(server, survey) {
-        return Err(format!(
-            "its server is empty, but the node still runs at {}. Correct the host; or to move the node, run `causeway node leave \
-             {name}` on another one, and uninstall it from its old server",
-            record.mesh_addr
-        ));
     }
     if found.owner().is_none() && !found.is_empty() {
         let adoptable = || {
             adoption::check(&found.config, &node.node)?;
             anyhow::ensure!(found.is_running, "it does not run");
+            anyhow::ensure!(previous.is_none(), "the fleet has a node of that name already");
             desired.release.iter().try_for_each(|release| adoption::check_release(server.release(), &release.version))
         };
         let refusal = |why| format!("its server has a node that Terraform has not installed, and cannot adopt, because {why:#}");
@@ -177,72 +223,40 @@ fn step(desired: &Desired, server: &Server<'_>, survey: &Survey<'_>) -> Result<S
             Err("it has left the fleet, or was evicted: remove it from the variables, or increment its `generation`".to_owned())
         }
         (true, false) => Ok(Step::Start),
-        (false, true) => Ok(Step::Replace),
-        (false, false) => Ok(Step::Install),
+        (false, false) if previous.is_none_or(|previous| !previous.found.is_running) => Ok(Step::Install),
+        (false, _) => Ok(Step::Replace),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
-    use super::super::survey::Found;
+    use super::super::desired::tests::desired;
+    use super::super::found::Found;
+    use super::super::survey::tests::{empty, node_id, running, stopped};
     use super::*;
 
-    fn desired() -> Desired {
-        let node = |name: &str| {
-            let machine = json!({ "name": name, "ssh": { "host": "192.0.2.1", "host_key": "ssh-ed25519 AAAA" } });
-            json!({ "machine": machine, "node": { "generation": 2, "mesh_key_file": "k", "config": { "name": name } } })
-        };
-        let fleet = json!({ "name": "f", "nodes": [node("a-1"), node("b-1")], "voters": ["a-1"], "seeds": [], "wait": "1s", "watch": "1s" });
-        Desired::parse(&fleet.to_string()).expect("valid")
-    }
-
-    fn fleet(id: &str, heard: &str) -> Option<v1::ClusterStatus> {
-        let node = Some(v1::NodeRecord { name: heard.to_owned(), ..Default::default() });
-        let nodes = vec![v1::NodeSummary { node, heard: true, ..Default::default() }];
-        Some(v1::ClusterStatus { fleet_id: id.to_owned(), nodes, ..Default::default() })
-    }
-
     /// The step of `a-1` or the first problem, beside a running `b-1` that hears `heard`.
-    fn decide(found: Found, cluster: Option<v1::ClusterStatus>, heard: &str) -> Result<Step, String> {
-        let desired = desired();
-        let [a, b] = [&desired.nodes[0], &desired.nodes[1]];
-        let other = Found { birth: "b-1 2".into(), is_running: true, ..Found::default() };
-        let servers = vec![
-            Server { desired: a, route: a.machine.clone(), found, cluster, tunnel: None },
-            Server { desired: b, route: b.machine.clone(), found: other, cluster: fleet("one", heard), tunnel: None },
-        ];
-        let survey = Survey { servers, unreachable: Vec::new() };
+    fn decide(first: Server, former: Option<Server>, heard: &str) -> Result<Step, String> {
+        let desired = desired(&["a-1", "b-1"]);
+        let servers = vec![first, running("b-1", "one", &["b-1", heard])];
+        let survey = Survey { servers, former: former.into_iter().collect(), ..Survey::default() };
         let plan = Plan::new(&desired, &survey, None);
-        assert_eq!(plan.policy_servers().is_empty(), !plan.is_one_fleet);
-        plan.problems.first().cloned().map_or_else(|| Ok(plan.steps[0].1), Err)
+        assert_eq!(plan.policy_servers().is_empty(), plan.problems.concat().contains("different fleets"));
+        plan.problems.first().cloned().map_or_else(|| Ok(plan.tasks[0].step), Err)
+    }
+
+    fn with(found: Found) -> Server {
+        Server { found, ..empty("a-1") }
     }
 
     #[test]
     fn a_reinstalled_server_gets_no_node_if_its_vote_was_the_majority() {
-        let desired = desired();
-        for (voter, is_refused) in [(1, true), (2, false)] {
-            let member = |node_id, name: &str| v1::NodeSummary {
-                node: Some(v1::NodeRecord { node_id, name: name.to_owned(), ..Default::default() }),
-                heard: name == "b-1",
-                ..Default::default()
-            };
-            let cluster = v1::ClusterStatus {
-                nodes: vec![member(1, "a-1"), member(2, "b-1")],
-                voters: vec![voter],
-                ..fleet("one", "").expect("some")
-            };
-            let other = Found { birth: "b-1 2".into(), is_running: true, ..Found::default() };
-            let servers = desired.nodes.iter().zip([(Found::default(), None), (other, Some(cluster))]);
-            let servers = servers.map(|(desired, (found, cluster))| Server {
-                desired,
-                route: desired.machine.clone(),
-                found,
-                cluster,
-                tunnel: None,
-            });
-            let survey = Survey { servers: servers.collect(), unreachable: Vec::new() };
+        let desired = desired(&["a-1", "b-1"]);
+        for (voter, is_refused) in [("a-1", true), ("b-1", false)] {
+            let mut other = running("b-1", "one", &["a-1", "b-1"]);
+            let cluster = other.cluster.as_mut().expect("it runs");
+            (cluster.nodes[0].heard, cluster.voters) = (false, vec![node_id(voter)]);
+            let survey = Survey { servers: vec![empty("a-1"), other], ..Survey::default() };
             let plan = Plan::new(&desired, &survey, None);
             assert!(plan.has_lost_member());
             assert_eq!(plan.problems.concat().contains("(a-1): run `causeway raft recover` on b-1"), is_refused);
@@ -258,18 +272,43 @@ mod tests {
             ("a-1 2", false, Step::Start),
             ("a-1 1", true, Step::Replace),
             ("a-1 1", false, Step::Install),
+            ("c-1 2", true, Step::Replace),
+            ("c-1 2", false, Step::Install),
         ] {
-            assert_eq!(decide(found(birth, is_running), None, "b-1"), Ok(step), "{birth}");
+            assert_eq!(decide(with(found(birth, is_running)), None, "b-1"), Ok(step), "{birth}");
         }
-        for (found, cluster, heard, problem) in [
-            (found("b-1 2", true), None, "b-1", "its server runs b-1"),
-            (found("", false), None, "a-1", "the node still runs at"),
-            (Found { is_evicted: true, ..found("a-1 2", false) }, None, "b-1", "was evicted"),
-            (Found { config: "name = 'c-1'".into(), ..found("", true) }, None, "b-1", "its name is c-1"),
-            (found("a-1 2", true), fleet("two", "a-1"), "b-1", "different fleets (a-1 in two, b-1 in one)"),
+        for (server, heard, problem) in [
+            (with(found("b-1 2", true)), "b-1", "its server runs b-1"),
+            (empty("a-1"), "a-1", "a-1 still runs at"),
+            (stopped("a-1"), "c-1", "no route to it is recorded: declare c-1"),
+            (with(Found { is_evicted: true, ..found("a-1 2", false) }), "b-1", "was evicted"),
+            (with(Found { config: "name = 'c-1'".into(), ..found("", true) }), "b-1", "its name is c-1"),
+            (running("a-1", "two", &["a-1"]), "b-1", "different fleets (a-1 in two, b-1 in one)"),
         ] {
-            let refusal = decide(found, cluster, heard).expect_err(problem);
+            let refusal = decide(server, None, heard).expect_err(problem);
             assert!(refusal.contains(problem), "{refusal}");
         }
+    }
+
+    #[test]
+    fn a_former_server_is_replaced_in_turn_if_its_node_moves_and_retires_otherwise() {
+        assert_eq!(decide(empty("a-1"), Some(running("a-1", "one", &[])), "a-1"), Ok(Step::Replace));
+        assert_eq!(decide(empty("a-1"), Some(stopped("a-1")), "b-1"), Ok(Step::Install));
+
+        let desired = desired(&["a-1", "b-1"]);
+        let [second, third] = ["b-1", "c-1"].map(|name| running(name, "one", &["b-1", "c-1"]));
+        let survey = Survey { servers: vec![empty("a-1"), second], former: vec![third], ..Survey::default() };
+        let plan = Plan::new(&desired, &survey, None);
+        assert!(plan.problems.is_empty() && plan.tasks[0].step == Step::Install && !plan.has_lost_member());
+        assert!(matches!(plan.retiring[..], [server] if server.name() == "c-1" && plan.is_member(server)));
+    }
+
+    #[test]
+    fn only_the_first_apply_starts_a_fleet() {
+        let survey = Survey { servers: vec![empty("a-1")], ..Survey::default() };
+        let mut desired = desired(&["a-1"]);
+        assert!(Plan::new(&desired, &survey, None).problems.is_empty());
+        desired.expects_fleet = true;
+        assert!(Plan::new(&desired, &survey, None).problems[0].starts_with("no declared server holds the existing fleet"));
     }
 }

@@ -1,7 +1,7 @@
 //! The declared settings that the fleet replicates: its policy and those of its DERP map.
 
 use anyhow::anyhow;
-use causeway_rpc::wire::policy::Draft;
+use causeway_rpc::wire::policy::{Draft, Revision};
 use causeway_rpc::wire::v1;
 
 use super::desired::{Desired, Headscale};
@@ -9,6 +9,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
 use crate::client::api::Operator;
 use crate::install::policy as installed;
+use crate::operate::policy::access::Access;
 use crate::operate::policy::edit::{verify_url, without_query};
 use crate::operate::policy::plan::plan;
 use crate::operate::policy::preview::Preview;
@@ -43,24 +44,50 @@ pub(super) async fn admit_only(operator: &mut Operator, headscale: &Headscale) -
     Ok(())
 }
 
+/// `document` with a source that asks `headscale`.
+fn asking(mut document: Document, headscale: &Headscale) -> Result<Document, Failure> {
+    document.ensure_admission();
+    match document.set_verify_url(&url_of(headscale)?, headscale.allow_http) {
+        Some(_) => Ok(document),
+        None => Err(Failure::Usage(
+            "headscale.url: the fleet's policy admits clients in another way: declare the whole policy in the variable `policy`"
+                .to_owned(),
+        )),
+    }
+}
+
 /// `None` if the fleet asks that Headscale already.
 async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Option<(Draft, Preview)>, Failure> {
     let current = operator.policy(false).await?;
-    let mut document = Document::of_revision(&current)?;
-    let url = url_of(headscale)?;
-    let unedited = document.bundle();
-    document.ensure_admission();
-    if document.set_verify_url(&url, headscale.allow_http).is_none() {
-        return Err(Failure::Usage(
-            "headscale.url: the fleet's policy admits clients in another way: declare the whole policy in the variable `policy`"
-                .to_owned(),
-        ));
-    }
-    if document.bundle() == unedited {
+    let unedited = Document::of_revision(&current)?;
+    let document = asking(unedited.clone(), headscale)?;
+    if document.bundle() == unedited.bundle() {
         return Ok(None);
     }
     let (draft, preview) = plan(operator, current, Some(document)).await?;
     Ok(preview.changed.then_some((draft, preview)))
+}
+
+/// Whom the fleet admits once an apply has replaced the policy `current`. `None` if the variables leave that open.
+pub(super) fn access_after(desired: &Desired, current: &Revision) -> Result<Option<Access>, Failure> {
+    let old = current.content.clone().unwrap_or_default();
+    let document = match (&desired.policy, &desired.headscale) {
+        (Some(file), _) => policy::read(file)?,
+        (None, Some(headscale)) => asking(Document::of_revision(current)?, headscale)?,
+        (None, None) => return Ok(None),
+    };
+    let (mut content, _) = document.into_draft(&old);
+    for file in &mut content.files {
+        if let Some(original) = old.file(&file.copy_of) {
+            file.data.clone_from(&original.data);
+        }
+    }
+    Ok(Access::of(&content))
+}
+
+/// As [`access_after`], but without the hand edits that `headscale` alone leaves in place.
+pub(super) fn declared_access(desired: &Desired, current: &Revision) -> Result<Option<Access>, Failure> {
+    if desired.policy.is_some() { access_after(desired, current) } else { access_after(desired, &Revision::default()) }
 }
 
 pub(super) async fn policy_differs(operator: &Operator, desired: &Desired) -> Result<bool, Failure> {

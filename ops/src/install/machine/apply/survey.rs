@@ -1,196 +1,260 @@
-//! Reads what is on each server, without changing anything. It uses the shell, because any release or none may be installed.
+//! Finds the servers of a fleet, without changing anything: the declared ones, and those that only their inventory still lists.
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
 use futures::future::join_all;
+use tokio::time::{Instant, sleep};
 
-use super::desired::{Desired, DesiredNode};
-use super::previous;
+use super::found::Found;
+use super::inventory::Inventory;
+use super::ownership::{self, Owner};
 use crate::base::failure::Failure;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
-use crate::install::machine::remote::birth_owner;
-use crate::install::machine::spec::Machine;
+use crate::install::machine::removal;
+use crate::install::machine::spec::{Access, Machine};
 use crate::install::machine::ssh::{Ssh, Tunnel};
-use crate::install::paths::{ADOPTED, BIRTH, CONFIG, DATA, ENROLLED_MESH_KEY, KEY_HISTORY, MESH_KEY};
+use crate::operate::members::SILENCE_WAIT;
 
-/// Prints the fields of [`Found`], each followed by a NUL. In doubt a node counts as running, because one that does not is
-/// upgraded or replaced without waiting for its turn.
-const SCRIPT: &str = r#"
-field() { "$@" 2>/dev/null || true; printf '\0'; }
-flag() { if "$@" >/dev/null 2>&1; then printf yes; fi; printf '\0'; }
-runs() { /usr/bin/causeway node ls; case $? in 4 | 126 | 127) false ;; esac; }
-taken() {
-    for comm in $(grep -lsx causewayd /proc/[0-9]*/comm); do ls -l "${comm%comm}fd" || true; done | sed -n 's/.*socket:\[\(.*\)\]$/own \1/p'
-    for table in tcp tcp6 udp udp6; do sed "s/^/${table%6} /" /proc/net/$table || true; done
-}
-ports() { taken | awk '$1 == "own" { own[$2] } ($1 $5 == "tcp0A" || $1 $5 == "udp07") && !($11 in own) { sub(/.*:/, "", $3); print $1 ":" $3 }'; }
-key=$6
-[ ! -e "$7" ] || key=$7
-field /usr/bin/causewayd --version
-field cat "$1"
-field cat "$2"
-field cat "$3"
-field cat "$4"
-field cat "$key"
-flag test -e "$key.next"
-flag test -e "$5/identity/evicted"
-flag runs
-field ports
-"#;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The files of a server. A text is empty if its file is missing.
-#[derive(Default)]
-pub(crate) struct Found {
-    pub(super) release: String,
-    /// `NAME GENERATION`.
-    pub(super) birth: String,
-    pub(super) config: String,
-    /// The configuration with which the node was adopted.
-    pub(super) adopted: String,
-    pub(super) key_history: Vec<String>,
-    pub(super) key: Option<MeshKey>,
-    pub(super) has_next_key: bool,
-    pub(super) is_evicted: bool,
-    /// Its node answers on the operator socket.
-    pub(super) is_running: bool,
-    /// The ports on which other programs listen, such as `443/tcp`.
-    pub(super) taken_ports: Vec<String>,
+/// What is declared about a fleet's servers.
+pub(super) struct Scope {
+    pub(super) owner: Owner,
+    pub(super) machines: Vec<Machine>,
+    /// The mesh addresses of the nodes.
+    pub(super) seeds: Vec<String>,
+    /// Their DERP and mesh ports.
+    pub(super) ports: Vec<u16>,
 }
 
-impl Found {
-    pub(crate) fn parse(output: &str) -> Option<Self> {
-        let fields: Vec<&str> = output.split_terminator('\0').collect();
-        let [release, birth, config, adopted, key_history, key, has_next_key, is_evicted, is_running, ports] = fields[..] else {
-            return None;
-        };
-        Some(Self {
-            release: release.trim().trim_start_matches("causewayd ").to_owned(),
-            birth: birth.trim().to_owned(),
-            config: config.to_owned(),
-            adopted: adopted.to_owned(),
-            key_history: key_history.split_whitespace().map(str::to_owned).collect(),
-            key: MeshKey::from_typed(key).ok(),
-            has_next_key: !has_next_key.is_empty(),
-            is_evicted: !is_evicted.is_empty(),
-            is_running: !is_running.is_empty(),
-            taken_ports: ports.lines().filter_map(port).collect(),
-        })
+impl Scope {
+    pub(super) fn declares(&self, name: &str) -> bool {
+        self.machines.iter().any(|machine| machine.name == name)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.birth.is_empty() && self.config.is_empty()
-    }
-
-    /// The name of the node that Terraform has installed or adopted here.
-    pub(super) fn owner(&self) -> Option<&str> {
-        birth_owner(&self.birth)
+    /// A route of the inventory, with the private key that is declared now.
+    pub(super) fn with_key(&self, route: &Machine) -> Machine {
+        let key_file: Option<PathBuf> = self.machines.iter().find_map(|machine| machine.ssh.key_file.clone());
+        Machine { name: route.name.clone(), ssh: Access { key_file, ..route.ssh.clone() } }
     }
 }
 
-/// Reads `tcp:01BB` as `443/tcp`.
-fn port(line: &str) -> Option<String> {
-    let (protocol, number) = line.split_once(':')?;
-    Some(format!("{}/{protocol}", u16::from_str_radix(number, 16).ok()?))
-}
-
-/// A declared node, and the server on which it is now.
-pub(super) struct Server<'a> {
-    pub(super) desired: &'a DesiredNode,
-    /// The declared machine, or the previous one if the node has yet to move.
-    pub(super) route: Machine,
+/// A server that was read.
+pub(super) struct Server {
+    pub(super) machine: Machine,
     pub(super) found: Found,
     /// The fleet as its node sees it, if that runs.
     pub(super) cluster: Option<v1::ClusterStatus>,
     pub(super) tunnel: Option<Tunnel>,
 }
 
-impl Server<'_> {
-    pub(super) fn name(&self) -> &str {
-        self.desired.name()
+/// A server that could not be read.
+pub(super) struct Unreached {
+    pub(super) machine: Machine,
+    pub(super) failure: Failure,
+}
+
+impl Server {
+    async fn read(machine: Machine) -> Result<Self, Unreached> {
+        let read = async {
+            let found = Found::on(&machine).await?;
+            if !found.is_running {
+                return Ok((found, None, None));
+            }
+            let tunnel = Ssh::to(&machine).await?.operator().await?;
+            let node = Asked { name: machine.name.clone(), socket: tunnel.socket.clone() };
+            let status = async { Ok::<_, Failure>(node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?) };
+            let no_answer = |failure| anyhow!("{}: its node runs, but does not answer through SSH: {failure}", node.name);
+            Ok((found, Some(status.await.map_err(no_answer)?), Some(tunnel)))
+        };
+        match read.await {
+            Ok((found, cluster, tunnel)) => Ok(Self { machine, found, cluster, tunnel }),
+            Err(failure) => Err(Unreached { machine, failure }),
+        }
     }
 
-    /// The node is still on its previous server.
-    pub(super) fn is_moving(&self) -> bool {
-        self.route != self.desired.machine
+    /// The name of the node that is there, or else of the declared one.
+    pub(super) fn name(&self) -> &str {
+        self.found.owner().unwrap_or(&self.machine.name)
+    }
+
+    /// The route to the server, under [`Self::name`].
+    pub(super) fn route(&self) -> Machine {
+        Machine { name: self.name().to_owned(), ssh: self.machine.ssh.clone() }
     }
 
     pub(super) fn asked(&self) -> Option<Asked> {
         Some(Asked { name: self.name().to_owned(), socket: self.tunnel.as_ref()?.socket.clone() })
     }
 
+    /// The fleet of its node, if that runs and is in one.
+    pub(super) fn fleet(&self) -> Option<&v1::ClusterStatus> {
+        self.cluster.as_ref().filter(|cluster| !cluster.fleet_id.is_empty())
+    }
+
+    /// The members of that fleet that its node reaches.
+    pub(super) fn heard(&self) -> impl Iterator<Item = &v1::NodeRecord> {
+        let members = self.fleet().into_iter().flat_map(|fleet| &fleet.nodes);
+        members.filter(|summary| summary.heard).filter_map(|summary| summary.node.as_ref())
+    }
+
     /// The release of its running node, or else the installed one.
     pub(super) fn release(&self) -> &str {
-        let mut nodes = self.cluster.iter().flat_map(|cluster| &cluster.nodes).filter(|summary| summary.heard);
-        let own = nodes.find_map(|summary| summary.node.as_ref().filter(|record| record.name == self.name()));
-        own.map_or(&self.found.release, |record| &record.version)
+        self.heard().find(|record| record.name == self.name()).map_or(&self.found.release, |record| &record.version)
     }
 }
 
-pub(super) struct Survey<'a> {
-    pub(super) servers: Vec<Server<'a>>,
-    /// Why each of the other servers could not be read.
-    pub(super) unreachable: Vec<String>,
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The declared servers that are empty or this fleet's.
+    pub(super) servers: Vec<Server>,
+    /// The declared servers with a node that is not, and why.
+    pub(super) foreign: Vec<(Server, String)>,
+    pub(super) unreached: Vec<Unreached>,
+    /// This fleet's servers that are no longer declared.
+    pub(super) former: Vec<Server>,
+    pub(super) former_unreached: Vec<Unreached>,
+    /// The newest copy.
+    pub(super) inventory: Option<Inventory>,
 }
 
-impl<'a> Survey<'a> {
-    pub(super) async fn take(desired: &'a Desired) -> Self {
-        let mut survey = Self { servers: Vec::new(), unreachable: Vec::new() };
-        for server in join_all(desired.nodes.iter().map(locate)).await {
-            match server {
-                Ok(server) => survey.servers.push(server),
-                Err(failure) => survey.unreachable.push(failure.to_string()),
+impl Survey {
+    pub(super) async fn take(scope: &Scope) -> Self {
+        let (declared, unreached) = read_all(scope.machines.iter().cloned()).await;
+        let objections: Vec<_> =
+            declared.iter().map(|server| ownership::objection(scope, server, &declared, &unreached)).collect();
+        let mut survey = Self { unreached, ..Self::default() };
+        for (server, objection) in declared.into_iter().zip(objections) {
+            match objection {
+                Some(why) => survey.foreign.push((server, why)),
+                None => survey.servers.push(server),
             }
         }
-        survey
+        let copies = survey.servers.iter().filter(|server| holds_fleet(scope, server));
+        survey.inventory = copies.filter_map(|server| server.found.inventory.clone()).max_by_key(|copy| copy.serial);
+
+        let is_declared = |route: &&Machine| {
+            scope.machines.iter().any(|machine| machine.has_address_of(route))
+                || survey.servers.iter().any(|server| server.found.owner() == Some(&route.name))
+        };
+        let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
+        let (mut former, former_unreached) = read_all(routes.map(|route| scope.with_key(route))).await;
+        // Since then it may have been reinstalled, or given to another fleet.
+        former.retain(|server| {
+            holds_fleet(scope, server)
+                && server.name() == server.machine.name
+                && ownership::objection(scope, server, &survey.servers, &survey.unreached).is_none()
+        });
+        Self { former, former_unreached, ..survey }
+    }
+
+    /// Repeats [`Self::take`] while a server that is to be removed may only be rebooting, or a dead node may still count as reachable.
+    /// With `removes_all`, the declared servers are to be removed too.
+    pub(super) async fn take_settled(scope: &Scope, removes_all: bool) -> Self {
+        let began = Instant::now();
+        loop {
+            let survey = Self::take(scope).await;
+            let declared = survey.unreached.iter().filter(|server| removes_all && !server.machine.is_in_cloud());
+            let outgoing = survey.former_unreached.iter().chain(declared).map(|server| {
+                let silence = if survey.witness_of(&server.machine.name).is_some() { SILENCE_WAIT } else { Duration::ZERO };
+                silence.max(removal::patience(&server.machine, &server.failure))
+            });
+            let is_doubtful = !survey.foreign.is_empty() || !survey.unaccounted(scope).is_empty();
+            if began.elapsed() >= outgoing.chain(is_doubtful.then_some(SILENCE_WAIT)).max().unwrap_or_default() {
+                return survey;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// This fleet's servers, declared or not, and the empty ones.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().chain(&self.former)
+    }
+
+    /// The fleet as one of its nodes sees it.
+    pub(super) fn fleet(&self) -> Option<&v1::ClusterStatus> {
+        self.all().find_map(Server::fleet)
+    }
+
+    /// The name of a node that reaches the node `name`.
+    pub(super) fn witness_of(&self, name: &str) -> Option<&str> {
+        // A node that is merely unreachable by SSH makes its fleet look like another one.
+        let unmarked = self.foreign.iter().map(|(server, _)| server).filter(|server| server.found.inventory.is_none());
+        self.all().chain(unmarked).find(|server| server.heard().any(|member| member.name == name)).map(Server::name)
+    }
+
+    /// The fleet's running nodes to whose servers no route is known.
+    pub(super) fn unaccounted(&self, scope: &Scope) -> Vec<&v1::NodeRecord> {
+        let mut members = ownership::unaccounted(scope, &self.all().collect::<Vec<_>>(), &self.unreached);
+        members.retain(|member| self.former_unreached.iter().all(|server| server.machine.name != member.name));
+        members
+    }
+
+    /// Fails unless a server that is to be removed, and that could not be read, is gone.
+    pub(super) async fn check_gone(&self, scope: &Scope, Unreached { machine, failure }: &Unreached) -> Result<(), Failure> {
+        let Failure::Unreachable(why) = failure else { return Err(anyhow!("{failure}").into()) };
+        removal::check_gone(machine, why, self.witness_of(&machine.name), &scope.ports).await
     }
 }
 
-async fn locate(desired: &DesiredNode) -> Result<Server<'_>, Failure> {
-    let mut server =
-        Server { desired, route: desired.machine.clone(), found: read(&desired.machine).await?, cluster: None, tunnel: None };
-    if server.found.is_empty()
-        && let Some(route) = previous::load(desired.name()).filter(|route| *route != desired.machine)
-        && let Ok(found) = read(&route).await
-        && found.owner() == Some(desired.name())
-    {
-        server.route = route;
-        // The node will need its ports on the new server.
-        server.found = Found { taken_ports: server.found.taken_ports, ..found };
-    }
-    if server.found.is_running {
-        let tunnel = Ssh::to(&server.route).await?.operator().await?;
-        let node = Asked { name: desired.name().to_owned(), socket: tunnel.socket.clone() };
-        let status = async { Ok::<_, Failure>(node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?) };
-        let no_tunnel =
-            |failure| anyhow!("{}: its node runs, but does not answer through SSH's forwarding: {failure}", node.name);
-        server.cluster = Some(status.await.map_err(no_tunnel)?);
-        server.tunnel = Some(tunnel);
-    }
-    Ok(server)
+/// Whether an apply has put something on a server against which [`ownership::objection`] has nothing.
+pub(super) fn holds_fleet(scope: &Scope, server: &Server) -> bool {
+    server.found.owner().is_some() || (server.found.is_empty() && ownership::is_marked(scope, server))
 }
 
-async fn read(machine: &Machine) -> Result<Found, Failure> {
-    let files = [BIRTH, CONFIG, ADOPTED, KEY_HISTORY, DATA, MESH_KEY, ENROLLED_MESH_KEY];
-    let output = Ssh::to(machine).await?.script(SCRIPT, &files).await?;
-    Found::parse(&output).ok_or_else(|| anyhow!("{}: {CONFIG} or a file beside it is not text", machine.name).into())
+async fn read_all(machines: impl Iterator<Item = Machine>) -> (Vec<Server>, Vec<Unreached>) {
+    let (mut servers, mut unreached) = (Vec::new(), Vec::new());
+    for outcome in join_all(machines.map(Server::read)).await {
+        match outcome {
+            Ok(server) => servers.push(server),
+            Err(server) => unreached.push(server),
+        }
+    }
+    (servers, unreached)
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
+pub(super) mod tests {
+    use causeway_proto::id::NodeId;
 
+    use super::super::desired::tests::{desired, mesh_address};
     use super::*;
+    use crate::operate::roster::Roster;
 
-    proptest! {
-        #[test]
-        fn a_configuration_arrives_unchanged_or_not_at_all(config in "(?s).{0,40}") {
-            let found = Found::parse(&format!("causewayd 0.5.0\n\0fra-1 2\n\0{config}\0\0a\nb\n\0\0\0\0yes\0tcp:01BB\n\0"));
-            prop_assert_eq!(found.is_none(), config.contains('\0'));
-            if let Some(found) = found {
-                prop_assert_eq!((found.owner(), &*found.release, &found.config), (Some("fra-1"), "0.5.0", &config));
-                prop_assert!(found.is_running && !found.is_evicted && found.key_history == ["a", "b"] && found.taken_ports == ["443/tcp"]);
-            }
-        }
+    pub(in super::super) fn node_id(name: &str) -> u64 {
+        name.as_bytes()[0].into()
+    }
+
+    pub(in super::super) fn empty(name: &str) -> Server {
+        Server { machine: desired(&[name]).nodes.remove(0).machine, found: Found::default(), cluster: None, tunnel: None }
+    }
+
+    /// With the declared node, and the mark of [`desired`].
+    pub(in super::super) fn stopped(name: &str) -> Server {
+        let inventory = Some(Inventory::of(&desired(&[name]), None));
+        Server { found: Found { birth: format!("{name} 2"), inventory, ..Found::default() }, ..empty(name) }
+    }
+
+    /// As [`stopped`], but its node is in `fleet` and reaches `heard`, all of which Terraform has created.
+    pub(in super::super) fn running(name: &str, fleet: &str, heard: &[&str]) -> Server {
+        let member = |name: &&str| {
+            let record = v1::NodeRecord {
+                node_id: node_id(name),
+                name: (*name).into(),
+                mesh_addr: mesh_address(name),
+                ..Default::default()
+            };
+            v1::NodeSummary { node: Some(record), heard: true, ..Default::default() }
+        };
+        let cluster =
+            v1::ClusterStatus { fleet_id: fleet.into(), nodes: heard.iter().map(member).collect(), ..Default::default() };
+        let mut server = Server { cluster: Some(cluster), ..stopped(name) };
+        server.found.is_running = true;
+        server.found.roster = Roster(heard.iter().map(|name| NodeId(node_id(name))).collect());
+        server
     }
 }

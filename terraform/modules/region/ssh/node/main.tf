@@ -1,4 +1,4 @@
-# One node on an existing machine. `operate` installs and replaces it.
+# One node on an existing machine. Pure: `operate` installs, replaces and removes it, so `-target` on a region reaches nothing.
 
 module "config" {
   source = "../../../node-config"
@@ -21,18 +21,5 @@ locals {
     mesh_key_file = var.settings.mesh_key_file
     seeds         = var.seeds
     config        = module.config.config
-  }
-}
-
-resource "terraform_data" "generation" {
-  input = var.node.birth.generation
-}
-
-# Stands for the node in plans: it is replaced when the node is.
-resource "terraform_data" "machine" {
-  lifecycle {
-    replace_triggered_by = [terraform_data.generation]
-    # Before 0.5.0 these held the SSH address.
-    ignore_changes = [input, triggers_replace]
   }
 }

@@ -6,7 +6,7 @@ output "machine" {
     derp_region_id = var.node.derp_region_id
     fqdn           = var.node.fqdn
     voter          = var.node.voter
-    id             = terraform_data.machine.id
+    id             = "${var.name} ${var.node.birth.generation}"
     public_ipv4    = var.host.ipv4
     public_ipv6    = var.host.ipv6
     internal       = "${var.host.ipv4 != null ? var.host.ipv4 : "[${var.host.ipv6}]"}:${var.ports.internal}"
@@ -15,5 +15,5 @@ output "machine" {
 
 output "ssh" {
   description = "Values of `--machine` and `--node` for `causeway machine`. They contain no secrets."
-  value       = { machine = jsonencode(local.machine), node = jsonencode(local.wanted) }
+  value       = { machine = jsonencode(local.machine), node = jsonencode(local.wanted), is_existing = true }
 }

@@ -1,0 +1,157 @@
+//! Whether a server has the declared release. Its digest decides, because two builds may have one version.
+
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::install::machine::ssh::Ssh;
+use crate::install::machine::staging;
+use crate::install::paths::RELEASE_RECORD;
+use crate::operate::release::Release;
+use crate::operate::rollout;
+
+/// Defines `digest DIR`, which prints one digest of both programs.
+const DIGEST: &str = r#"digest() { cat "$1/causewayd" "$1/causeway" 2>/dev/null | sha256sum | cut -d' ' -f1; }"#;
+/// Prints the fields of [`Programs`], one per line.
+const READ: &str = r#"
+echo "$(/usr/bin/causewayd --version 2>/dev/null)"
+digest /usr/bin
+echo "$(cat "$1" 2>/dev/null)"
+for comm in $(grep -lsx causewayd /proc/[0-9]*/comm); do
+    [ "$(readlink "${comm%comm}exe")" != '/usr/bin/causewayd (deleted)' ] || cmp -s "${comm%comm}exe" /usr/bin/causewayd || echo stale
+done
+"#;
+const RECORD: &str = r#"mkdir -p "${1%/*}"; rm -f "$1"; set -C; echo "$2 $(digest /usr/bin)" >"$1""#;
+
+pub(super) struct Programs {
+    version: String,
+    digest: String,
+    /// The digest of a release, and that of the programs which an apply has installed from it.
+    record: Option<(String, String)>,
+    /// The node still runs an earlier program.
+    is_stale: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    Other,
+    /// The programs were not installed by an apply of this release of the CLI.
+    Unrecorded,
+    /// They have changed since.
+    Replaced,
+}
+
+async fn script(ssh: &Ssh<'_>, script: &str, arguments: &[&str]) -> Result<String, Failure> {
+    ssh.script(&format!("{DIGEST}\n{script}"), arguments).await
+}
+
+impl Programs {
+    pub(super) async fn on(ssh: &Ssh<'_>) -> Result<Self, Failure> {
+        let output = script(ssh, READ, &[RELEASE_RECORD]).await?;
+        let mut lines = output.lines();
+        let mut next = || lines.next().unwrap_or_default();
+        Ok(Self {
+            version: next().trim_start_matches("causewayd ").to_owned(),
+            digest: next().to_owned(),
+            record: next().split_once(' ').map(|(release, programs)| (release.to_owned(), programs.to_owned())),
+            is_stale: !next().is_empty(),
+        })
+    }
+
+    pub(super) fn compare(&self, release: &Release) -> Comparison {
+        match &self.record {
+            _ if self.is_stale || !rollout::runs(&self.version, &release.version) => Comparison::Other,
+            None => Comparison::Unrecorded,
+            Some((_, programs)) if *programs != self.digest => Comparison::Replaced,
+            Some((recorded, _)) if recorded.eq_ignore_ascii_case(&release.sha256) => Comparison::Same,
+            Some(_) => Comparison::Other,
+        }
+    }
+
+    /// How the server `ssh` differs from `release`, as far as that can be told without copying it there.
+    pub(super) async fn drift(ssh: &Ssh<'_>, release: &Release) -> Result<Option<String>, Failure> {
+        let programs = Self::on(ssh).await?;
+        Ok(match programs.compare(release) {
+            Comparison::Same | Comparison::Unrecorded => None,
+            _ if !rollout::runs(&programs.version, &release.version) => {
+                Some(format!("it has release {}, not {}", programs.version, release.version))
+            }
+            _ => Some(format!("it runs another build of {} than `release`", release.version)),
+        })
+    }
+}
+
+/// What [`stage`] has found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Staged {
+    /// The server has the release, or none is declared.
+    #[default]
+    Nothing,
+    /// It has the same programs, which only need to be recorded.
+    Identical,
+    Different,
+}
+
+/// Copies the release to the server `name` and checks it, unless the server is known to have it.
+pub(super) async fn stage(ssh: &Ssh<'_>, name: &str, release: &Release) -> Result<Staged, Failure> {
+    let programs = Programs::on(ssh).await?;
+    let comparison = programs.compare(release);
+    if comparison == Comparison::Same {
+        return Ok(Staged::Nothing);
+    }
+    note(&format!("{name}: copying and checking release {}", release.version));
+    let version = staging::stage(ssh, release).await?;
+    if !rollout::runs(&version, &release.version) {
+        return Err(anyhow::anyhow!("{name}: `release.version` is {}, but its file has {version}", release.version).into());
+    }
+    let is_identical =
+        comparison != Comparison::Other && script(ssh, r#"digest "$1""#, &[staging::DIR]).await?.trim() == programs.digest;
+    Ok(if is_identical { Staged::Identical } else { Staged::Different })
+}
+
+/// Records that the installed programs are those of `release`.
+pub(super) async fn record(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failure> {
+    script(ssh, RECORD, &[RELEASE_RECORD, &release.sha256]).await?;
+    staging::discard(ssh).await;
+    Ok(())
+}
+
+/// As [`ensure`], but installs nothing if [`stage`] has found the same programs.
+pub(super) async fn complete(ssh: &Ssh<'_>, name: &str, release: Option<&Release>, staged: Staged) -> Result<(), Failure> {
+    match (release, staged) {
+        (Some(release), Staged::Identical) => record(ssh, release).await,
+        (_, Staged::Different) => ensure(ssh, name, release).await,
+        _ => Ok(()),
+    }
+}
+
+/// Installs `release` unless the server is known to have it. A package restarts the node at once, so this is not for one that serves.
+pub(super) async fn ensure(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
+    let Some(release) = release else { return Ok(()) };
+    if Programs::on(ssh).await?.compare(release) != Comparison::Same {
+        note(&format!("{name}: installing release {}", release.version));
+        staging::install(ssh, release).await?;
+        record(ssh, release).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_alone_does_not_make_a_release() {
+        let release = Release { version: "1.0.0".into(), source: "a.deb".into(), sha256: "AB".into() };
+        for (version, record, is_stale, expected) in [
+            ("1.0.0+a", Some(("ab", "p")), false, Comparison::Same),
+            ("1.0.0+a", Some(("cd", "p")), false, Comparison::Other),
+            ("1.0.0+a", Some(("ab", "p")), true, Comparison::Other),
+            ("1.0.0+a", Some(("ab", "q")), false, Comparison::Replaced),
+            ("1.0.0+a", None, false, Comparison::Unrecorded),
+            ("0.9.0", None, false, Comparison::Other),
+        ] {
+            let record = record.map(|(release, programs)| (release.to_owned(), programs.to_owned()));
+            assert_eq!(Programs { version: version.into(), digest: "p".into(), record, is_stale }.compare(&release), expected);
+        }
+    }
+}

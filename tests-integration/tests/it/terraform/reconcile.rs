@@ -1,0 +1,247 @@
+//! What an apply of `fleets/ssh` removes and when, whose servers it touches, and what its plan and its output say.
+
+use anyhow::{Context as _, ensure};
+use causeway_proto::key::NodePrivate;
+use causeway_tests_integration::programs::{Programs, other_build};
+use causeway_tests_integration::ssh::Site;
+use serde_json::{Value, json};
+
+use super::converge::{LIMIT, REPAIR, describe, drift, expect_refusal, identities};
+use super::day_two::Target as _;
+use super::root::Root;
+use super::ssh::{Fleet, region, release};
+
+const FILES: [&str; 2] = ["policy.toml", "deny"];
+
+fn variable(fleet: &Fleet, name: &str) -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(&fleet.root.variables[&format!("TF_VAR_{name}")])?)
+}
+
+/// Declares one region for each node, with the ID beside it, on the machine that the test knows by the last name.
+fn declare(fleet: &mut Fleet, nodes: &[(&str, u32, &str)]) {
+    let regions = nodes.iter().enumerate().map(|(index, (node, id, _))| (&node[..3], region(*id, 1, u32::from(index == 0))));
+    let hosts = nodes.iter().map(|(node, _, machine)| (*node, fleet.machines[machine].for_terraform())).collect();
+    fleet.root.set("regions", &regions.collect());
+    fleet.root.set("hosts", &hosts);
+}
+
+fn members(fleet: &Fleet, machine: &str) -> anyhow::Result<Vec<String>> {
+    let nodes = fleet.ask(machine, "node ls")?;
+    Ok(nodes.as_array().into_iter().flatten().filter_map(|node| Some(node["name"].as_str()?.to_owned())).collect())
+}
+
+fn ensure_order(said: &str, parts: &[&str]) -> anyhow::Result<()> {
+    let mut rest = said;
+    for part in parts {
+        rest = rest
+            .split_once(part)
+            .with_context(|| format!("expected {parts:?} in this order, but {part:?} is missing: {said}"))?
+            .1;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "sin-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        let before = identities(&fleet)?;
+        let spare = fleet.site.boot()?;
+        let (old, swapped) =
+            ([("fra-1", 901, "fra-1"), ("sin-1", 902, "sin-1")], [("fra-1", 901, "fra-1"), ("hkg-1", 903, "hkg-1")]);
+        ensure!(fleet.root.shell("terraform destroy -target='module.region[\"sin\"]'")?.contains("Resources: 0 destroyed"));
+
+        fleet.machines.insert("hkg-1", spare);
+        declare(&mut fleet, &swapped);
+        let mut hosts = variable(&fleet, "hosts")?;
+        hosts["hkg-1"]["host_key"] = hosts["fra-1"]["host_key"].clone();
+        fleet.root.set("hosts", &hosts);
+        expect_refusal(&fleet, "set it as `host_key` in `hosts.hkg-1`")?;
+        declare(&mut fleet, &swapped);
+        let rule = "table inet t { chain c { type filter hook input priority 0; tcp dport 7443 reject; udp dport 3478 drop; }; }";
+        fleet.machines["hkg-1"].run(&format!("/usr/sbin/nft '{rule}'"))?;
+        expect_refusal(&fleet, "open 7443/tcp between them")?;
+        declare(&mut fleet, &[("hkg-1", 903, "hkg-1")]);
+        expect_refusal(&fleet, "no declared server holds the existing fleet")?;
+
+        fleet.root.check_out_again(&FILES)?;
+        declare(&mut fleet, &old);
+        ensure!(fleet.root.apply(&[])?.contains("no node needs to change"));
+        let spare = fleet.machines.remove("hkg-1").context("hkg-1")?;
+        ensure!(identities(&fleet)? == before && spare.run("ls -d /etc/causeway /var/lib/causeway*").is_err());
+
+        spare.run(&format!(
+            "/usr/sbin/nft delete table inet t; /usr/sbin/nft '{}'",
+            rule.replace("tcp dport 7443 reject; ", "")
+        ))?;
+        fleet.machines.insert("hkg-1", spare);
+        fleet.root.check_out_again(&FILES)?;
+        declare(&mut fleet, &swapped);
+        let steps =
+            ["sin-1: drain it, and uninstall it", "hkg-1: installing a new node", "sin-1 is uninstalled", "STUN gets no answer"];
+        ensure_order(&fleet.root.apply(&[])?, &steps)?;
+        ensure!(fleet.installed()? == ["fra-1", "hkg-1"] && members(&fleet, "fra-1")? == ["fra-1", "hkg-1"]);
+
+        // Both servers are reused, and the only voter is among them.
+        let id = fleet.ask("fra-1", "cluster status")?["fleet_id"].clone();
+        declare(&mut fleet, &[("ams-1", 901, "fra-1"), ("tyo-1", 903, "hkg-1")]);
+        let steps =
+            ["fra-1 is uninstalled", "ams-1: installing a new node", "hkg-1 is uninstalled", "tyo-1: installing a new node"];
+        ensure_order(&fleet.root.apply(&[])?, &steps)?;
+        ensure!(members(&fleet, "fra-1")? == ["ams-1", "tyo-1"] && fleet.ask("fra-1", "cluster status")?["fleet_id"] == id);
+
+        // A destroy also finds the server that only the other one still lists.
+        declare(&mut fleet, &[("ams-1", 901, "fra-1")]);
+        fleet.root.set("config", &json!({ "limits": { "no_such_limit": 1 } }));
+        expect_refusal(&fleet, "no_such_limit")?;
+        fleet.root.destroy(&[])?;
+        fleet.is_clean()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_the_variables_changes_nothing_on_the_original_fleet() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        let state = |fleet: &Fleet| anyhow::Ok((identities(fleet)?, fleet.machines["fra-1"].run("causeway policy get")?));
+        let (before, spare) = (state(&fleet)?, fleet.site.boot()?);
+        let mut one_overlooked = variable(&fleet, "hosts")?;
+        one_overlooked["nyc-1"] = spare.for_terraform();
+
+        for (name, hosts, is_marked, refusal) in [
+            ("staging", &one_overlooked, true, "belongs to the fleet \"test\": correct `hosts.fra-1`"),
+            ("staging", &variable(&fleet, "hosts")?, true, "belongs to the fleet \"test\""),
+            ("test", &one_overlooked, true, "whose nyc-1 runs at"),
+            ("staging", &one_overlooked, false, "whose nyc-1 runs at"),
+        ] {
+            if !is_marked {
+                fleet.machines.values().try_for_each(|machine| machine.run("rm /etc/causeway/inventory.json").map(drop))?;
+            }
+            let mut copy = Root::new("ssh")?.context("Terraform")?;
+            copy.variables.clone_from(&fleet.root.variables);
+            copy.set("fleet", &json!({ "name": name, "domain": "staging.example" }));
+            copy.set("hosts", hosts);
+            std::fs::write(copy.path().join("policy.toml"), "[admission]\n")?;
+            let original = std::mem::replace(&mut fleet.root, copy);
+            expect_refusal(&fleet, refusal)?;
+            ensure!(fleet.root.destroy(&[])?.contains("was left alone"));
+            fleet.root = original;
+            ensure!(state(&fleet)? == before, "{name}: {refusal}");
+        }
+
+        for name in ["test", "renamed"] {
+            fleet.root.set("fleet", &json!({ "name": name, "domain": "relay.example" }));
+            fleet.root.apply(&[REPAIR])?;
+            fleet.machines["nyc-1"].run(&format!("grep '\"name\":\"{name}\"' /etc/causeway/inventory.json"))?;
+        }
+        ensure!(state(&fleet)? == before);
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_apply_undoes_no_revocation_unless_it_is_told_to() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1"])? else { return Ok(()) };
+        let [thief, forgiven] = [(); 2].map(|()| NodePrivate::generate().public().to_text());
+        fleet.root.shell(&format!("echo {forgiven} >deny && terraform apply"))?;
+        let edit = |fleet: &Fleet, command: &str| {
+            let script =
+                format!("cd /tmp && causeway policy get --dir p && cd p && {command} && causeway policy apply --yes policy.toml");
+            fleet.machines["fra-1"].run(&script)
+        };
+        let denied =
+            |fleet: &Fleet| fleet.machines["fra-1"].run("cd /tmp && causeway policy get --dir p >/dev/null && cat p/*.deny");
+
+        edit(&fleet, "printf '[limits]\\nconnections = 99\\n' >>policy.toml")?;
+        fleet.root.shell("echo '# nobody' >deny && terraform apply")?;
+        ensure!(
+            !denied(&fleet)?.contains(&forgiven) && drift(&fleet)?.is_empty(),
+            "the file may readmit, and overwrites a limit"
+        );
+
+        edit(&fleet, &format!("echo {thief} >>default.deny"))?;
+        fleet.root.set("config", &json!({ "log": { "filter": "debug" } }));
+        expect_refusal(&fleet, &format!("withdrawn by hand: {thief}. Make the same change"))?;
+        fleet.machines["fra-1"].run("rm /etc/causeway/declared-access.json")?;
+        expect_refusal(&fleet, "`overwrite_revocations`")?;
+        ensure!(
+            denied(&fleet)?.contains(&thief) && fleet.machines["fra-1"].run("grep debug /etc/causeway/causewayd.toml").is_err()
+        );
+        ensure!(
+            fleet
+                .root
+                .apply(&["-var=overwrite_revocations=true"])?
+                .contains("fra-1: reload its configuration, without a restart")
+        );
+        ensure!(!denied(&fleet)?.contains(&thief));
+        fleet.root.plan_is_empty(&[])
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_is_short_and_an_apply_announces_what_it_does_over_one_login() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let nodes = ["fra-1", "nyc-1", "sin-1"];
+        let Some(mut fleet) = describe(site, &nodes)? else { return Ok(()) };
+        // Both builds are declared under one version, as with a file that is always named alike.
+        let mut next = variable(&fleet, "release")?;
+        let version = json!(next["version"].as_str().and_then(|version| version.split('+').next()));
+        next["version"] = version.clone();
+        fleet.root.set("release", &next);
+        let hardened = &fleet.machines["nyc-1"];
+        hardened.run(
+            "sed -i 's/^/no-port-forwarding /' /etc/ssh/test_authorized_keys && \
+             /usr/sbin/nft 'table inet t { chain c { type filter hook input priority 0; tcp dport 22 tcp flags == syn counter; }; }'",
+        )?;
+        fleet.root.apply(&[])?;
+        ensure!(hardened.run("/usr/sbin/nft list table inet t")?.contains("packets 2 "), "one login besides this one");
+        let before = identities(&fleet)?;
+
+        let build = fleet.root.dir().join("causewayd-next");
+        other_build(&Programs::get()?.causewayd(), &build)?;
+        next = release(fleet.root.dir(), &build)?;
+        let reported = std::mem::replace(&mut next["version"], version);
+        for (name, value, key, announcement) in [
+            ("release", next, "release", "upgrade it from"),
+            (
+                "config",
+                json!({ "raft": { "settle_seconds": 3600 } }),
+                "raft.settle_seconds",
+                "restart it for raft.settle_seconds",
+            ),
+        ] {
+            fleet.root.set(name, &value);
+            let plan = fleet.root.succeed(&["plan"])?;
+            let plan = plan.split("Changes to Outputs:").next().unwrap_or_default();
+            let is_short = plan.lines().count() < 60 && nodes.iter().all(|node| plan.matches(node).count() == 1);
+            ensure!(is_short && plan.matches(key).count() == nodes.len(), "{plan}");
+            let said = fleet.root.apply(&[])?;
+            ensure!(nodes.iter().all(|node| said.contains(&format!("{node}: {announcement}"))), "{said}");
+        }
+        for (now, before) in identities(&fleet)?.iter().zip(&before) {
+            ensure!(now[0] == before[0] && now[1] != before[1], "the same node in a new process");
+        }
+        ensure!(fleet.root.outputs()?["nodes"] == nodes.iter().map(|node| (*node, reported.clone())).collect::<Value>());
+
+        fleet.machines["sin-1"].run("cp /usr/bin/causewayd /tmp && echo >>/tmp/causewayd && mv /tmp/causewayd /usr/bin")?;
+        ensure!(drift(&fleet)?.starts_with("sin-1: it runs another build"));
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_apply_fails_while_a_running_node_lacks_the_declared_certificate() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        // Nothing listens there.
+        fleet.root.set("acme", &json!({ "directory": "https://127.0.0.1:14000/dir" }));
+        fleet.root.set("wait", &json!("15s"));
+        expect_refusal(&fleet, "for certificates from ACME")?;
+        fleet.root.variables.retain(|name, _| !["TF_VAR_acme", "TF_VAR_wait"].contains(&name.as_str()));
+        fleet.root.apply(&[]).map(drop)
+    })
+}
