@@ -39,7 +39,7 @@ resource "terraform_data" "place" {
   # Before 0.6.0, a node on an existing server had a place too. Its host key is a string, and it must stay.
   provisioner "local-exec" {
     when        = destroy
-    interpreter = can(trimspace(jsondecode(self.output.command).ssh.host_key)) ? ["printf", "${each.key} is not removed by this step%.0s\n"] : self.output.interpreter
+    interpreter = can(trimspace(jsondecode(self.output.command).ssh.host_key)) ? ["printf", "This step of earlier releases does nothing now.%.0s\n"] : self.output.interpreter
     command     = self.output.command
     environment = { CAUSEWAY_NODE_PORTS = try(self.output.ports, "") }
   }

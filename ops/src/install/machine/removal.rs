@@ -214,11 +214,12 @@ pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&st
     }
 }
 
-/// The `failure` to read a declared machine, and for one of SSH what to correct.
+/// The `failure` to read a declared machine, with the variable that describes it.
 pub(super) fn with_remedy(machine: &Machine, failure: &Failure) -> String {
     match failure {
-        Failure::Unreachable(why) if !machine.is_in_cloud() => format!("{why}\n{}.", remedy(machine, SshFailure::of(why))),
-        _ => failure.to_string(),
+        _ if machine.is_in_cloud() => failure.to_string(),
+        Failure::Unreachable(why) => format!("{why}\n{}.", remedy(machine, SshFailure::of(why))),
+        _ => format!("{failure}\nThat is {}@{}, from {}.", machine.ssh.user, machine.ssh.host, machine.variable()),
     }
 }
 

@@ -78,13 +78,13 @@ variable "settings" {
   }
 
   validation {
-    condition     = alltrue([for host in values(var.settings.hosts) : host.ipv4 != null || host.ipv6 != null || can(cidrhost("${host.host}/32", 0)) || strcontains(host.host, ":")])
-    error_message = "settings.hosts: if host is a DNS name, also set ipv4 or ipv6, so that clients can reach the node without DNS."
+    condition     = alltrue([for name, host in var.settings.hosts : host.ipv4 != null || host.ipv6 != null || can(cidrhost("${host.host}/32", 0)) || strcontains(host.host, ":") if contains(keys(var.nodes), name)])
+    error_message = "${join(", ", [for name, host in var.settings.hosts : "hosts.${name}" if host.ipv4 == null && host.ipv6 == null && !can(cidrhost("${host.host}/32", 0)) && !strcontains(host.host, ":")])}: if host is a DNS name, also set ipv4 or ipv6, so that clients can reach the node without DNS."
   }
 
   validation {
-    condition     = alltrue([for host in values(var.settings.hosts) : can(regex("(ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", host.host_key))])
-    error_message = "settings.hosts: host_key must be the machine's SSH host key, such as `ssh-ed25519 AAAA...`. Copy it from /etc/ssh/ssh_host_ed25519_key.pub, or run `ssh-keyscan -t ed25519 HOST`."
+    condition     = alltrue([for name, host in var.settings.hosts : can(regex("(ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", host.host_key)) if contains(keys(var.nodes), name)])
+    error_message = "${join(", ", [for name, host in var.settings.hosts : "hosts.${name}" if !can(regex("(ssh|ecdsa|sk)-[^ \\s]+ +AAAA[A-Za-z0-9+/=]+", host.host_key))])}: host_key must be the machine's SSH host key, such as `ssh-ed25519 AAAA...`. Copy it from /etc/ssh/ssh_host_ed25519_key.pub, or run `ssh-keyscan -t ed25519 HOST`."
   }
 
   validation {

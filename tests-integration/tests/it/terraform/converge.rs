@@ -204,7 +204,7 @@ async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
             expect_refusal(&fleet, "declare nyc-1 on that server and apply once")?;
             fleet.root.variables.insert("TF_VAR_regions".to_owned(), regions);
-            ensure!(fleet.root.apply(&[])?.contains("no node needs to change"));
+            ensure!(fleet.root.apply(&[])?.contains("record that the nodes which an earlier release has installed"));
             ensure!(identities(&fleet)? == before && fleet.root.derp_map()? == map, "a node has changed");
             fleet.root.plan_is_empty(&[])?;
             fleet.root.destroy(&[])?;

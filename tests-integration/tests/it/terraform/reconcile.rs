@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use causeway_proto::key::NodePrivate;
-use causeway_tests_integration::programs::{Programs, other_build};
+use causeway_tests_integration::programs::{Programs, other_build, output_of};
 use causeway_tests_integration::ssh::Site;
 use serde_json::{Value, json};
 
@@ -97,6 +97,32 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
         expect_refusal(&fleet, "no_such_limit")?;
         fleet.root.destroy(&[])?;
         fleet.is_clean()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_removal_is_reverted_and_a_node_moves_back_to_its_repaired_server() -> anyhow::Result<()> {
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = describe(site, &["fra-1", "sin-1"])? else { return Ok(()) };
+        fleet.root.apply(&[])?;
+        // The first half of a removal.
+        fleet.machines["sin-1"].run("causeway node leave --ends sin-1")?;
+        ensure!(fleet.root.apply(&[REPAIR])?.contains("sin-1: end the drain of an unfinished removal"));
+
+        // Its node never learns that it is evicted.
+        let stop = "pkill -f 'here [s]upervise'; while pgrep -x causewayd; do sleep 0.1; done";
+        fleet.machines["sin-1"].run(stop)?;
+        let nft = |fleet: &Fleet, rules: &str| output_of(fleet.machines["sin-1"].host.command("nft").arg(rules));
+        nft(&fleet, "table inet t { chain c { type filter hook input priority 0; policy drop; }; }")?;
+        fleet.provide("spare")?;
+        declare(&mut fleet, &[("fra-1", 901, "fra-1"), ("sin-1", 902, "spare")]);
+        ensure!(fleet.root.apply(&[])?.contains("which was not reached"));
+        nft(&fleet, "delete table inet t")?;
+
+        declare(&mut fleet, &[("fra-1", 901, "fra-1"), ("sin-1", 902, "sin-1")]);
+        fleet.root.apply(&[])?;
+        ensure!(fleet.installed()? == ["fra-1", "sin-1"] && members(&fleet, "sin-1")? == ["fra-1", "sin-1"]);
+        Ok(())
     })
 }
 

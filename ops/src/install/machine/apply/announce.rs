@@ -9,7 +9,7 @@ use super::survey::Server;
 
 /// One line for each node that is affected. `checked` has an entry for each task.
 pub(super) fn lines(desired: &Desired, plan: &Plan<'_>, checked: &[Checked], link: &link::Checked) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines = Vec::from_iter(takeover(desired, plan));
     for (task, checked) in plan.tasks.iter().zip(checked) {
         let actions = actions(desired, task, checked);
         if !actions.is_empty() {
@@ -30,6 +30,19 @@ pub(super) fn lines(desired: &Desired, plan: &Plan<'_>, checked: &[Checked], lin
     lines
 }
 
+fn takeover(desired: &Desired, plan: &Plan<'_>) -> Option<String> {
+    let name = &desired.name;
+    match &plan.survey.inventory {
+        Some(found) if desired.owner().is_other_state(&found.owner) => Some(format!(
+            "all servers: take the fleet {name:?} over from another Terraform state, whose destroy then leaves it alone"
+        )),
+        None if plan.survey.servers.iter().any(|server| server.found.owner().is_some() && !server.machine.is_in_cloud()) => {
+            Some(format!("all servers: record that the nodes which an earlier release has installed are the fleet {name:?}"))
+        }
+        _ => None,
+    }
+}
+
 fn removal(server: &Server) -> String {
     let host = &server.machine.ssh.host;
     if server.found.is_running { format!("drain it, and uninstall it from {host}") } else { format!("uninstall it from {host}") }
@@ -45,6 +58,9 @@ fn actions(desired: &Desired, task: &Task<'_>, checked: &Checked) -> Vec<String>
             let outgoing = task.outgoing().map(|old| format!("remove the old node {} from {}", old.name(), old.machine.ssh.host));
             return outgoing.chain([format!("install a new node on {}", task.desired.machine.ssh.host)]).collect();
         }
+    }
+    if checked.is_leaving {
+        actions.push("end the drain of an unfinished removal".to_owned());
     }
     match &checked.reconfiguration {
         Reconfiguration::None => {}

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use causeway_rpc::wire::v1;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -13,6 +14,8 @@ use super::plan::{Plan, Task};
 use super::programs::{self, Staged};
 use super::survey::Server;
 use crate::base::failure::Failure;
+use crate::client::api::Operator;
+use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
 use crate::install::machine::ssh::Ssh;
@@ -49,6 +52,8 @@ pub(super) enum Reconfiguration {
 pub(super) struct Checked {
     pub(super) staged: Staged,
     pub(super) reconfiguration: Reconfiguration,
+    /// An interrupted apply has drained the node in order to remove it.
+    pub(super) is_leaving: bool,
 }
 
 /// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
@@ -84,15 +89,27 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
     };
     let has_data = !task.is_new() && found.key.is_some();
     let restart_keys = staging::check_config(&ssh, staged != Staged::Nothing, has_data, &text).await?;
+    let Some(node) = task.server.asked().filter(|_| !task.is_new()) else { return Ok(Checked { staged, ..Checked::default() }) };
+    let mut operator = node.open(DEFAULT_TIMEOUT).await?;
+    // Release 0.1.0 cannot drain.
+    let drain = operator.drain_status("").await;
+    let is_leaving = drain.is_ok_and(|drain| drain.stage() != v1::DrainStage::Serving && drain.reason().is_permanent());
+    let is_written = running.is_some_and(|running| running.has_same_values(&wanted));
+    let restart_keys = if is_written { Some(pending_restart(&mut operator).await?) } else { restart_keys };
     let reconfiguration = match restart_keys {
-        _ if !found.is_running || task.is_new() || running.is_some_and(|running| running.has_same_values(&wanted)) => {
-            Reconfiguration::None
-        }
-        Some(keys) if keys.is_empty() => Reconfiguration::Reload,
-        Some(keys) => Reconfiguration::Restart(keys),
+        Some(keys) if !keys.is_empty() => Reconfiguration::Restart(keys),
+        Some(_) if is_written => Reconfiguration::None,
+        Some(_) => Reconfiguration::Reload,
         None => Reconfiguration::Unknown,
     };
-    Ok(Checked { staged, reconfiguration })
+    Ok(Checked { staged, reconfiguration, is_leaving })
+}
+
+/// The keys for which a node has yet to restart, because an interrupted apply has only written its file. A reload tells, and
+/// changes nothing that was not declared.
+async fn pending_restart(operator: &mut Operator) -> Result<Vec<String>, Failure> {
+    let outcome = operator.reload_configuration(v1::ReloadConfigurationRequest::default()).await?;
+    Ok(outcome.into_inner().problems.into_iter().map(|problem| problem.field).collect())
 }
 
 /// The ports that a node takes on all addresses.

@@ -85,8 +85,13 @@ async fn check_all(desired: &Desired, plan: &mut Plan<'_>) -> (Vec<Checked>, lin
     let not_gone = join_all(survey.former_unreached.iter().map(check_gone)).await;
     plan.problems.extend(not_gone.into_iter().flatten().map(|failure| failure.to_string()));
 
-    let link = link::check(desired, survey).await.map_err(|problem| plan.problems.push(problem)).unwrap_or_default();
-    let mut checked = Vec::new();
+    let (mut checked, mut link) = (Vec::new(), link::Checked::default());
+    if plan.problems.is_empty() {
+        match link::check(desired, survey).await {
+            Ok(outcome) => link = outcome,
+            Err(problem) => plan.problems.push(problem),
+        }
+    }
     if plan.problems.is_empty() {
         for outcome in join_all(plan.tasks.iter().map(|task| check(desired, plan, task))).await {
             match outcome {
@@ -122,7 +127,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         let keeps_own_rules = desired.has_policy() && !has_policy;
 
         let tasks = plan.tasks.iter().zip(&self.checked);
-        try_join_all(tasks.map(|(task, checked)| installer.prepare(task, checked.staged, !keeps_own_rules))).await?;
+        try_join_all(tasks.map(|(task, checked)| installer.prepare(task, checked, !keeps_own_rules))).await?;
         let mut machines = self.running(0);
         // These connections outlast a node's restart, but not its replacement.
         let mut fleet = Fleet::reach(&machines).await?;

@@ -87,11 +87,18 @@ impl Desired {
     }
 
     pub(super) fn scope(&self) -> Scope {
-        let configs = self.nodes.iter().filter_map(|node| node.node.config_toml().ok()?.parse::<Config>().ok());
-        let listeners = configs.flat_map(|config| [key::DERP_LISTEN, key::MESH_LISTEN].map(|key| config.get(key)));
+        let configs: Vec<Config> = self.nodes.iter().filter_map(|node| node.node.config_toml().ok()?.parse().ok()).collect();
+        let listeners = configs.iter().flat_map(|config| [key::DERP_LISTEN, key::MESH_LISTEN].map(|key| config.get(key)));
         let ports: BTreeSet<u16> = listeners.flatten().map(|address| address.port()).collect();
-        let machines = self.nodes.iter().map(|node| node.machine.clone()).collect();
-        Scope { owner: self.owner(), machines, seeds: self.seeds.clone(), ports: ports.into_iter().collect() }
+        let host_names = configs.iter().filter_map(|config| config.get(key::ADVERTISE_HOST_NAME));
+        Scope {
+            owner: self.owner(),
+            machines: self.nodes.iter().map(|node| node.machine.clone()).collect(),
+            seeds: self.seeds.clone(),
+            ports: ports.into_iter().collect(),
+            may_take_over: true,
+            formed_host_names: if self.expects_fleet { host_names.collect() } else { Vec::new() },
+        }
     }
 
     pub(super) fn declares(&self, name: &str) -> bool {

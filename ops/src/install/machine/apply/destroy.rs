@@ -43,7 +43,8 @@ impl Kept {
 
 /// Returns the names of the nodes that it has removed. Those on a cloud's machines are left to their own destroy provisioners.
 pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status_file }: Kept) -> Result<Vec<String>, Failure> {
-    let scope = Scope { owner: Owner { name, state }, machines, seeds, ports };
+    let scope =
+        Scope { owner: Owner { name, state }, machines, seeds, ports, may_take_over: false, formed_host_names: Vec::new() };
     let survey = Survey::take_settled(&scope, true).await;
     let fleet_id = survey.fleet().map_or("", |fleet| &fleet.fleet_id);
     check(&scope, &survey).await?;
@@ -60,6 +61,12 @@ pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status
     }
     for (server, why) in &survey.foreign {
         note(&format!("warning: {} was left alone: {why}", server.machine.ssh.host));
+    }
+    if survey.foreign.is_empty() && !survey.all().any(|server| holds_fleet(&scope, server) || server.machine.is_in_cloud()) {
+        note(
+            "warning: no node of this fleet was found. If it runs on other servers than those of the last apply, it keeps running: \
+             declare those, and apply to manage it again",
+        );
     }
     let mut removed = Vec::new();
     // Only the declared servers know the former ones, so they go last.

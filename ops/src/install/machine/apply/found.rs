@@ -97,6 +97,11 @@ impl Found {
     pub(super) fn owner(&self) -> Option<&str> {
         birth_owner(&self.birth)
     }
+
+    /// As [`Self::owner`], unless the fleet has evicted that node. Another server may then have its name.
+    pub(super) fn live_owner(&self) -> Option<&str> {
+        self.owner().filter(|_| !self.is_evicted)
+    }
 }
 
 /// Reads `tcp:01BB` as `443/tcp`.

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_proto::time::whole_ms;
 use futures::future::try_join_all;
 
 use super::adoption;
+use super::checks::Checked;
 use super::desired::Desired;
 use super::inventory::Inventory;
 use super::key_history::{self, Keys};
@@ -16,6 +18,7 @@ use super::programs::{self, Staged};
 use super::survey::Server;
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal::{self, GONE_AFTER, Removal};
 use crate::install::machine::spec::Wanted;
@@ -47,7 +50,7 @@ impl<'a> Installer<'a> {
     }
 
     /// Does the part of `task` that needs no turn in the fleet. Afterwards its node runs, or one that it will replace.
-    pub(super) async fn prepare(&self, task: &Task<'_>, staged: Staged, has_policy: bool) -> Result<(), Failure> {
+    pub(super) async fn prepare(&self, task: &Task<'_>, checked: &Checked, has_policy: bool) -> Result<(), Failure> {
         let (name, found, release) = (task.name(), &task.server.found, self.desired.release.as_ref());
         match task.step {
             Step::Install => return self.install(task).await,
@@ -64,8 +67,13 @@ impl<'a> Installer<'a> {
             ssh.write(KEY_HISTORY, &self.history).await?;
         }
         // A running node gets other programs in its turn.
-        if task.step == Step::Start || staged == Staged::Identical {
-            programs::complete(&ssh, name, release, staged).await?;
+        if task.step == Step::Start || checked.staged == Staged::Identical {
+            programs::complete(&ssh, name, release, checked.staged).await?;
+        }
+        if let Some(node) = task.server.asked().filter(|_| checked.is_leaving) {
+            let mut operator = node.open(DEFAULT_TIMEOUT).await?;
+            let id = NodeId(operator.node_status().await?.node.unwrap_or_default().node_id);
+            operator.undrain(id).await?;
         }
         if task.step == Step::Start {
             note(&format!("{name}: starting the node"));
@@ -81,7 +89,7 @@ impl<'a> Installer<'a> {
         for old in task.outgoing() {
             if old.found.is_running {
                 remove(old, old.name() == task.name(), &self.desired.scope().ports).await?;
-            } else if old.machine != *machine {
+            } else {
                 removal::uninstall(&Ssh::to(&old.machine).await?).await?;
             }
         }

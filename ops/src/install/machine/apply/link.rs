@@ -272,7 +272,10 @@ pub(super) async fn install(
             if Installed::on(machine).await.is_ok_and(|now| now.token_id().as_ref() != Some(&token.id)) {
                 drop(operator.change_tokens(Action::Revoke(token.id)).await);
             }
-            return Err(failure);
+            let host = &machine.ssh.host;
+            return Err(
+                anyhow!("{failure}\nThat is from `causeway link --manage` on {host}, which `headscale.ssh` asks for").into()
+            );
         }
     }
     let needs_names = !headscale.link_arguments.iter().any(|argument| argument == "--no-names");

@@ -10,6 +10,7 @@ use causeway_rpc::wire::v1;
 use serde::{Deserialize, Serialize};
 
 use super::survey::{Scope, Server, Unreached};
+use crate::install::config::{Config, key};
 
 /// The Terraform configuration that manages a fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +30,9 @@ impl Owner {
         }
     }
 
-    /// Whether `mark` can be neither an earlier name nor an earlier state of this owner.
-    fn excludes(&self, mark: &Self) -> bool {
-        self.state.is_some() && mark.state.is_some() && self.state != mark.state && self.name != mark.name
+    /// Whether `mark` is certainly that of another state.
+    pub(super) fn is_other_state(&self, mark: &Self) -> bool {
+        self.state.is_some() && mark.state.is_some() && self.state != mark.state
     }
 }
 
@@ -47,11 +48,17 @@ pub(super) fn objection(scope: &Scope, server: &Server, declared: &[Server], unr
         return None;
     }
     let correct_it = format!("correct {}", server.machine.variable());
-    if let Some(mark) = server.found.inventory.as_ref().map(|found| &found.owner).filter(|mark| scope.owner.excludes(mark)) {
-        return Some(format!(
-            "its server belongs to the fleet {:?}: {correct_it}. If this is that fleet with a new state, apply once under its old name",
-            mark.name
-        ));
+    if let Some(mark) = server.found.inventory.as_ref().map(|found| &found.owner).filter(|mark| scope.owner.is_other_state(mark))
+    {
+        if mark.name != scope.owner.name {
+            return Some(format!(
+                "its server belongs to the fleet {:?}: {correct_it}. If this is that fleet with a new state, apply once under its old name",
+                mark.name
+            ));
+        }
+        if !scope.may_take_over {
+            return Some(format!("another Terraform state has applied the fleet {:?} there last", mark.name));
+        }
     }
     let mut known: Vec<&Server> = declared.iter().filter(|other| has_own_node(other)).collect();
     if known.is_empty() {
@@ -59,7 +66,8 @@ pub(super) fn objection(scope: &Scope, server: &Server, declared: &[Server], unr
         if let Some(problem) = different_fleets(&known) {
             return Some(problem);
         }
-        if let Some(member) = unaccounted(scope, &declared.iter().collect::<Vec<_>>(), unreached).first() {
+        let is_formed_here = known.iter().any(|other| has_declared_host_name(scope, other));
+        if !is_formed_here && let Some(member) = unaccounted(scope, &declared.iter().collect::<Vec<_>>(), unreached).first() {
             return Some(format!(
                 "its node is in a fleet whose {} runs at {}, which is not a declared server. If that is another fleet, {correct_it}. \
                  Otherwise {}",
@@ -83,6 +91,12 @@ pub(super) fn objection(scope: &Scope, server: &Server, declared: &[Server], unr
         _ => server.found.key.as_ref().map(|key| key.expose_bytes()) == other.found.key.as_ref().map(|key| key.expose_bytes()),
     };
     (!known.iter().any(is_in_same_fleet)).then(|| format!("its server has a node of another fleet: {correct_it}"))
+}
+
+/// Whether an earlier release of this state has evidently installed the node. Its fleet then gets the policy even if a route is unknown.
+fn has_declared_host_name(scope: &Scope, server: &Server) -> bool {
+    let host_name = server.found.config.parse::<Config>().ok().and_then(|config| config.get(key::ADVERTISE_HOST_NAME));
+    server.found.inventory.is_none() && host_name.is_some_and(|host_name| scope.formed_host_names.contains(&host_name))
 }
 
 pub(super) fn route_remedy(name: &str) -> String {
@@ -110,8 +124,14 @@ pub(super) fn unaccounted<'a>(scope: &Scope, servers: &[&'a Server], unreached: 
     let is_wanted = |member: &v1::NodeRecord| {
         scope.declares(&member.name) || servers.iter().any(|server| server.found.roster.0.contains(&NodeId(member.node_id)))
     };
-    let is_found =
-        |member: &v1::NodeRecord| servers.iter().any(|server| !server.found.is_empty() && server.name() == member.name);
+    let is_found = |member: &v1::NodeRecord| {
+        let mut namesakes = servers.iter().filter(|server| !server.found.is_empty() && server.name() == member.name);
+        // A node that was replaced while it was cut off has the same name, and may not know yet.
+        namesakes.any(|server| match server.fleet() {
+            Some(_) => server.heard().any(|known| known.node_id == member.node_id),
+            None => !server.found.is_evicted,
+        })
+    };
     // In a fleet that may be another one, the name alone proves nothing.
     let may_be_unreached = |member: &v1::NodeRecord| {
         unreached.iter().any(|server| server.machine.name == member.name)
@@ -163,6 +183,13 @@ mod tests {
     }
 
     #[test]
+    fn a_destroy_takes_over_nothing() {
+        let (scope, server) = (desired(&["a-1"]).scope(), marked(running("a-1", "one", &["a-1"]), "f", Some("a copy")));
+        let objection = objection(&Scope { may_take_over: false, ..scope }, &server, std::slice::from_ref(&server), &[]);
+        assert!(objection.is_some_and(|why| why.starts_with("another Terraform state")));
+    }
+
+    #[test]
     fn any_other_server_needs_its_whole_fleet_declared() {
         let first = || running("a-1", "one", &["a-1", "b-1"]);
         for server in [|server| unmarked(server), |server| marked(server, "f", Some("a copy of the variables"))] {
@@ -173,6 +200,16 @@ mod tests {
             assert!(judge(&[server(first()), server(running("b-1", "two", &["b-1"]))], &[]).contains("different fleets"));
             assert!(judge(&[server(first()), running("b-1", "two", &["b-1"])], &[]).contains("a node of another fleet"));
             assert_eq!(judge(&[server(first()), running("b-1", "one", &["b-1"])], &[]), "", "the marking was interrupted");
+        }
+    }
+
+    #[test]
+    fn a_state_that_has_formed_a_fleet_knows_its_unmarked_nodes_by_their_host_names() {
+        let mut server = unmarked(running("a-1", "one", &["a-1", "b-1"]));
+        server.found.config = "advertise.host_name = 'a-1.production'".to_owned();
+        for (host_name, is_own) in [("a-1.production", true), ("a-1.staging", false)] {
+            let scope = Scope { formed_host_names: vec![host_name.to_owned()], ..desired(&["a-1"]).scope() };
+            assert_eq!(objection(&scope, &server, std::slice::from_ref(&server), &[]).is_none(), is_own);
         }
     }
 

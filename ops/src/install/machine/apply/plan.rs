@@ -128,7 +128,8 @@ impl<'a> Plan<'a> {
         let is_held = self.survey.servers.iter().any(|server| holds_fleet(&scope, server) || !server.found.is_empty());
         (desired.expects_fleet && !is_held).then(|| {
             "no declared server holds the existing fleet, so its nodes cannot be found. Keep one of its servers in `hosts` until the \
-             new ones have joined. If all of its servers are lost, run `terraform destroy`, and then apply to start a new fleet"
+             new ones have joined. A destroy with these hosts would only forget the fleet: do that if all of its servers are lost, and \
+             then apply to start a new one"
                 .to_owned()
         })
     }
@@ -181,7 +182,9 @@ fn moves(desired: &Desired, former: &Server) -> bool {
 fn survey_problems(desired: &Desired, survey: &Survey) -> Vec<String> {
     let unreached = survey.unreached.iter().map(|server| removal::with_remedy(&server.machine, &server.failure));
     let foreign = survey.foreign.iter().map(|(server, why)| format!("{}: {why}", server.machine.name));
-    let unaccounted = survey.unaccounted(&desired.scope()).into_iter().map(|v1::NodeRecord { name, mesh_addr, .. }| {
+    // A node may be on any server that was not read.
+    let unaccounted = if survey.unreached.is_empty() { survey.unaccounted(&desired.scope()) } else { Vec::new() };
+    let unaccounted = unaccounted.into_iter().map(|v1::NodeRecord { name, mesh_addr, .. }| {
         format!(
             "{name} still runs at {mesh_addr}, which is not a declared server, and no route to it is recorded: {}",
             ownership::route_remedy(name)
@@ -197,8 +200,8 @@ fn survey_problems(desired: &Desired, survey: &Survey) -> Vec<String> {
 
 fn step(desired: &Desired, node: &DesiredNode, server: &Server, previous: Option<&Server>) -> Result<Step, String> {
     let (name, found) = (node.name(), &server.found);
-    let is_declared = found.birth == birth(name, node.node.generation).trim();
-    if let Some(other) = found.owner().filter(|owner| *owner != name && desired.declares(owner)) {
+    let is_declared = found.birth == birth(name, node.node.generation).trim() && previous.is_none();
+    if let Some(other) = found.live_owner().filter(|owner| *owner != name && desired.declares(owner)) {
         return Err(format!(
             "its server runs {other}, which is still declared: correct {}, or move {other} away in an apply of its own",
             node.machine.variable()
@@ -292,8 +295,11 @@ mod tests {
 
     #[test]
     fn a_former_server_is_replaced_in_turn_if_its_node_moves_and_retires_otherwise() {
-        assert_eq!(decide(empty("a-1"), Some(running("a-1", "one", &[])), "a-1"), Ok(Step::Replace));
+        assert_eq!(decide(empty("a-1"), Some(running("a-1", "one", &["a-1"])), "a-1"), Ok(Step::Replace));
         assert_eq!(decide(empty("a-1"), Some(stopped("a-1")), "b-1"), Ok(Step::Install));
+        assert_eq!(decide(stopped("a-1"), Some(running("a-1", "one", &["a-1"])), "a-1"), Ok(Step::Replace), "it moves back");
+        let leftover = with(Found { birth: "b-1 2".into(), is_evicted: true, ..Found::default() });
+        assert_eq!(decide(leftover, None, "b-1"), Ok(Step::Install));
 
         let desired = desired(&["a-1", "b-1"]);
         let [second, third] = ["b-1", "c-1"].map(|name| running(name, "one", &["b-1", "c-1"]));

@@ -28,6 +28,10 @@ pub(super) struct Scope {
     pub(super) seeds: Vec<String>,
     /// Their DERP and mesh ports.
     pub(super) ports: Vec<u16>,
+    /// Whether it may take over servers that another state of the same name has marked. A destroy may not.
+    pub(super) may_take_over: bool,
+    /// Their host names, if this state is known to have formed a fleet. A copy of the variables has not.
+    pub(super) formed_host_names: Vec<String>,
 }
 
 impl Scope {
@@ -136,12 +140,15 @@ impl Survey {
         let copies = survey.servers.iter().filter(|server| holds_fleet(scope, server));
         survey.inventory = copies.filter_map(|server| server.found.inventory.clone()).max_by_key(|copy| copy.serial);
 
+        // A declared server that has a route's node is that route's server under a new address, unless its node is a leftover.
+        let holder = |name: &str| survey.servers.iter().find(|server| server.found.live_owner() == Some(name));
         let is_declared = |route: &&Machine| {
             scope.machines.iter().any(|machine| machine.has_address_of(route))
-                || survey.servers.iter().any(|server| server.found.owner() == Some(&route.name))
+                || holder(&route.name).is_some_and(|server| server.found.is_running || survey.witness_of(&route.name).is_none())
         };
         let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
         let (mut former, former_unreached) = read_all(routes.map(|route| scope.with_key(route))).await;
+        former.retain(|server| server.found.is_running || holder(&server.machine.name).is_none());
         // Since then it may have been reinstalled, or given to another fleet.
         former.retain(|server| {
             holds_fleet(scope, server)
