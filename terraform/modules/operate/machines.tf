@@ -69,10 +69,10 @@ resource "terraform_data" "teardown" {
     interpreter = [nonsensitive(try(jsondecode(base64decode(self.output)).cli, self.output.cli)), "machine"]
     command     = "destroy"
     environment = {
-      CAUSEWAY_FLEET = nonsensitive(jsonencode(merge({ state = self.id }, try(
-        jsondecode(base64decode(self.output)).fleet,
-        { name = try(self.output.name, ""), machines = jsondecode(self.output.machines), link = try(jsondecode(self.output.machine), null) },
-      ))))
+      CAUSEWAY_FLEET = nonsensitive(jsonencode(merge(
+        { state = self.id },
+        try(jsondecode(base64decode(self.output)).fleet, { machines = jsondecode(self.output.machines) }),
+      )))
     }
   }
 }
@@ -132,19 +132,25 @@ resource "terraform_data" "result" {
   }
 }
 
-# The state of release 0.5.0 has `link` if the fleet is linked, and `removal_check` if its servers are not in a cloud. The first of
-# these that exists becomes `teardown`, so that a destroy works before any apply.
-moved {
-  from = terraform_data.removal_check
-  to   = terraform_data.link
+# For the state of release 0.5.0, so that a destroy works before any apply. That apply empties `link`, which then does nothing.
+resource "terraform_data" "link" {
+  count      = local.has_link ? 1 : 0
+  depends_on = [terraform_data.place]
+
+  provisioner "local-exec" {
+    when        = destroy
+    interpreter = try([self.output.cli, "machine", "unlink", "--name", self.output.name, "--machines", self.output.machines, "--machine"], ["true"])
+    command     = try(self.output.machine, "-")
+    quiet       = true
+  }
 }
 
 moved {
-  from = terraform_data.link
+  from = terraform_data.removal_check
   to   = terraform_data.teardown
 }
 
-# It has `report` once an apply has succeeded.
+# That release has `report` once an apply has succeeded.
 moved {
   from = terraform_data.report
   to   = terraform_data.formation

@@ -199,7 +199,8 @@ async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
             fleet.root.apply(&[])?;
             let (before, map) = (identities(&fleet)?, fleet.root.derp_map()?);
             fleet.root.use_modules_of(None)?;
-            // Nothing has recorded a route yet.
+            // The CLI of that release has recorded no routes.
+            fleet.machines.values().try_for_each(|machine| machine.run("rm -f /etc/causeway/inventory.json").map(drop))?;
             let regions = fleet.root.variables["TF_VAR_regions"].clone();
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
             expect_refusal(&fleet, "declare nyc-1 on that server and apply once")?;

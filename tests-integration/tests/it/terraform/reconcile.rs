@@ -109,6 +109,15 @@ async fn an_interrupted_removal_is_reverted_and_a_node_moves_back_to_its_repaire
         fleet.machines["sin-1"].run("causeway node leave --ends sin-1")?;
         ensure!(fleet.root.apply(&[REPAIR])?.contains("sin-1: end the drain of an unfinished removal"));
 
+        // A new server that cannot take the programs costs the node nothing.
+        let (before, broken) = (identities(&fleet)?, fleet.site.boot()?);
+        broken.run("ln -s /nowhere /etc/causeway")?;
+        let mut hosts = variable(&fleet, "hosts")?;
+        hosts["sin-1"] = broken.for_terraform();
+        fleet.root.set("hosts", &hosts);
+        expect_refusal(&fleet, "sin-1: installing a new node")?;
+        ensure!(identities(&fleet)? == before);
+
         // Its node never learns that it is evicted.
         let stop = "pkill -f 'here [s]upervise'; while pgrep -x causewayd; do sleep 0.1; done";
         fleet.machines["sin-1"].run(stop)?;

@@ -20,6 +20,13 @@ pub(super) fn lines(desired: &Desired, plan: &Plan<'_>, checked: &[Checked], lin
         lines.push("all nodes: rotate the mesh key, without a restart".to_owned());
     }
     lines.extend(link.actions.iter().cloned());
+    let mut links = plan.survey.fleet().and_then(|fleet| fleet.health.as_ref()).into_iter().flat_map(|health| &health.map_links);
+    let changes_map = plan.tasks.iter().any(Task::is_new)
+        || checked.iter().any(|checked| checked.changes_entry)
+        || !(plan.retiring.is_empty() && plan.survey.former_unreached.is_empty());
+    if changes_map && links.any(|link| link.server == "managed_headscale") {
+        lines.push("headscale: its link restarts it for each change of the DERP map".to_owned());
+    }
     lines.extend(plan.retiring.iter().map(|server| format!("{}: {}, last", server.name(), removal(server))));
     for server in &plan.survey.former_unreached {
         lines.push(format!(

@@ -54,6 +54,8 @@ pub(super) struct Checked {
     pub(super) reconfiguration: Reconfiguration,
     /// An interrupted apply has drained the node in order to remove it.
     pub(super) is_leaving: bool,
+    /// A setting changes that is part of its entry in the DERP map.
+    pub(super) changes_entry: bool,
 }
 
 /// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
@@ -94,6 +96,11 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
     // Release 0.1.0 cannot drain.
     let drain = operator.drain_status("").await;
     let is_leaving = drain.is_ok_and(|drain| drain.stage() != v1::DrainStage::Serving && drain.reason().is_permanent());
+    let changes_entry = running.as_ref().is_some_and(|running| {
+        ["region", "advertise", "tls", key::DERP_LISTEN.name, key::STUN_LISTEN.name]
+            .iter()
+            .any(|name| !running.has_same_value(&wanted, name))
+    });
     let is_written = running.is_some_and(|running| running.has_same_values(&wanted));
     let restart_keys = if is_written { Some(pending_restart(&mut operator).await?) } else { restart_keys };
     let reconfiguration = match restart_keys {
@@ -102,7 +109,7 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
         Some(_) => Reconfiguration::Reload,
         None => Reconfiguration::Unknown,
     };
-    Ok(Checked { staged, reconfiguration, is_leaving })
+    Ok(Checked { staged, reconfiguration, is_leaving, changes_entry })
 }
 
 /// The keys for which a node has yet to restart, because an interrupted apply has only written its file. A reload tells, and

@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 
 use super::checks::{Checked, check};
 use super::desired::Desired;
-use super::enforce::Enforcer;
+use super::enforce::{Enforcer, not_applied};
 use super::installer::{self, Installer, authorize};
 use super::inventory::Inventory;
 use super::key_history::Keys;
@@ -60,8 +60,7 @@ pub(crate) async fn run(
         return Err(anyhow!("{}\n{outcome}", plan.problems.join("\n")).into());
     };
     let has_policy = enforcer.try_apply(&plan.policy_servers()).await;
-    let has_policy =
-        has_policy.map_err(|why| Failure::Other { code: why.code(), text: format!("{why}\nNo node was changed.") })?;
+    let has_policy = has_policy.map_err(|why| Failure::Other { code: why.code(), text: not_applied(&why) })?;
 
     let announced = announce::lines(desired, &plan, &checked, &link);
     if announced.is_empty() {

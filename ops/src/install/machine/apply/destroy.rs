@@ -16,7 +16,7 @@ use crate::install::machine::spec::{Machine, parse};
 use crate::install::machine::ssh::Ssh;
 use crate::install::machine::{removal, staging};
 
-/// What Terraform's state keeps of a fleet: the JSON of `--fleet`. The state of release 0.5.0 may have nothing but `machines`.
+/// What Terraform's state keeps of a fleet: the JSON of `--fleet`. The state of release 0.5.0 has nothing but `machines`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Kept {

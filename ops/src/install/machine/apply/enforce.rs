@@ -21,6 +21,11 @@ use crate::operate::members;
 const ELECTION_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The end of an apply that stops because its policy has failed.
+pub(super) fn not_applied(failure: &Failure) -> String {
+    format!("The policy was NOT applied: {failure}\nNo node was changed.")
+}
+
 pub(super) struct Enforcer<'a, F> {
     pub(super) desired: &'a Desired,
     pub(super) settings: &'a Settings,
@@ -64,7 +69,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
                     return "The policy was NOT applied, because no voter with a quorum was reached. No node was changed."
                         .to_owned();
                 }
-                Err(failure) => return format!("The policy was NOT applied: {failure}\nNo node was changed."),
+                Err(failure) => return not_applied(&failure),
             }
         }
     }

@@ -85,7 +85,45 @@ impl<'a> Installer<'a> {
 
     /// Removes the nodes that are in the way, one after the other, and puts a new one on the declared server.
     pub(super) async fn install(&self, task: &Task<'_>) -> Result<(), Failure> {
-        let machine = &task.desired.machine;
+        let (machine, is_empty) = (&task.desired.machine, task.server.found.is_empty());
+        let ssh = Ssh::to(machine).await?;
+        let equip = async || {
+            note(&format!("{}: installing a new node", machine.name));
+            self.inventory.save(machine).await?;
+            ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;
+            programs::ensure(&ssh, &machine.name, self.desired.release.as_ref()).await
+        };
+        let start = async || {
+            let wanted = self.wanted(task, true, self.desired.wait)?;
+            ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await.map(drop)
+        };
+        let outcome = if is_empty {
+            // A node that moves keeps serving if its new server cannot take the package.
+            async {
+                equip().await?;
+                self.make_room(task).await?;
+                start().await
+            }
+            .await
+        } else {
+            self.make_room(task).await?;
+            async {
+                equip().await?;
+                start().await
+            }
+            .await
+        };
+        if let Err(failure) = outcome {
+            // The next apply may not name this server, which would keep the mesh key and a service that retries.
+            if let Err(why) = removal::uninstall(&ssh).await {
+                note(&format!("warning: the failed node is still installed: {why}"));
+            }
+            return Err(failure);
+        }
+        ssh.write(KEY_HISTORY, &self.history).await
+    }
+
+    async fn make_room(&self, task: &Task<'_>) -> Result<(), Failure> {
         for old in task.outgoing() {
             if old.found.is_running {
                 remove(old, old.name() == task.name(), &self.desired.scope().ports).await?;
@@ -93,20 +131,7 @@ impl<'a> Installer<'a> {
                 removal::uninstall(&Ssh::to(&old.machine).await?).await?;
             }
         }
-        note(&format!("{}: installing a new node", machine.name));
-        self.inventory.save(machine).await?;
-        let ssh = Ssh::to(machine).await?;
-        ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;
-        programs::ensure(&ssh, &machine.name, self.desired.release.as_ref()).await?;
-        let wanted = self.wanted(task, true, self.desired.wait)?;
-        if let Err(failure) = ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await {
-            // It would keep the mesh key, and a service that retries.
-            if let Err(why) = removal::uninstall(&ssh).await {
-                note(&format!("warning: the failed node is still installed: {why}"));
-            }
-            return Err(failure);
-        }
-        ssh.write(KEY_HISTORY, &self.history).await
+        Ok(())
     }
 
     /// Each node reloads its configuration, or restarts for it when its turn has come.

@@ -199,10 +199,9 @@ pub(super) async fn check(desired: &Desired, survey: &Survey) -> Result<Checked,
     for machine in former_routes(&scope, survey, desired.link_machine()) {
         let installed = find(&scope.owner, fleet_id, &machine).await.map_err(|failure| failure.to_string())?;
         // One server may have two routes that have nothing in common.
-        if installed.is_some_and(|installed| token_id.is_none() || installed.token_id() != token_id) {
-            checked
-                .actions
-                .push(format!("{}: undo the link on {}, which restarts Headscale, last", machine.name, machine.ssh.host));
+        if let Some(installed) = installed.filter(|installed| token_id.is_none() || installed.token_id() != token_id) {
+            let restart = if installed.is_managed { ", which restarts Headscale" } else { "" };
+            checked.actions.push(format!("{}: undo the link on {}{restart}, last", machine.name, machine.ssh.host));
             checked.former.push(machine);
         }
     }
@@ -242,7 +241,9 @@ pub(super) async fn install(
     let token = match installed.valid_token(operator).await? {
         Some(token) => token,
         None => {
-            for earlier in operator.tokens().await?.tokens.iter().filter(|token| token.network == DEFAULT_NETWORK) {
+            // The token of a link that moves is revoked with it.
+            let is_left_over = |network: &str| network == DEFAULT_NETWORK && checked.former.is_empty();
+            for earlier in operator.tokens().await?.tokens.iter().filter(|token| is_left_over(&token.network)) {
                 note(&format!("warning: if the link with the token {0} is gone, run `causeway token revoke {0}`", earlier.id));
             }
             tokens::create_link(operator, DEFAULT_NETWORK).await?
