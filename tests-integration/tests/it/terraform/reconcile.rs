@@ -274,7 +274,7 @@ async fn an_apply_fails_while_a_running_node_lacks_the_declared_certificate() ->
         fleet.root.apply(&[])?;
         // Nothing listens there.
         fleet.root.set("acme", &json!({ "directory": "https://127.0.0.1:14000/dir" }));
-        fleet.root.set("wait", &json!("15s"));
+        fleet.root.set("wait", &json!("30s"));
         expect_refusal(&fleet, "for certificates from ACME")?;
         fleet.root.variables.retain(|name, _| !["TF_VAR_acme", "TF_VAR_wait"].contains(&name.as_str()));
         fleet.root.apply(&[]).map(drop)

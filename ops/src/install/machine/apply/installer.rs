@@ -86,34 +86,23 @@ impl<'a> Installer<'a> {
     /// Removes the nodes that are in the way, one after the other, and puts a new one on the declared server.
     pub(super) async fn install(&self, task: &Task<'_>) -> Result<(), Failure> {
         let (machine, is_empty) = (&task.desired.machine, task.server.found.is_empty());
+        if !is_empty {
+            self.make_room(task).await?;
+        }
+        note(&format!("{}: installing a new node", machine.name));
         let ssh = Ssh::to(machine).await?;
-        let equip = async || {
-            note(&format!("{}: installing a new node", machine.name));
+        let installed = async {
             self.inventory.save(machine).await?;
             ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;
-            programs::ensure(&ssh, &machine.name, self.desired.release.as_ref()).await
-        };
-        let start = async || {
-            let wanted = self.wanted(task, true, self.desired.wait)?;
-            ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await.map(drop)
-        };
-        let outcome = if is_empty {
-            // A node that moves keeps serving if its new server cannot take the package.
-            async {
-                equip().await?;
+            programs::ensure(&ssh, &machine.name, self.desired.release.as_ref()).await?;
+            // Only now, so that a node that moves keeps serving if its new server cannot take the package.
+            if is_empty {
                 self.make_room(task).await?;
-                start().await
             }
-            .await
-        } else {
-            self.make_room(task).await?;
-            async {
-                equip().await?;
-                start().await
-            }
-            .await
+            let wanted = self.wanted(task, true, self.desired.wait)?;
+            ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await
         };
-        if let Err(failure) = outcome {
+        if let Err(failure) = installed.await {
             // The next apply may not name this server, which would keep the mesh key and a service that retries.
             if let Err(why) = removal::uninstall(&ssh).await {
                 note(&format!("warning: the failed node is still installed: {why}"));
