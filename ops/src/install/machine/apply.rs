@@ -25,6 +25,8 @@ mod ownership;
 mod plan;
 mod programs;
 mod revocations;
+mod scope;
+mod server;
 mod settings;
 mod survey;
 mod verify;
@@ -33,4 +35,4 @@ mod verify;
 pub(crate) use found::Found;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use inventory::Inventory;
-pub(crate) use ownership::Owner;
+pub(crate) use scope::Owner;

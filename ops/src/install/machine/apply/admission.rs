@@ -1,33 +1,20 @@
 //! Notices when an apply would undo a hand edit that has restricted admission in a node's own configuration. No I/O.
 
-use std::collections::BTreeSet;
-
-use super::desired::Desired;
-use super::installer::config_of;
+use super::desired::{Desired, admission_sources};
 use super::plan::Task;
 use super::revocations::OVERRIDE;
 use super::survey::Survey;
-use crate::install::config::{Config, key};
-use crate::install::machine::spec::NodeWanted;
 use crate::install::paths::CONFIG;
 
 /// The only source of a node that also counts beside a policy.
 const DENY_FILE: &str = "deny_file";
 
-fn sources(config: &str) -> BTreeSet<String> {
-    config.parse::<Config>().unwrap_or_default().list(key::ADMISSION_SOURCES).into_iter().collect()
-}
-
-pub(super) fn declared_sources(node: &NodeWanted) -> BTreeSet<String> {
-    sources(&node.config_toml().unwrap_or_default())
-}
-
 /// Every source must admit a client, so one that was added by hand has withdrawn access.
 pub(super) fn undone_edit(desired: &Desired, task: &Task<'_>, survey: &Survey) -> Option<String> {
-    let wanted = sources(&config_of(task, true).ok()?);
+    let wanted = admission_sources(&task.config(true).ok()?);
     let was_declared = |source: &String| survey.inventory.as_ref().is_some_and(|inventory| inventory.sources.contains(source));
     let has_effect = |source: &String| source == DENY_FILE || !desired.has_policy();
-    let found = sources(&task.previous.unwrap_or(task.server).found.config);
+    let found = admission_sources(&task.previous.unwrap_or(task.server).found.config);
     let source = found.difference(&wanted).find(|source| !was_declared(source) && has_effect(source))?;
     (!desired.overwrite_revocations).then(|| {
         format!(
@@ -42,7 +29,7 @@ pub(super) fn undone_edit(desired: &Desired, task: &Task<'_>, survey: &Survey) -
 mod tests {
     use super::super::desired::tests::desired;
     use super::super::plan::Plan;
-    use super::super::survey::tests::running;
+    use super::super::server::tests::running;
     use super::*;
 
     #[test]
@@ -61,7 +48,8 @@ mod tests {
             let mut inventory = server.found.inventory.clone().expect("marked");
             inventory.sources.extend(was_declared.then(|| source.to_owned()));
             let survey = Survey { servers: vec![server], inventory: Some(inventory), ..Survey::default() };
-            assert_eq!(Plan::new(&desired, &survey, None).problems.concat().contains(source), stops, "{source}");
+            let undone = undone_edit(&desired, &Plan::new(&desired, &survey, None).tasks[0], &survey);
+            assert_eq!(undone.is_some_and(|problem| problem.contains(source)), stops, "{source}");
         }
     }
 }

@@ -5,7 +5,7 @@ use super::desired::Desired;
 use super::link;
 use super::plan::{Plan, Step, Task};
 use super::programs::Staged;
-use super::survey::Server;
+use super::server::Server;
 
 /// One line for each node that is affected. `checked` has an entry for each task.
 pub(super) fn lines(desired: &Desired, plan: &Plan<'_>, checked: &[Checked], link: &link::Checked) -> Vec<String> {

@@ -9,10 +9,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::desired::Desired;
-use super::installer::config_of;
 use super::plan::{Plan, Task};
 use super::programs::{self, Staged};
-use super::survey::Server;
+use super::server::Server;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::DEFAULT_TIMEOUT;
@@ -62,7 +61,7 @@ pub(super) struct Checked {
 /// configuration.
 pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -> Result<Checked, Failure> {
     let (name, found) = (task.name(), &task.server.found);
-    let text = config_of(task, true).with_context(|| name.to_owned())?;
+    let text = task.config(true).with_context(|| name.to_owned())?;
     let wanted: Config = text.parse().context("the declared configuration")?;
     let running: Option<Config> = found.config.parse().ok().filter(|_| found.is_running);
 

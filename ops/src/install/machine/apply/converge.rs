@@ -15,8 +15,9 @@ use super::inventory::Inventory;
 use super::key_history::Keys;
 use super::plan::{Plan, Step};
 use super::programs::{self, Staged};
-use super::survey::{Server, Survey, Unreached};
-use super::{announce, link, membership, settings, verify};
+use super::server::{Server, Unreached};
+use super::survey::Survey;
+use super::{admission, announce, link, membership, settings, verify};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::client::connection::{DEFAULT_TIMEOUT, Settings};
@@ -83,6 +84,8 @@ async fn check_all(desired: &Desired, plan: &mut Plan<'_>) -> (Vec<Checked>, lin
     };
     let not_gone = join_all(survey.former_unreached.iter().map(check_gone)).await;
     plan.problems.extend(not_gone.into_iter().flatten().map(|failure| failure.to_string()));
+
+    plan.problems.extend(plan.tasks.iter().filter_map(|task| admission::undone_edit(desired, task, survey)));
 
     let (mut checked, mut link) = (Vec::new(), link::Checked::default());
     if plan.problems.is_empty() {

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 
-use super::ownership::Owner;
-use super::survey::Scope;
+use super::scope::{Owner, Scope};
 use crate::base::failure::Failure;
 use crate::base::values::parse_duration;
 use crate::install::config::{Config, key};
@@ -123,6 +122,11 @@ impl DesiredNode {
     pub(super) const fn is_in_cloud(&self) -> bool {
         self.node.enrol_at.is_some()
     }
+}
+
+/// `admission.sources` in the text of a node's configuration.
+pub(super) fn admission_sources(config: &str) -> BTreeSet<String> {
+    config.parse::<Config>().unwrap_or_default().list(key::ADMISSION_SOURCES).into_iter().collect()
 }
 
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {

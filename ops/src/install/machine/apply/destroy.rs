@@ -6,8 +6,9 @@ use anyhow::anyhow;
 use futures::future::join_all;
 use serde::Deserialize;
 
-use super::ownership::Owner;
-use super::survey::{Scope, Server, Survey, holds_fleet};
+use super::scope::{Owner, Scope};
+use super::server::Server;
+use super::survey::{Survey, holds_fleet};
 use super::{installer, link};
 use crate::base::failure::Failure;
 use crate::base::files::remove_file;

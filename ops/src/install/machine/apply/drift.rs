@@ -3,12 +3,12 @@
 use futures::future::join_all;
 
 use super::desired::Desired;
-use super::installer::config_of;
 use super::link::Installed;
 use super::plan::{Plan, Step, Task};
 use super::programs::Programs;
+use super::server::Server;
 use super::settings;
-use super::survey::{Server, Survey};
+use super::survey::Survey;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::DEFAULT_TIMEOUT;
@@ -56,7 +56,7 @@ async fn of_server(desired: &Desired, task: &Task<'_>) -> Vec<String> {
         let compared = async { Programs::drift(&Ssh::to(&task.desired.machine).await?, release).await };
         drift.extend(compared.await.unwrap_or_else(|failure| Some(failure.to_string())));
     }
-    let wanted = config_of(task, true).ok().and_then(|text| text.parse::<Config>().ok());
+    let wanted = task.config(true).ok().and_then(|text| text.parse::<Config>().ok());
     if !wanted.zip(found.config.parse::<Config>().ok()).is_some_and(|(wanted, found)| wanted.has_same_values(&found)) {
         drift.push(format!("{CONFIG} was edited"));
     }

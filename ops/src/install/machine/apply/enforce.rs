@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::desired::Desired;
-use super::survey::Server;
+use super::server::Server;
 use super::{revocations, settings};
 use crate::base::failure::Failure;
 use crate::base::output::note;

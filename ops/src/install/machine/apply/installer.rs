@@ -8,14 +8,13 @@ use causeway_proto::key::MeshKey;
 use causeway_proto::time::whole_ms;
 use futures::future::try_join_all;
 
-use super::adoption;
 use super::checks::Checked;
 use super::desired::Desired;
 use super::inventory::Inventory;
 use super::key_history::{self, Keys};
 use super::plan::{Plan, Step, Task};
 use super::programs::{self, Staged};
-use super::survey::Server;
+use super::server::Server;
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::connection::DEFAULT_TIMEOUT;
@@ -134,7 +133,7 @@ impl<'a> Installer<'a> {
     fn wanted(&self, task: &Task<'_>, has_policy: bool, wait: Duration) -> anyhow::Result<Wanted> {
         Ok(Wanted {
             birth: Some(birth(task.name(), task.desired.node.generation)),
-            config: Some(config_of(task, has_policy)?),
+            config: Some(task.config(has_policy)?),
             seeds: self.seeds.clone(),
             wait_ms: whole_ms(wait),
             ..Wanted::default()
@@ -154,20 +153,6 @@ pub(super) async fn remove(server: &Server, successor: bool, ports: &[u16]) -> R
         Removal::Foreign => note(&format!("{host} has another node by now, which stays")),
     }
     Ok(())
-}
-
-/// The configuration file of a node. Without `has_policy`, a node that exists keeps its own rules of admission.
-pub(super) fn config_of(task: &Task<'_>, has_policy: bool) -> anyhow::Result<String> {
-    let (mut node, found) = (task.desired.node.clone(), &task.server.found);
-    if task.is_new() {
-        return node.config_toml();
-    }
-    // A file that is missing or broken has no rules to keep.
-    if !has_policy && found.config.parse::<toml::Table>().is_ok_and(|config| !config.is_empty()) {
-        node.keep_own_rules(&found.config)?;
-    }
-    let base = if task.step == Step::Adopt { &found.config } else { &found.adopted };
-    if base.is_empty() { node.config_toml() } else { adoption::config(base, &node) }
 }
 
 /// Gives a cloud machine the declared SSH keys.

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::desired::Desired;
-use super::ownership::Owner;
+use super::desired::{Desired, admission_sources};
+use super::scope::Owner;
 use crate::base::failure::Failure;
 use crate::install::machine::spec::{Access, HostKey, Machine};
 use crate::install::machine::ssh::Ssh;
@@ -53,7 +53,11 @@ impl Inventory {
             serial: previous.map_or(0, |previous| previous.serial.saturating_add(1)),
             servers: routes(desired.nodes.iter().map(|node| &node.machine)),
             links: routes(desired.link_machine()),
-            sources: desired.nodes.iter().flat_map(|node| super::admission::declared_sources(&node.node)).collect(),
+            sources: desired
+                .nodes
+                .iter()
+                .flat_map(|node| admission_sources(&node.node.config_toml().unwrap_or_default()))
+                .collect(),
         }
     }
 

@@ -13,9 +13,9 @@ use semver::Version;
 use tokio::time::{Instant, sleep};
 
 use super::desired::{Desired, Headscale};
-use super::ownership::Owner;
 use super::programs::{self, Programs, Staged};
-use super::survey::{Scope, Survey};
+use super::scope::{Owner, Scope};
+use super::survey::Survey;
 use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
 use crate::client::api::Operator;

@@ -7,34 +7,10 @@ use std::collections::BTreeSet;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
-use serde::{Deserialize, Serialize};
 
-use super::survey::{Scope, Server, Unreached};
+use super::scope::Scope;
+use super::server::{Server, Unreached};
 use crate::install::config::{Config, key};
-
-/// The Terraform configuration that manages a fleet.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owner {
-    /// `fleet.name`.
-    pub(crate) name: String,
-    /// An ID that lasts as long as its state. It tells a new name from a copy of the variables. Modules before 0.6.0 have none.
-    pub(crate) state: Option<String>,
-}
-
-impl Owner {
-    /// Whether `mark`, which was found on a server, is this owner's.
-    pub(super) fn has_marked(&self, mark: &Self) -> bool {
-        match (&self.state, &mark.state) {
-            (Some(own), Some(marked)) => own == marked,
-            _ => self.name == mark.name,
-        }
-    }
-
-    /// Whether `mark` is certainly that of another state.
-    pub(super) fn is_other_state(&self, mark: &Self) -> bool {
-        self.state.is_some() && mark.state.is_some() && self.state != mark.state
-    }
-}
 
 /// Terraform has created a cloud's machine itself.
 pub(super) fn is_marked(scope: &Scope, server: &Server) -> bool {
@@ -149,7 +125,8 @@ mod tests {
     use anyhow::anyhow;
 
     use super::super::desired::tests::desired;
-    use super::super::survey::tests::{empty, running, stopped};
+    use super::super::scope::Owner;
+    use super::super::server::tests::{empty, running, stopped};
     use super::*;
 
     fn marked(mut server: Server, name: &str, state: Option<&str>) -> Server {

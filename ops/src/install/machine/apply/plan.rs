@@ -5,8 +5,9 @@ use causeway_rpc::wire::v1;
 
 use super::desired::{Desired, DesiredNode};
 use super::key_history::Keys;
-use super::survey::{Server, Survey, holds_fleet};
-use super::{admission, adoption, ownership};
+use super::server::Server;
+use super::survey::{Survey, holds_fleet};
+use super::{adoption, ownership};
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal;
 use crate::install::paths::MESH_KEY;
@@ -43,6 +44,20 @@ impl<'a> Task<'a> {
 
     pub(super) const fn is_new(&self) -> bool {
         matches!(self.step, Step::Install | Step::Replace)
+    }
+
+    /// The configuration file of the node. Without `has_policy`, a node that exists keeps its own rules of admission.
+    pub(super) fn config(&self, has_policy: bool) -> anyhow::Result<String> {
+        let (mut node, found) = (self.desired.node.clone(), &self.server.found);
+        if self.is_new() {
+            return node.config_toml();
+        }
+        // A file that is missing or broken has no rules to keep.
+        if !has_policy && found.config.parse::<toml::Table>().is_ok_and(|config| !config.is_empty()) {
+            node.keep_own_rules(&found.config)?;
+        }
+        let base = if self.step == Step::Adopt { &found.config } else { &found.adopted };
+        if base.is_empty() { node.config_toml() } else { adoption::config(base, &node) }
     }
 
     /// The servers whose nodes must go before the new one is installed.
@@ -85,7 +100,6 @@ impl<'a> Plan<'a> {
             plan.problems.push(members::kept_out(&new.join(", ")).to_string());
         }
         plan.problems.extend(plan.outage());
-        plan.problems.extend(plan.tasks.iter().filter_map(|task| admission::undone_edit(desired, task, survey)));
 
         let found: Vec<_> = plan.tasks.iter().map(|task| task.server).chain(&survey.former).map(|server| &server.found).collect();
         match Keys::compare(&found, key) {
@@ -235,7 +249,7 @@ fn step(desired: &Desired, node: &DesiredNode, server: &Server, previous: Option
 mod tests {
     use super::super::desired::tests::desired;
     use super::super::found::Found;
-    use super::super::survey::tests::{empty, node_id, running, stopped};
+    use super::super::server::tests::{empty, node_id, running, stopped};
     use super::*;
 
     /// The step of `a-1` or the first problem, beside a running `b-1` that hears `heard`.

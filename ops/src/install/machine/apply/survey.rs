@@ -1,115 +1,21 @@
 //! Finds the servers of a fleet, without changing anything: the declared ones, and those that only their inventory still lists.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_rpc::wire::v1;
-use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::found::Found;
 use super::inventory::Inventory;
-use super::ownership::{self, Owner};
+use super::ownership;
+use super::scope::Scope;
+use super::server::{Server, Unreached, read_all};
 use crate::base::failure::Failure;
-use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::install::machine::removal;
-use crate::install::machine::spec::{Access, Machine};
-use crate::install::machine::ssh::{Ssh, Tunnel};
+use crate::install::machine::spec::Machine;
 use crate::operate::members::SILENCE_WAIT;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-
-/// What is declared about a fleet's servers.
-pub(super) struct Scope {
-    pub(super) owner: Owner,
-    pub(super) machines: Vec<Machine>,
-    /// The mesh addresses of the nodes.
-    pub(super) seeds: Vec<String>,
-    /// Their DERP and mesh ports.
-    pub(super) ports: Vec<u16>,
-    /// Whether it may take over servers that another state of the same name has marked. A destroy may not.
-    pub(super) may_take_over: bool,
-    /// Their host names, if this state is known to have formed a fleet. A copy of the variables has not.
-    pub(super) formed_host_names: Vec<String>,
-}
-
-impl Scope {
-    pub(super) fn declares(&self, name: &str) -> bool {
-        self.machines.iter().any(|machine| machine.name == name)
-    }
-
-    /// A route of the inventory, with the private key that is declared now.
-    pub(super) fn with_key(&self, route: &Machine) -> Machine {
-        let key_file: Option<PathBuf> = self.machines.iter().find_map(|machine| machine.ssh.key_file.clone());
-        Machine { name: route.name.clone(), ssh: Access { key_file, ..route.ssh.clone() } }
-    }
-}
-
-/// A server that was read.
-pub(super) struct Server {
-    pub(super) machine: Machine,
-    pub(super) found: Found,
-    /// The fleet as its node sees it, if that runs.
-    pub(super) cluster: Option<v1::ClusterStatus>,
-    pub(super) tunnel: Option<Tunnel>,
-}
-
-/// A server that could not be read.
-pub(super) struct Unreached {
-    pub(super) machine: Machine,
-    pub(super) failure: Failure,
-}
-
-impl Server {
-    async fn read(machine: Machine) -> Result<Self, Unreached> {
-        let read = async {
-            let found = Found::on(&machine).await?;
-            if !found.is_running {
-                return Ok((found, None, None));
-            }
-            let tunnel = Ssh::to(&machine).await?.operator().await?;
-            let node = Asked { name: machine.name.clone(), socket: tunnel.socket.clone() };
-            let status = async { Ok::<_, Failure>(node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?) };
-            let no_answer = |failure| anyhow!("{}: its node runs, but does not answer through SSH: {failure}", node.name);
-            Ok((found, Some(status.await.map_err(no_answer)?), Some(tunnel)))
-        };
-        match read.await {
-            Ok((found, cluster, tunnel)) => Ok(Self { machine, found, cluster, tunnel }),
-            Err(failure) => Err(Unreached { machine, failure }),
-        }
-    }
-
-    /// The name of the node that is there, or else of the declared one.
-    pub(super) fn name(&self) -> &str {
-        self.found.owner().unwrap_or(&self.machine.name)
-    }
-
-    /// The route to the server, under [`Self::name`].
-    pub(super) fn route(&self) -> Machine {
-        Machine { name: self.name().to_owned(), ssh: self.machine.ssh.clone() }
-    }
-
-    pub(super) fn asked(&self) -> Option<Asked> {
-        Some(Asked { name: self.name().to_owned(), socket: self.tunnel.as_ref()?.socket.clone() })
-    }
-
-    /// The fleet of its node, if that runs and is in one.
-    pub(super) fn fleet(&self) -> Option<&v1::ClusterStatus> {
-        self.cluster.as_ref().filter(|cluster| !cluster.fleet_id.is_empty())
-    }
-
-    /// The members of that fleet that its node reaches.
-    pub(super) fn heard(&self) -> impl Iterator<Item = &v1::NodeRecord> {
-        let members = self.fleet().into_iter().flat_map(|fleet| &fleet.nodes);
-        members.filter(|summary| summary.heard).filter_map(|summary| summary.node.as_ref())
-    }
-
-    /// The release of its running node, or else the installed one.
-    pub(super) fn release(&self) -> &str {
-        self.heard().find(|record| record.name == self.name()).map_or(&self.found.release, |record| &record.version)
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -211,57 +117,4 @@ impl Survey {
 /// Whether an apply has put something on a server against which [`ownership::objection`] has nothing.
 pub(super) fn holds_fleet(scope: &Scope, server: &Server) -> bool {
     server.found.owner().is_some() || (server.found.is_empty() && ownership::is_marked(scope, server))
-}
-
-async fn read_all(machines: impl Iterator<Item = Machine>) -> (Vec<Server>, Vec<Unreached>) {
-    let (mut servers, mut unreached) = (Vec::new(), Vec::new());
-    for outcome in join_all(machines.map(Server::read)).await {
-        match outcome {
-            Ok(server) => servers.push(server),
-            Err(server) => unreached.push(server),
-        }
-    }
-    (servers, unreached)
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    use causeway_proto::id::NodeId;
-
-    use super::super::desired::tests::{desired, mesh_address};
-    use super::*;
-    use crate::operate::roster::Roster;
-
-    pub(in super::super) fn node_id(name: &str) -> u64 {
-        name.as_bytes()[0].into()
-    }
-
-    pub(in super::super) fn empty(name: &str) -> Server {
-        Server { machine: desired(&[name]).nodes.remove(0).machine, found: Found::default(), cluster: None, tunnel: None }
-    }
-
-    /// With the declared node, and the mark of [`desired`].
-    pub(in super::super) fn stopped(name: &str) -> Server {
-        let inventory = Some(Inventory::of(&desired(&[name]), None));
-        Server { found: Found { birth: format!("{name} 2"), inventory, ..Found::default() }, ..empty(name) }
-    }
-
-    /// As [`stopped`], but its node is in `fleet` and reaches `heard`, all of which Terraform has created.
-    pub(in super::super) fn running(name: &str, fleet: &str, heard: &[&str]) -> Server {
-        let member = |name: &&str| {
-            let record = v1::NodeRecord {
-                node_id: node_id(name),
-                name: (*name).into(),
-                mesh_addr: mesh_address(name),
-                ..Default::default()
-            };
-            v1::NodeSummary { node: Some(record), heard: true, ..Default::default() }
-        };
-        let cluster =
-            v1::ClusterStatus { fleet_id: fleet.into(), nodes: heard.iter().map(member).collect(), ..Default::default() };
-        let mut server = Server { cluster: Some(cluster), ..stopped(name) };
-        server.found.is_running = true;
-        server.found.roster = Roster(heard.iter().map(|name| NodeId(node_id(name))).collect());
-        server
-    }
 }

@@ -7,7 +7,6 @@ use causeway_proto::checks::Code;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
-use super::installer::config_of;
 use super::plan::{Plan, Task};
 use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
@@ -74,7 +73,7 @@ pub(super) async fn wait_serving(nodes: &[Asked], wait: Duration) -> Result<(), 
 }
 
 fn config(task: &Task<'_>) -> Config {
-    config_of(task, true).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
+    task.config(true).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 /// Waits until each node that orders its certificate has it. A running node serves its previous one until then, and is healthy.
