@@ -274,9 +274,8 @@ pub(super) async fn install(
                 drop(operator.change_tokens(Action::Revoke(token.id)).await);
             }
             let host = &machine.ssh.host;
-            return Err(
-                anyhow!("{failure}\nThat is from `causeway link --manage` on {host}, which `headscale.ssh` asks for").into()
-            );
+            let text = format!("{failure}\nThat is from `causeway link --manage` on {host}, which `headscale.ssh` asks for");
+            return Err(Failure::Other { code: failure.code(), text });
         }
     }
     let needs_names = !headscale.link_arguments.iter().any(|argument| argument == "--no-names");
