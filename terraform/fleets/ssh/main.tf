@@ -81,3 +81,9 @@ module "operate" {
   overwrite_revocations = var.overwrite_revocations
   external_dns_records  = local.dns_records
 }
+
+# The state of release 0.4.0 and earlier has no other resource that lives as long as the fleet.
+moved {
+  from = module.operate.terraform_data.initialise
+  to   = module.operate.terraform_data.teardown[0]
+}

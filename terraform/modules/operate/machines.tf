@@ -63,12 +63,16 @@ resource "terraform_data" "teardown" {
     }
   })))
 
-  # The second argument of each `try` reads the state of release 0.5.0.
+  lifecycle {
+    ignore_changes = [triggers_replace]
+  }
+
+  # The second argument of each `try` reads the state of release 0.5.0. An older state has no routes here, so the destroy is refused.
   provisioner "local-exec" {
     when        = destroy
-    interpreter = [nonsensitive(try(jsondecode(base64decode(self.output)).cli, self.output.cli)), "machine"]
-    command     = "destroy"
-    environment = {
+    interpreter = self.output == null ? ["sh", "-c"] : [nonsensitive(try(jsondecode(base64decode(self.output)).cli, self.output.cli)), "machine"]
+    command     = self.output == null ? "echo 'No node was removed, because this state is from Causeway 0.4.0 or earlier: run terraform apply once, and then destroy.'; exit 1" : "destroy"
+    environment = self.output == null ? {} : {
       CAUSEWAY_FLEET = nonsensitive(jsonencode(merge(
         { state = self.id },
         try(jsondecode(base64decode(self.output)).fleet, { machines = jsondecode(self.output.machines) }),

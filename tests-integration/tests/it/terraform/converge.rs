@@ -201,6 +201,10 @@ async fn fleet_test_of_the_state_of_every_release() -> anyhow::Result<()> {
             fleet.root.use_modules_of(None)?;
             // The CLI of that release has recorded no routes.
             fleet.machines.values().try_for_each(|machine| machine.run("rm -f /etc/causeway/inventory.json").map(drop))?;
+            if release != "a68cc87" {
+                let refusal = fleet.root.destroy(&[]).err().context("the destroy has succeeded")?.to_string();
+                ensure!(refusal.contains("No node was removed") && identities(&fleet)? == before, "{refusal}");
+            }
             let regions = fleet.root.variables["TF_VAR_regions"].clone();
             fleet.root.set("regions", &json!({ "fra": region(901, 1, 1) }));
             expect_refusal(&fleet, "declare nyc-1 on that server and apply once")?;
