@@ -45,19 +45,27 @@ pub(crate) async fn apply(
     mut submit: impl AsyncFnMut(&Settings) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     read(&args.file)?;
-    let (deadline, mut news) = (Instant::now() + args.wait, News::default());
+    let attempt = async || {
+        let settings = Settings { target: Ok(reachable_voter(nodes).await?), ..settings.clone() };
+        match check_releases(&settings.open().await?.cluster_status().await?) {
+            Ok(()) => submit(&settings).await?,
+            Err(outdated) if args.if_supported => note(&outdated.to_string()),
+            Err(outdated) => return Err(outdated),
+        }
+        Ok(())
+    };
+    retry(if nodes.is_empty() { Duration::ZERO } else { args.wait }, attempt).await
+}
+
+/// Repeats a request to the fleet for up to `wait`, unless it is refused.
+pub(super) async fn retry<T>(wait: Duration, mut attempt: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    let (deadline, mut news) = (Instant::now() + wait, News::default());
     loop {
-        let attempt = async {
-            let settings = Settings { target: Ok(reachable_voter(nodes).await?), ..settings.clone() };
-            match check_releases(&settings.open().await?.cluster_status().await?) {
-                Ok(()) => submit(&settings).await?,
-                Err(outdated) if args.if_supported => note(&outdated.to_string()),
-                Err(outdated) => return Err(outdated),
-            }
-            Ok(())
+        let failure = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(failure) => failure,
         };
-        let Err(failure) = attempt.await else { return Ok(()) };
-        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() || nodes.is_empty() || Instant::now() >= deadline {
+        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() || Instant::now() >= deadline {
             return Err(failure);
         }
         news.tell(format!("{failure}; retrying"));

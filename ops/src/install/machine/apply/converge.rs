@@ -57,7 +57,8 @@ pub(crate) async fn run(
     let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else {
         let outcome = enforcer.despite_problems(&plan.policy_servers()).await;
         // The next apply may not name these servers.
-        join_all(survey.servers.iter().filter(|server| server.found.is_empty()).map(|server| discard(&server.machine))).await;
+        let unused = survey.servers.iter().filter(|server| server.found.is_empty());
+        join_all(unused.map(|server| installer::discard_uploads(&server.machine))).await;
         return Err(anyhow!("{}\n{outcome}", plan.problems.join("\n")).into());
     };
     let has_policy = enforcer.try_apply(&plan.policy_servers()).await;
@@ -103,12 +104,6 @@ async fn check_all(desired: &Desired, plan: &mut Plan<'_>) -> (Vec<Checked>, lin
         }
     }
     (checked, link)
-}
-
-async fn discard(machine: &Machine) {
-    if let Ok(ssh) = Ssh::to(machine).await {
-        staging::discard(&ssh).await;
-    }
 }
 
 /// An apply whose checks have passed.
@@ -236,13 +231,13 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
 
         for server in &plan.retiring {
             installer::remove(server, false, &scope.ports).await?;
-            discard(&server.machine).await;
+            installer::discard_uploads(&server.machine).await;
         }
         if !plan.retiring.is_empty() {
             membership::settle(desired, &fleet).await?;
         }
         for machine in &self.link.former {
-            let fleet_id = plan.survey.fleet().map_or("", |fleet| &fleet.fleet_id);
+            let fleet_id = plan.survey.fleet_id();
             if link::remove(&scope.owner, fleet_id, machine, &scope.machines).await? {
                 note(&format!("the link on {} is undone", machine.ssh.host));
             }

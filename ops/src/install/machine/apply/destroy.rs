@@ -13,9 +13,8 @@ use super::{installer, link};
 use crate::base::failure::Failure;
 use crate::base::files::remove_file;
 use crate::base::output::note;
+use crate::install::machine::removal::{self, Removal};
 use crate::install::machine::spec::{Machine, parse};
-use crate::install::machine::ssh::Ssh;
-use crate::install::machine::{removal, staging};
 
 /// What Terraform's state keeps of a fleet: the JSON of `--fleet`. The state of release 0.5.0 has nothing but `machines`.
 #[derive(Deserialize)]
@@ -47,7 +46,7 @@ pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status
     let scope =
         Scope { owner: Owner { name, state }, machines, seeds, ports, may_take_over: false, formed_host_names: Vec::new() };
     let survey = Survey::take_settled(&scope, true).await;
-    let fleet_id = survey.fleet().map_or("", |fleet| &fleet.fleet_id);
+    let fleet_id = survey.fleet_id();
     check(&scope, &survey).await?;
     let mut links = Vec::new();
     for machine in link::former_routes(&scope, &survey, link.as_ref()).into_iter().chain(link) {
@@ -102,11 +101,13 @@ async fn check(scope: &Scope, survey: &Survey) -> Result<(), Failure> {
 /// Returns the name of the node that it has removed.
 async fn clean(scope: &Scope, server: &Server) -> Result<Option<String>, Failure> {
     if holds_fleet(scope, server) {
-        installer::remove(server, false, &scope.ports).await?;
+        if !matches!(installer::remove(server, false, &scope.ports).await?, Removal::Uninstalled) {
+            return Ok(None);
+        }
     } else if !server.found.is_empty() {
         note(&format!("warning: {} was left alone: Terraform has not adopted its node", server.machine.ssh.host));
         return Ok(None);
     }
-    staging::discard(&Ssh::to(&server.machine).await?).await;
+    installer::discard_uploads(&server.machine).await;
     Ok(server.found.owner().map(str::to_owned))
 }

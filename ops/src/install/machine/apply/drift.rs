@@ -56,8 +56,7 @@ async fn of_server(desired: &Desired, task: &Task<'_>) -> Vec<String> {
         let compared = async { Programs::drift(&Ssh::to(&task.desired.machine).await?, release).await };
         drift.extend(compared.await.unwrap_or_else(|failure| Some(failure.to_string())));
     }
-    let wanted = task.config(true).ok().and_then(|text| text.parse::<Config>().ok());
-    if !wanted.zip(found.config.parse::<Config>().ok()).is_some_and(|(wanted, found)| wanted.has_same_values(&found)) {
+    if !found.config.parse::<Config>().is_ok_and(|found| task.final_config().has_same_values(&found)) {
         drift.push(format!("{CONFIG} was edited"));
     }
     drift

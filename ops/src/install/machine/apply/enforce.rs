@@ -78,7 +78,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
     pub(super) async fn apply(&self, nodes: &[Asked], servers: &[Machine]) -> Result<(), Failure> {
         let Desired { policy, headscale, wait, overwrite_revocations, .. } = self.desired;
         if self.desired.has_policy() && !overwrite_revocations {
-            let current = self.voter(nodes).await?.policy(false).await?;
+            let current = policy::retry(*wait, async || Ok(self.voter(nodes).await?.policy(false).await?)).await?;
             if let Some(access) = settings::access_after(self.desired, &current)?
                 && let Some(undone) = revocations::undone(&current, &access, servers).await
             {

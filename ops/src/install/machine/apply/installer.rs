@@ -20,8 +20,9 @@ use crate::base::output::note;
 use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal::{self, GONE_AFTER, Removal};
-use crate::install::machine::spec::Wanted;
+use crate::install::machine::spec::{Machine, Wanted};
 use crate::install::machine::ssh::Ssh;
+use crate::install::machine::staging;
 use crate::install::paths::{ADOPTED, BIRTH, KEY_HISTORY, SSH_KEYS};
 use crate::operate::leave::GoArgs;
 
@@ -142,17 +143,25 @@ impl<'a> Installer<'a> {
 }
 
 /// Lets the node on `server` leave in its turn, and uninstalls it. A `successor` will have its name.
-pub(super) async fn remove(server: &Server, successor: bool, ports: &[u16]) -> Result<(), Failure> {
+pub(super) async fn remove(server: &Server, successor: bool, ports: &[u16]) -> Result<Removal, Failure> {
     let (name, host) = (server.name(), &server.machine.ssh.host);
     note(&format!("{name}: {} the node on {host}", if successor { "replacing" } else { "removing" }));
     // Nobody needs to wait for a stopped node to answer.
     let after = if server.found.is_running { GONE_AFTER } else { Duration::ZERO };
-    match removal::remove(&server.route(), ports, GoArgs { successor, wait: TURN_WAIT, after }).await? {
+    let outcome = removal::remove(&server.route(), ports, GoArgs { successor, wait: TURN_WAIT, after }).await?;
+    match outcome {
         Removal::Uninstalled => note(&format!("{name} is uninstalled from {host}")),
         Removal::Skipped => note(&format!("{name} was not reached, so nothing was uninstalled from {host}")),
         Removal::Foreign => note(&format!("{host} has another node by now, which stays")),
     }
-    Ok(())
+    Ok(outcome)
+}
+
+/// Deletes the files that were uploaded to a server, if it can be reached.
+pub(super) async fn discard_uploads(machine: &Machine) {
+    if let Ok(ssh) = Ssh::to(machine).await {
+        staging::discard(&ssh).await;
+    }
 }
 
 /// Gives a cloud machine the declared SSH keys.

@@ -177,7 +177,7 @@ pub(super) struct Checked {
 
 /// Checks that the declared link can be installed, and that any former one can be removed.
 pub(super) async fn check(desired: &Desired, survey: &Survey) -> Result<Checked, String> {
-    let (scope, fleet_id) = (desired.scope(), survey.fleet().map_or("", |fleet| &fleet.fleet_id));
+    let (scope, fleet_id) = (desired.scope(), survey.fleet_id());
     let (mut checked, mut token_id) = (Checked::default(), None);
     if let (Some(headscale), Some(machine)) = (&desired.headscale, desired.link_machine()) {
         let (name, host) = (&machine.name, &machine.ssh.host);

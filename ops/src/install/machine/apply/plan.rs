@@ -8,6 +8,7 @@ use super::key_history::Keys;
 use super::server::Server;
 use super::survey::{Survey, holds_fleet};
 use super::{adoption, ownership};
+use crate::install::config::Config;
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal;
 use crate::install::paths::MESH_KEY;
@@ -44,6 +45,11 @@ impl<'a> Task<'a> {
 
     pub(super) const fn is_new(&self) -> bool {
         matches!(self.step, Step::Install | Step::Replace)
+    }
+
+    /// The configuration that the node has after the apply. Empty if it is invalid, which the checks report.
+    pub(super) fn final_config(&self) -> Config {
+        self.config(true).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 
     /// The configuration file of the node. Without `has_policy`, a node that exists keeps its own rules of admission.

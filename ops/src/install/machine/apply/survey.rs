@@ -93,6 +93,11 @@ impl Survey {
         self.all().find_map(Server::fleet)
     }
 
+    /// Empty if no node runs.
+    pub(super) fn fleet_id(&self) -> &str {
+        self.fleet().map_or("", |fleet| &fleet.fleet_id)
+    }
+
     /// The name of a node that reaches the node `name`.
     pub(super) fn witness_of(&self, name: &str) -> Option<&str> {
         // A node that is merely unreachable by SSH makes its fleet look like another one.

@@ -12,7 +12,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
-use crate::install::config::{Config, key};
+use crate::install::config::key;
 use crate::observe::health::links::failover_notes;
 use crate::observe::health::{Summary, causes};
 
@@ -72,15 +72,11 @@ pub(super) async fn wait_serving(nodes: &[Asked], wait: Duration) -> Result<(), 
     wait_for("the declared nodes to serve, before any is removed", wait, missing).await
 }
 
-fn config(task: &Task<'_>) -> Config {
-    task.config(true).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
-}
-
 /// Waits until each node that orders its certificate has it. A running node serves its previous one until then, and is healthy.
 pub(super) async fn wait_certificates(plan: &Plan<'_>, operator: &Operator, wait: Duration) -> Result<(), Failure> {
     let mut host_names = Vec::new();
     for task in &plan.tasks {
-        let config = config(task);
+        let config = task.final_config();
         if config.contains(key::TLS_ACME.name) {
             host_names.push((task.name(), config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default()));
         } else if task.desired.node.config["tls"]["acme"].is_object() {
