@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_client::{Endpoint, token};
-use causeway_proto::derpmap::cross_listing::is_substitute;
-use causeway_proto::derpmap::{DerpMap, NodeAddress};
+use causeway_proto::derpmap::NodeAddress;
 use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
 use causeway_rpc::wire::tokens::{Answer, GetMap, Host, MapReport, Request, request};
 use futures::StreamExt;
@@ -65,9 +64,8 @@ impl TokenClient {
         Ok(Self { ticket, learned: watch::Sender::default() })
     }
 
-    pub(crate) fn learn(&self, map: &DerpMap) {
-        let own_nodes = map.regions.values().flat_map(|region| &region.nodes).filter(|node| !is_substitute(node));
-        self.learned.send_replace(own_nodes.filter_map(Endpoint::of_node).collect());
+    pub(crate) fn learn(&self, relays: impl Iterator<Item = Endpoint>) {
+        self.learned.send_replace(relays.collect());
     }
 
     /// IPv4 comes first, because a joining machine is published at the address from which it connects.

@@ -2,19 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 
-use super::failover::faults::{Fault, Symptom, fault_of};
-use super::failover::{entries_of, stun};
-use super::suffix::{base_name, relay_name, rename_number};
-use super::verify::nodes;
+use super::fault::{Fault, Symptom, fault_of};
+use super::map::{Entry, Map};
 
 /// How many changes, and how many restarts, are reported.
 pub(super) const KEPT: usize = 8;
 
 /// A short sentence that names the cause, if that is one of `faults`.
-pub(super) fn describe(old: &DerpMap, new: &DerpMap, faults: &[Fault]) -> String {
+pub(super) fn describe(old: &Map, new: &Map, faults: &[Fault]) -> String {
     if old.regions.is_empty() {
         return "published the first map".to_owned();
     }
@@ -42,19 +39,19 @@ pub(super) fn describe(old: &DerpMap, new: &DerpMap, faults: &[Fault]) -> String
     if parts.is_empty() { "the map is unchanged".to_owned() } else { parts.join("; ") }
 }
 
-fn relay_names(map: &DerpMap) -> BTreeSet<&str> {
-    nodes(map).filter(|entry| !stun::is_copy(entry)).map(relay_name).collect()
+fn relay_names(map: &Map) -> BTreeSet<&str> {
+    map.entries().map(|entry| entry.relay.as_str()).collect()
 }
 
-fn relays_in(map: &DerpMap, id: RegionId) -> Vec<&Node> {
-    entries_of(map, id).iter().filter(|entry| !stun::is_copy(entry)).collect()
+fn relays_in(map: &Map, id: RegionId) -> Vec<&Entry> {
+    map.entries_of(id).iter().filter(|entry| !entry.is_stun_copy()).collect()
 }
 
 /// What a fault has done to `new[at]`.
-fn fault_edit(old: &[&Node], new: &[&Node], at: usize, faults: &[Fault]) -> Option<String> {
-    let (entry, name) = (new[at], relay_name(new[at]));
-    let old_at = old.iter().position(|old| base_name(old) == base_name(entry))?;
-    let is_renamed = rename_number(entry) > rename_number(old[old_at]);
+fn fault_edit(old: &[&Entry], new: &[&Entry], at: usize, faults: &[Fault]) -> Option<String> {
+    let (entry, name) = (new[at], &new[at].relay);
+    let old_at = old.iter().position(|old| old.is_version_of(entry))?;
+    let is_renamed = entry.outage() > old[old_at].outage();
     let is_moved = old.len() == new.len() && at > old_at;
     let cause = match fault_of(entry, faults).map(|fault| fault.symptom) {
         Some(Symptom::Silent) if is_renamed || is_moved => "does not answer",
@@ -65,12 +62,12 @@ fn fault_edit(old: &[&Node], new: &[&Node], at: usize, faults: &[Fault]) -> Opti
     Some(format!("{name} {cause}: {} in", if is_moved { "moved it last" } else { "renamed it" }))
 }
 
-fn other_edit(old: &[&Node], new: &[&Node]) -> String {
-    let moved_up = old.iter().zip(new).find(|(old, new)| base_name(old) != base_name(new));
+fn other_edit(old: &[&Entry], new: &[&Entry]) -> String {
+    let moved_up = old.iter().zip(new).find(|(old, new)| !old.is_version_of(new));
     match moved_up {
         _ if new.is_empty() => "removed".to_owned(),
         _ if old.is_empty() => "added".to_owned(),
-        Some((_, entry)) if old.len() == new.len() => format!("moved {} forward in", relay_name(entry)),
+        Some((_, entry)) if old.len() == new.len() => format!("moved {} forward in", entry.relay),
         _ => "updated".to_owned(),
     }
 }

@@ -8,6 +8,7 @@ use causeway_rpc::wire::tokens::{self, Delivery, MapChange};
 
 use super::headscale::manager_status::{AGE_MAX, ManagerStatus};
 use super::headscale::unmanaged::Unmanaged;
+use super::map::Map;
 use super::other_regions::OtherRegion;
 
 const MANAGER_STOPPED: &str = "the service that restarts Headscale is not running, so new maps do not reach clients: run `causeway link --manage` on Headscale's machine";
@@ -36,7 +37,7 @@ impl<'a> ControlServer<'a> {
         Self::Managed { status_file, status: None, is_late: true, is_stopped: false, started: Instant::now() }
     }
 
-    pub(super) async fn observe(&mut self, written: &DerpMap) {
+    pub(super) async fn observe(&mut self, written: &Map) {
         match self {
             Self::Tailscale => {}
             Self::Managed { status_file, status, is_late, is_stopped, started } => match ManagerStatus::read(status_file) {
@@ -81,18 +82,18 @@ impl<'a> ControlServer<'a> {
     }
 
     /// Whether it serves `written`, and the entries that it is known to serve. `in_policy` are those read in a tailnet policy.
-    pub(super) fn delivery(&self, written: &DerpMap, in_policy: Option<&DerpMap>) -> (Delivery, Option<DerpMap>) {
+    pub(super) fn delivery(&self, written: &Map, in_policy: Option<&DerpMap>) -> (Delivery, Option<Map>) {
         let served = match self {
-            Self::Tailscale => in_policy,
-            Self::Managed { status, .. } => status.as_ref().and_then(|status| status.served.as_ref()),
+            Self::Tailscale => in_policy.map(Map::parse),
+            Self::Managed { status, .. } => status.as_ref().and_then(|status| status.served.clone()),
             Self::Unmanaged(headscale) => return headscale.delivery(written),
         };
-        let delivery = match served {
+        let delivery = match &served {
             Some(served) if served.regions == written.regions => Delivery::Current,
             Some(_) => Delivery::Behind,
             None => Delivery::Unknown,
         };
-        (delivery, served.cloned())
+        (delivery, served)
     }
 
     /// Why a new map might not be delivered now, with the remedy.

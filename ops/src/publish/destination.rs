@@ -11,8 +11,8 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use similar::TextDiff;
 
-use super::failover::is_retired;
 use super::headscale::{HEADER, for_headscale};
+use super::map::Map;
 use super::tailscale::api::Api;
 use super::tailscale::observed::Observed;
 use super::tailscale::policy::{conflicts, lost_values, other_ids, own_regions, with_regions};
@@ -41,7 +41,7 @@ pub(super) struct Tailnet<'a> {
 /// The result of a write.
 #[derive(Default)]
 pub(super) struct Written {
-    pub(super) map: DerpMap,
+    pub(super) map: Map,
     /// Why regions were left out of a policy.
     pub(super) conflicts: Vec<String>,
     /// The policy's other regions.
@@ -62,7 +62,7 @@ pub(super) struct Published {
 
 impl Destination<'_> {
     /// The fleet's regions, as they were last published here.
-    pub(super) async fn read(&mut self) -> Result<DerpMap, Failure> {
+    pub(super) async fn read(&mut self) -> Result<Map, Failure> {
         let map = match self {
             Self::Headscale(file) => {
                 let text = read_map(file).ok().filter(|text| text.starts_with(HEADER));
@@ -75,12 +75,14 @@ impl Destination<'_> {
                 Some(found)
             }
         };
-        Ok(map.unwrap_or_default())
+        Ok(Map::parse(&map.unwrap_or_default()))
     }
 
-    pub(super) async fn write(&mut self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
+    pub(super) async fn write(&mut self, map: &Map, dry_run: bool) -> Result<(Written, Published), Failure> {
         match self {
-            Self::Headscale(file) => Ok((Written { map: map.clone(), ..Written::default() }, write_file(file, map, dry_run)?)),
+            Self::Headscale(file) => {
+                Ok((Written { map: map.clone(), ..Written::default() }, write_file(file, &map.render(), dry_run)?))
+            }
             Self::Tailscale(tailnet) => tailnet.update(map, dry_run).await.inspect_err(|_| tailnet.api.log_out()),
         }
     }
@@ -120,24 +122,27 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
 }
 
 impl Tailnet<'_> {
-    async fn update(&mut self, map: &DerpMap, dry_run: bool) -> Result<(Written, Published), Failure> {
+    async fn update(&mut self, planned: &Map, dry_run: bool) -> Result<(Written, Published), Failure> {
+        let map = &planned.render();
         self.observed.invalidate();
         let session = self.api.log_in().await?;
         for _ in 0..POLICY_ATTEMPTS {
             let policy = session.policy().await?;
             let is_overwritten = self.observed.record(own_regions(&policy.text, self.fleet, map), map, SystemTime::now());
-            let mut written = Written { map: map.clone(), conflicts: Vec::new(), other_ids: other_ids(&policy.text, self.fleet) };
+            let mut written =
+                Written { map: planned.clone(), conflicts: Vec::new(), other_ids: other_ids(&policy.text, self.fleet) };
             let conflicts = conflicts(&policy.text, self.fleet, map);
             if self.skips_conflicts && conflicts.len() < map.regions.len() {
                 for (id, why) in conflicts {
-                    if written.map.regions.remove(&id).is_some_and(|region| !is_retired(&region)) {
+                    if written.map.regions.remove(&id).is_some_and(|region| !region.is_retired()) {
                         written.conflicts.push(format!("tailnet policy: {why}"));
                     }
                 }
             }
-            let new = with_regions(&policy.text, self.fleet, &written.map)
-                .map_err(|why| Failure::Usage(format!("tailnet policy: {why}")))?;
-            if is_overwritten && let Ok(fragment) = with_regions("{}", self.fleet, &written.map) {
+            let kept = written.map.render();
+            let new =
+                with_regions(&policy.text, self.fleet, &kept).map_err(|why| Failure::Usage(format!("tailnet policy: {why}")))?;
+            if is_overwritten && let Ok(fragment) = with_regions("{}", self.fleet, &kept) {
                 note(&format!("the tailnet policy has lost relays of the fleet. Add this `derpMap` to its source:\n{fragment}"));
             }
             if new != policy.text {
@@ -154,8 +159,8 @@ impl Tailnet<'_> {
                     }
                 }
             }
-            lost_values(&policy.text, &written.map).iter().for_each(|loss| note(loss));
-            let published = Published::new("tailnet policy", &policy.text, &new, &written.map, dry_run);
+            lost_values(&policy.text, &kept).iter().for_each(|loss| note(loss));
+            let published = Published::new("tailnet policy", &policy.text, &new, &kept, dry_run);
             return Ok((written, published));
         }
         Err(anyhow!("the tailnet policy keeps changing, so nothing was published: try again later").into())

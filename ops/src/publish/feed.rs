@@ -1,11 +1,12 @@
 //! Supplies maps that are fit to be published.
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_rpc::wire::tokens::MapReport;
 
-use super::own_port::{add_own_ports, without_own_ports};
+use super::fleet::Fleet;
+use super::map::Map;
+use super::own_port::add_own_ports;
 use super::roots::Roots;
-use super::source::{Fetched, Sources};
+use super::source::Sources;
 use super::verify::{Verified, verify};
 use crate::base::failure::Failure;
 
@@ -19,17 +20,17 @@ pub(super) struct Feed<'a> {
 
 impl Feed<'_> {
     /// Fetches the map, and verifies the entries that are not in `known`.
-    pub(super) async fn next(&mut self, known: &DerpMap, report: Option<MapReport>) -> Result<Fetched, Failure> {
-        let mut fetched = self.sources.fetch(&without_own_ports(known), report).await?;
+    pub(super) async fn next(&mut self, known: &Map, report: Option<MapReport>) -> Result<Fleet, Failure> {
+        let mut fleet = self.sources.fetch(known, report).await?;
         if self.is_link {
-            add_own_ports(&mut fetched, known, self.roots).await;
+            add_own_ports(&mut fleet, known, self.roots).await;
         }
-        let Some(roots) = self.roots else { return Ok(fetched) };
-        let Verified { map, held_back, warnings } = verify(roots, fetched.map, known).await;
+        let Some(roots) = self.roots else { return Ok(fleet) };
+        let Verified { map, held_back, warnings } = verify(roots, fleet.map, known).await;
         if map.regions.is_empty() {
             return Err(anyhow::anyhow!("nothing was published: {}", held_back.join("; ")).into());
         }
-        fetched.held_back.extend(held_back);
-        Ok(Fetched { map, warnings, ..fetched })
+        fleet.held_back.extend(held_back);
+        Ok(Fleet { map, warnings, ..fleet })
     }
 }

@@ -1,22 +1,29 @@
 //! Publishes the DERP map to Headscale and Tailscale.
+//!
+//! `feed` fetches and verifies the fleet's map, and `silence` probes its relays. From those facts, `plan` decides what clients get,
+//! and `publisher` writes it. `headscale::manager` then makes Headscale serve it.
 
 mod changes;
 mod control_server;
 mod destination;
-mod failover;
+mod fault;
 mod feed;
+mod fleet;
 pub(crate) mod headscale;
 mod job;
+pub(crate) mod map;
 pub(crate) mod names;
 pub(crate) mod other_regions;
 mod own_port;
-pub(crate) mod public_regions;
+mod plan;
+#[cfg(test)]
+mod previous;
+mod public_regions;
 mod publisher;
 mod roots;
 pub(crate) mod settings;
 mod silence;
 mod source;
-mod suffix;
 pub(crate) mod sync;
 pub(crate) mod tailscale;
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use serde::{Deserialize, Serialize};
 
+use super::map::Map;
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OtherRegion {
     /// The file, URL or setting that defines it.
@@ -17,15 +19,16 @@ impl OtherRegion {
     }
 
     /// Whether `map` uses this ID for other relays. A hand-written region that lists only servers of `map` is no conflict.
-    pub(crate) fn conflicts_with(&self, map: &DerpMap) -> bool {
+    pub(crate) fn conflicts_with(&self, map: &Map) -> bool {
         let Some(ours) = map.regions.get(&self.region.region_id) else { return false };
-        let is_ours =
-            |theirs: &Node| ours.nodes.iter().any(|node| is_same_server(node, theirs) && node.derp_port() == theirs.derp_port());
+        let is_ours = |theirs: &Node| {
+            ours.entries.iter().any(|entry| is_same_server(&entry.node, theirs) && entry.node.derp_port() == theirs.derp_port())
+        };
         self.region.nodes.is_empty() || !self.region.nodes.iter().all(is_ours)
     }
 
     /// Why its clients get no failover from the fleet, unless a region of `map` replaces it or it has no relay.
-    pub(crate) fn lack_of_failover(&self, map: &DerpMap) -> Option<String> {
+    pub(crate) fn lack_of_failover(&self, map: &Map) -> Option<String> {
         let id = self.region.region_id;
         (!map.regions.contains_key(&id) && self.region.nodes.iter().any(|node| !node.stun_only)).then(|| {
             format!(

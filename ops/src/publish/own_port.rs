@@ -1,68 +1,25 @@
-//! Lists a relay that is behind a reverse proxy twice: at its own port as `NAME`, and at the proxy as `NAME@proxy`.
+//! Finds the relays behind a reverse proxy that clients can also reach at a port of their own.
 //!
-//! A proxy accepts connections for a dead relay, and a client tries no other entry once a port has accepted it. The proxy therefore
-//! comes last, for clients that can reach nothing else. The rest of the link sees an ordinary relay at the own port.
+//! Such a relay gets two entries: an ordinary one at the own port, and one for the [proxy](super::map::Role::Proxy).
 
 use std::collections::BTreeMap;
 
-use causeway_proto::derpmap::entry_name::{EntryName, PROXY_ENDING};
-use causeway_proto::derpmap::{DerpMap, Node, is_cert_name};
+use causeway_proto::derpmap::is_cert_name;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
 
+use super::fleet::Fleet;
+use super::map::{Entry, Map};
 use super::roots::Roots;
-use super::source::Fetched;
-use super::suffix::{base_name, relay_name};
-use super::verify::{nodes, own_port_obstacle, server};
-
-/// A client waits 1.5 s for each entry that its firewall drops, and gives up after 10 s.
-const ENTRIES_BEFORE_PROXY_MAX: usize = 5;
-
-pub(super) fn is_proxy(entry: &Node) -> bool {
-    EntryName::parse(base_name(entry)).is_proxy
-}
-
-/// Whether `map` lists a proxy beside `entry`.
-pub(super) fn is_own_port(entry: &Node, map: &DerpMap) -> bool {
-    !is_proxy(entry) && proxies(map).contains_key(relay_name(entry))
-}
-
-/// `entry`, but leading to the port of `other`.
-fn with_port_of(entry: &Node, other: &Node) -> Node {
-    Node { derp_port: other.derp_port, cert_name: other.cert_name.clone(), ..entry.clone() }
-}
-
-fn proxy_entry(entry: &Node, proxy: &Node) -> Node {
-    Node { name: format!("{}{PROXY_ENDING}", entry.name), stun_port: -1, ..with_port_of(entry, proxy) }
-}
-
-/// By the name of their relay.
-fn proxies(map: &DerpMap) -> BTreeMap<&str, &Node> {
-    nodes(map).filter(|entry| is_proxy(entry)).map(|entry| (relay_name(entry), entry)).collect()
-}
-
-/// `map` with the entries that the fleet has in its own.
-pub(super) fn without_own_ports(map: &DerpMap) -> DerpMap {
-    let proxies = proxies(map);
-    let mut plain = map.clone();
-    for region in plain.regions.values_mut() {
-        region.nodes.retain(|entry| !is_proxy(entry));
-        for entry in &mut region.nodes {
-            if let Some(proxy) = proxies.get(relay_name(entry)) {
-                *entry = with_port_of(entry, proxy);
-            }
-        }
-    }
-    plain
-}
+use super::verify::own_port_obstacle;
 
 /// Adds the own ports that the fleet has verified to its map. One that is not in `known` must pass from here too, unless `roots` is
 /// `None`.
-pub(super) async fn add_own_ports(fetched: &mut Fetched, known: &DerpMap, roots: Option<&Roots>) {
-    let mut own_ports = offered(fetched, known);
-    let check = async |(name, (proxy, own)): (&String, &(Node, Node))| {
-        let (proxy, own) = (server(proxy)?, server(own)?);
-        if nodes(known).any(|entry| server(entry).as_ref() == Some(&own)) {
+pub(super) async fn add_own_ports(fleet: &mut Fleet, known: &Map, roots: Option<&Roots>) {
+    let mut own_ports = offered(fleet, known);
+    let check = async |(name, (proxy, own)): (&String, &(Entry, Entry))| {
+        let (proxy, own) = (proxy.server()?, own.server()?);
+        if known.entries().any(|entry| entry.server().as_ref() == Some(&own)) {
             return None;
         }
         let why = own_port_obstacle(roots?, &own, &proxy).await?;
@@ -70,54 +27,45 @@ pub(super) async fn add_own_ports(fetched: &mut Fetched, known: &DerpMap, roots:
     };
     for (name, problem) in join_all(own_ports.iter().map(check)).await.into_iter().flatten() {
         own_ports.remove(&name);
-        fetched.held_back.push(problem);
+        fleet.held_back.push(problem);
     }
-    for region in fetched.map.regions.values_mut() {
-        let mut added = Vec::new();
-        for entry in &mut region.nodes {
-            if let Some((proxy, own)) = own_ports.get(relay_name(entry)) {
-                added.push(proxy_entry(entry, proxy));
-                *entry = with_port_of(entry, own);
+    for region in fleet.map.regions.values_mut() {
+        let mut proxies = Vec::new();
+        for entry in &mut region.entries {
+            if let Some((proxy, own)) = own_ports.get(&entry.relay) {
+                proxies.push(entry.through_proxy(proxy));
+                *entry = entry.with_port_of(own);
             }
         }
-        region.nodes.extend(added);
+        region.entries.extend(proxies);
     }
 }
 
 /// The entries of the proxy and of the own port, for each relay that has both.
-fn offered(fetched: &Fetched, known: &DerpMap) -> BTreeMap<String, (Node, Node)> {
-    let known_proxies = proxies(known);
-    let own_port = |proxy: &Node| match fetched.facts_of(&proxy.name) {
+fn offered(fleet: &Fleet, known: &Map) -> BTreeMap<String, (Entry, Entry)> {
+    let own_port = |proxy: &Entry| match fleet.facts_of(&proxy.relay) {
         Some(facts) => verified(proxy, facts.second_entry.as_ref()?),
         // The answering node is of an earlier release, or has not heard from this relay since it started.
-        None if known_proxies.get(proxy.name.as_str()).is_some_and(|before| server(before) == server(proxy)) => {
-            nodes(known).find(|entry| entry.name == proxy.name).map(|own| with_port_of(proxy, own))
+        None if known.proxy_of(&proxy.relay).is_some_and(|before| before.server() == proxy.server()) => {
+            known.own_entries().find(|own| own.relay == proxy.relay).map(|own| proxy.with_port_of(own))
         }
         None => None,
     };
-    let relays = nodes(&fetched.map).filter(|entry| !entry.stun_only && relay_name(entry) == entry.name);
-    relays.filter_map(|proxy| Some((proxy.name.clone(), (proxy.clone(), own_port(proxy)?)))).collect()
+    let relays = fleet.map.own_entries().filter(|entry| !entry.node.stun_only);
+    relays.filter_map(|proxy| Some((proxy.relay.clone(), (proxy.clone(), own_port(proxy)?)))).collect()
 }
 
 /// A relay marks its own port `stun_only` until another node has reached it. After a change, its report may precede its entry.
-fn verified(proxy: &Node, own: &RelayEndpoint) -> Option<Node> {
+fn verified(proxy: &Entry, own: &RelayEndpoint) -> Option<Entry> {
     let port = u16::try_from(own.derp_port).ok()?;
-    let is_same_host = (&own.host_name, &own.ipv4, &own.ipv6) == (&proxy.host_name, &proxy.ipv4, &proxy.ipv6);
-    let is_usable = !own.stun_only && is_same_host && proxy.derp_port() != Some(port) && is_cert_name(&own.cert_name);
-    is_usable.then(|| Node { derp_port: port.into(), cert_name: own.cert_name.clone(), ..proxy.clone() })
-}
-
-/// Ends each region of `map` with the proxies of the relays that it lists. `fleet` has passed [`add_own_ports`].
-pub(super) fn list_proxies_last(map: &mut DerpMap, fleet: &DerpMap) {
-    let proxies = proxies(fleet);
-    for region in map.regions.values_mut() {
-        region.nodes.retain(|entry| !is_proxy(entry));
-        let relays = || region.nodes.iter().enumerate().filter(|(_, entry)| !entry.stun_only);
-        let added: Vec<Node> =
-            relays().filter_map(|(_, entry)| Some(proxy_entry(entry, proxies.get(relay_name(entry))?))).collect();
-        let at = relays().nth(ENTRIES_BEFORE_PROXY_MAX).map_or(region.nodes.len(), |(index, _)| index);
-        region.nodes.splice(at..at, added);
+    let is_same_host = (&own.host_name, &own.ipv4, &own.ipv6) == (&proxy.node.host_name, &proxy.node.ipv4, &proxy.node.ipv6);
+    if own.stun_only || !is_same_host || proxy.node.derp_port() == Some(port) || !is_cert_name(&own.cert_name) {
+        return None;
     }
+    let mut entry = proxy.clone();
+    entry.node.derp_port = port.into();
+    entry.node.cert_name.clone_from(&own.cert_name);
+    Some(entry)
 }
 
 #[cfg(test)]
@@ -125,8 +73,8 @@ mod tests {
     use causeway_rpc::wire::tokens::{NetworkClients, RelayFacts};
 
     use super::*;
-    use crate::publish::failover::{add_substitutes, remove_substitutes};
-    use crate::publish::testing::{entries, map};
+    use crate::publish::plan::Failover;
+    use crate::publish::testing::{entries, map, planned};
 
     /// What the relay `a` reports.
     fn facts(is_verified: bool) -> RelayFacts {
@@ -140,10 +88,10 @@ mod tests {
         RelayFacts { second_entry: Some(second_entry), ..RelayFacts::default() }
     }
 
-    async fn fetch(fleet: DerpMap, facts: Option<RelayFacts>, known: &DerpMap) -> Fetched {
+    async fn fetch(fleet: Map, facts: Option<RelayFacts>, known: &Map) -> Fleet {
         let reported = facts.map(|facts| RelayFacts { clients: vec![NetworkClients::default()], ..facts });
         let relays = [("a".to_owned(), reported.unwrap_or_default())].into();
-        let mut fetched = Fetched { map: fleet, relays, ..Fetched::default() };
+        let mut fetched = Fleet { map: fleet, relays, ..Fleet::default() };
         add_own_ports(&mut fetched, known, None).await;
         fetched
     }
@@ -156,16 +104,15 @@ mod tests {
             ("a | a@902", "a a@proxy | a@902 a@902@proxy", "a a@proxy | a@902 a@902@proxy"),
             ("a b c d e f", "a b c d e a@proxy f", "a b c d e a@proxy f"),
         ] {
-            let fetched = fetch(map(fleet), Some(facts(true)), &DerpMap::default()).await;
-            assert_eq!(without_own_ports(&fetched.map), map(fleet));
-            for (mut map, expected) in
-                [(add_substitutes(&fetched, &DerpMap::default()), with_failover), (remove_substitutes(&fetched), without)]
-            {
-                list_proxies_last(&mut map, &fetched.map);
-                assert_eq!((entries(&map).as_str(), map.validate()), (expected, Ok(())));
-                for entry in nodes(&map) {
-                    let is_own_port = relay_name(entry) == "a" && !is_proxy(entry);
-                    assert_eq!((entry.derp_port == 8443, entry.cert_name.is_empty()), (is_own_port, !is_own_port), "{entry:?}");
+            let fetched = fetch(map(fleet), Some(facts(true)), &Map::default()).await;
+            assert!(fetched.map.advertised_endpoints().eq(map(fleet).advertised_endpoints()));
+            for (failover, expected) in [(Failover::On, with_failover), (Failover::Impossible, without)] {
+                let map = planned(&fetched, &Map::default(), failover);
+                assert_eq!((entries(&map).as_str(), map.render().validate()), (expected, Ok(())));
+                for entry in map.entries().filter(|entry| !entry.is_stun_copy()) {
+                    let is_own_port = entry.relay == "a" && !entry.is_proxy();
+                    let node = &entry.node;
+                    assert_eq!((node.derp_port == 8443, node.cert_name.is_empty()), (is_own_port, !is_own_port), "{entry:?}");
                 }
             }
         }
@@ -173,13 +120,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_listed_port_stays_until_its_relay_says_otherwise() {
-        let listed = fetch(map("a"), Some(facts(true)), &DerpMap::default()).await.map;
+        let listed = fetch(map("a"), Some(facts(true)), &Map::default()).await.map;
         assert_eq!(fetch(map("a"), None, &listed).await.map, listed);
         for facts in [facts(false), RelayFacts::default()] {
             assert_eq!(fetch(map("a"), Some(facts), &listed).await.map, map("a"));
         }
         let mut moved = map("a");
-        moved.regions.values_mut().for_each(|region| region.nodes[0].ipv4 = "192.0.2.1".to_owned());
+        moved.regions.values_mut().for_each(|region| region.entries[0].node.ipv4 = "192.0.2.1".to_owned());
         for facts in [None, Some(facts(true))] {
             assert_eq!(fetch(moved.clone(), facts, &listed).await.map, moved);
         }

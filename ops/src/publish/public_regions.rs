@@ -1,30 +1,19 @@
-//! The region IDs of Tailscale's public relays in the map of a managed Headscale.
-//!
-//! A client whose home region leaves the map is unreachable until it measures again. Once Headscale no longer reads Tailscale's
-//! map, each of its IDs therefore stays in ours, as one of these:
-//!
-//! - A *copy* lists the public relays without STUN, so clients choose it only if no STUN server answers.
-//! - An *alias* lists nodes of the fleet, and no client chooses it.
+//! What a plan needs to know about Tailscale's public relays: their latest map, and the ages of the published copies and aliases.
 
-mod arrange;
-mod kinds;
 pub(super) mod public_map;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
-use self::arrange::{COPY_AGE_MAX, Situation, Source};
-#[cfg(target_os = "linux")]
-pub(crate) use self::kinds::is_public_id;
-pub(crate) use self::kinds::{copy_ids, fleet_part, without_copies};
-use self::public_map::PublicMap;
+use self::public_map::{Latest, PublicMap};
+use super::map::{Kind, Map};
 use super::other_regions::OtherRegion;
+use super::plan::public::{self, COPY_AGE_MAX, Source};
 use crate::base::files::write_atomically;
 use crate::base::output::News;
 
@@ -67,37 +56,37 @@ impl<'a> PublicRegions<'a> {
         Self { public_map, dropped, file, times, stored, failures: News::default() }
     }
 
-    /// Adds the copies and aliases to `map`, which has the fleet's regions. `written` is the published map.
-    pub(super) fn extend(&self, map: &mut DerpMap, written: &DerpMap, others: &[OtherRegion]) {
-        let latest = self.public_map.and_then(PublicMap::latest);
-        let source = match (self.public_map, &latest) {
+    pub(super) fn latest(&self) -> Option<Arc<Latest>> {
+        self.public_map.and_then(PublicMap::latest)
+    }
+
+    /// `latest` is from [`Self::latest`].
+    pub(super) fn facts<'f>(&'f self, latest: Option<&'f Latest>) -> public::Facts<'f> {
+        let source = match (self.public_map, latest) {
             (None, _) => Source::Off,
             (Some(_), None) => Source::Unknown,
             (Some(_), Some(latest)) => Source::Fetched(&latest.map),
         };
-        let situation = Situation {
-            written,
+        public::Facts {
             source,
             dropped: &self.dropped,
-            taken: &ids_of(others),
             alias_age: age(self.times.aliased_at),
             copy_age: age(self.times.current_at),
-        };
-        arrange::extend(map, &situation);
+        }
     }
 
     /// Call it after `new` has been published in place of `old`, even if they are equal.
-    pub(super) fn record(&mut self, old: &DerpMap, new: &DerpMap, others: &[OtherRegion]) {
-        let aliases = kinds::alias_ids(new);
-        if !aliases.is_subset(&kinds::alias_ids(old)) {
+    pub(super) fn record(&mut self, old: &Map, new: &Map, others: &[OtherRegion]) {
+        let aliases = new.ids_of(Kind::Alias);
+        if !aliases.is_subset(&old.ids_of(Kind::Alias)) {
             self.times.aliased_at = now();
         }
-        if let Some(latest) = self.public_map.and_then(PublicMap::latest)
-            && arrange::is_current(new, &latest.map, &ids_of(others))
+        if let Some(latest) = self.latest()
+            && public::is_current(new, &latest.map, others)
         {
             self.times.current_at = seconds(latest.fetched_at);
         }
-        if self.stored == Some(self.times) || aliases.is_empty() && copy_ids(new).is_empty() {
+        if self.stored == Some(self.times) || aliases.is_empty() && new.ids_of(Kind::PublicCopy).is_empty() {
             return;
         }
         match write_atomically(&self.file, &serde_json::json!(self.times).to_string(), 0o644) {
@@ -109,10 +98,10 @@ impl<'a> PublicRegions<'a> {
     }
 
     /// Reports a copy that is missing or old, and cannot be refreshed.
-    pub(super) fn warning(&self, written: &DerpMap) -> Option<String> {
+    pub(super) fn warning(&self, written: &Map) -> Option<String> {
         let failure = self.public_map?.failure()?;
         let age = age(self.times.current_at);
-        let effect = if copy_ids(written).is_empty() {
+        let effect = if written.ids_of(Kind::PublicCopy).is_empty() {
             "clients cannot fall back on Tailscale's public relays".to_owned()
         } else if age >= COPY_AGE_MAX {
             format!("the copy of Tailscale's public relays is {} days old", age.as_secs() / 86_400)
@@ -121,10 +110,6 @@ impl<'a> PublicRegions<'a> {
         };
         Some(format!("{effect}, because {failure}: allow that request, or run `causeway link --manage --public-relays drop`"))
     }
-}
-
-fn ids_of(others: &[OtherRegion]) -> BTreeSet<RegionId> {
-    others.iter().map(|other| other.region.region_id).collect()
 }
 
 fn seconds(time: SystemTime) -> u64 {

@@ -1,19 +1,18 @@
-//! Decides which map a control server gets, writes it, and describes the result for the fleet.
+//! Gathers the facts for a plan, writes its map, and describes the result for the fleet.
 
 use std::time::{Duration, SystemTime};
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::tokens::{MapChange, MapReport};
 
 use super::changes;
 use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
-use super::failover::faults::{self, Fault};
-use super::failover::{add_substitutes, in_fleets_terms, is_cross_listed, is_retired, members, remove_substitutes, stun};
-use super::own_port::list_proxies_last;
-use super::public_regions::{PublicRegions, copy_ids, fleet_part, without_copies};
-use super::source::Fetched;
+use super::fault::Fault;
+use super::fleet::Fleet;
+use super::map::{Kind, Map};
+use super::plan::{Delivery, Facts, Failover, Plan, plan};
+use super::public_regions::PublicRegions;
 use super::tailscale::observed::Observed;
 use crate::base::failure::Failure;
 
@@ -37,21 +36,6 @@ pub(super) struct Publisher<'a> {
     pub(super) forbids_fault_restarts: bool,
 }
 
-pub(super) struct Plan {
-    pub(super) map: DerpMap,
-    /// Why entries or regions of the fleet's map are left out.
-    pub(super) held_back: Vec<String>,
-    pub(super) warnings: Vec<String>,
-    /// What it takes into account.
-    faults: Vec<Fault>,
-}
-
-impl Plan {
-    pub(super) fn problems(&self) -> Vec<String> {
-        self.held_back.iter().chain(&self.warnings).cloned().collect()
-    }
-}
-
 impl<'a> Publisher<'a> {
     pub(super) fn new(destination: Destination<'a>, server: ControlServer<'a>, wants_failover: bool) -> Self {
         let (written, changes) = (Written::default(), Vec::new());
@@ -69,12 +53,7 @@ impl<'a> Publisher<'a> {
         self.server.observe(&self.written.map).await;
     }
 
-    pub(super) fn written(&self) -> DerpMap {
-        fleet_part(in_fleets_terms(&self.written.map))
-    }
-
-    /// As [`Self::written`], but exactly as clients get it.
-    pub(super) const fn published(&self) -> &DerpMap {
+    pub(super) const fn published(&self) -> &Map {
         &self.written.map
     }
 
@@ -103,58 +82,39 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    fn is_order_kept(&self) -> bool {
+    fn failover(&self) -> Failover {
         match self.server.order() {
-            Order::Kept => true,
-            Order::Shuffled(_) => false,
-            Order::Unknown => self.written.map.regions.values().any(is_cross_listed),
+            _ if !self.wants_failover => Failover::Off,
+            Order::Kept => Failover::On,
+            Order::Unknown if self.written.map.has_failover() => Failover::On,
+            Order::Unknown | Order::Shuffled(_) => Failover::Impossible,
         }
     }
 
-    pub(super) fn plan(&self, fetched: &Fetched, faults: &[Fault]) -> Plan {
-        let has_failover = self.wants_failover && self.is_order_kept();
-        let with_members = has_failover.then(|| members::keep(fetched, &self.written()));
-        let fetched = with_members.as_ref().unwrap_or(fetched);
-        let map = match (self.wants_failover, self.is_order_kept()) {
-            (false, _) => fetched.map.clone(),
-            (true, true) => add_substitutes(fetched, &self.written.map),
-            (true, false) => remove_substitutes(fetched),
-        };
-        let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new(), faults: faults.to_vec() };
-        for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
-            let id = other.region.region_id;
-            if is_retired(&fetched.map.regions[&id]) {
-                // It may have been renumbered to end this conflict.
-                plan.map.regions.remove(&id);
-            } else if matches!(self.server, ControlServer::Unmanaged(_)) && self.written.map.regions.contains_key(&id) {
-                // Clients may depend on a region that is published already. A manager leaves it out in any case.
-                plan.warnings.push(format!("clients get only one of two regions, because {}", other.conflict()));
-            } else if let Some(region) = plan.map.regions.remove(&id) {
-                plan.held_back.push(format!("the region {} is held back, because {}", region.region_code, other.conflict()));
-            }
-        }
-        if let Some(public_regions) = &self.public_regions {
-            public_regions.extend(&mut plan.map, &self.written.map, self.server.other_regions());
-        }
-        list_proxies_last(&mut plan.map, &fetched.map);
-        if let ControlServer::Unmanaged(headscale) = &self.server {
-            headscale.name_entries(&mut plan.map, &self.written.map);
-        } else {
-            faults::apply(&mut plan.map, &self.written.map, faults);
-        }
-        if has_failover {
-            stun::add_copies(&mut plan.map);
-        }
-        plan
+    pub(super) fn plan(&self, fleet: &Fleet, faults: &[Fault]) -> Plan {
+        let latest = self.public_regions.as_ref().and_then(PublicRegions::latest);
+        plan(&Facts {
+            fleet,
+            published: &self.written.map,
+            failover: self.failover(),
+            delivery: match &self.server {
+                ControlServer::Unmanaged(headscale) if headscale.is_observed() => Delivery::Observed(headscale.shown()),
+                ControlServer::Unmanaged(_) => Delivery::Unobserved,
+                ControlServer::Tailscale | ControlServer::Managed { .. } => Delivery::Prompt(faults),
+            },
+            others: self.server.other_regions(),
+            public: self.public_regions.as_ref().map(|regions| regions.facts(latest.as_deref())),
+        })
     }
 
-    pub(super) async fn publish(&mut self, plan: &Plan, dry_run: bool) -> Result<Published, Failure> {
+    /// `faults` are those that the plan has taken into account.
+    pub(super) async fn publish(&mut self, plan: &Plan, faults: &[Fault], dry_run: bool) -> Result<Published, Failure> {
         if plan.map.regions.is_empty() {
             return Err(anyhow::anyhow!("nothing was published: {}", plan.held_back.join("; ")).into());
         }
         let (written, published) = self.destination.write(&plan.map, dry_run).await?;
         if published.changed && !dry_run && written.map.regions != self.written.map.regions {
-            let text = changes::describe(&self.written.map, &written.map, &plan.faults);
+            let text = changes::describe(&self.written.map, &written.map, faults);
             self.changes.push(MapChange { at_us: unix_us(SystemTime::now()), is_restart: false, text });
             self.changes.drain(..self.changes.len().saturating_sub(changes::KEPT));
         }
@@ -182,25 +142,22 @@ impl<'a> Publisher<'a> {
         let mut report = MapReport {
             server: self.server.kind().into(),
             interval_ms: interval.as_millis().try_into().unwrap_or(u32::MAX),
-            failover: self.wants_failover && self.is_order_kept(),
+            failover: self.failover() == Failover::On,
             failover_obstacle: Some(obstacle.unwrap_or_default().to_owned()),
             problems,
             warnings,
             changes,
-            other_region_ids: other_ids.chain(&copy_ids(&self.written.map)).map(|id| id.0).collect(),
+            other_region_ids: other_ids.chain(&self.written.map.ids_of(Kind::PublicCopy)).map(|id| id.0).collect(),
             ..MapReport::default()
         };
         if !self.written.map.regions.is_empty() {
             let (delivery, served) = self.server.delivery(&self.written.map, observed.and_then(Observed::regions));
-            report.written = without_copies(in_fleets_terms(&self.written.map)).to_json().into();
+            report.written = self.written.map.render_for_fleet().to_json().into();
             report.set_delivery(delivery);
             if let Some(served) = served {
-                report.served = without_copies(in_fleets_terms(&served)).to_json().into();
+                report.served = served.render_for_fleet().to_json().into();
             }
         }
         report
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -10,19 +10,17 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use causeway_proto::derpmap::cross_listing::is_substitute;
-use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_client::Endpoint;
 use causeway_proto::id::RegionId;
+use causeway_rpc::wire::tokens::NetworkClients;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::probe::{HTTPS_TIMEOUT, Reply, Target};
-use super::failover::faults::{Fault, Symptom, clients_of, last_number, used_regions};
-use super::failover::{in_fleets_terms, members};
-use super::own_port::is_own_port;
-use super::source::Fetched;
-use super::verify::{nodes, server};
+use super::fault::{Fault, Symptom};
+use super::fleet::{Fleet, may_use};
+use super::map::{Entry, Map, Region};
 use crate::base::output::note;
 use crate::client::token::TokenClient;
 
@@ -44,16 +42,16 @@ pub(super) struct History {
     symptom: Option<Symptom>,
     /// Those of the present outage, which lasts until the node answers the link.
     regions: Option<BTreeSet<RegionId>>,
-    /// The `N` of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
+    /// The number of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
     number: u32,
 }
 
 /// One round of probes.
 pub(super) struct Round<'a> {
-    pub(super) fetched: &'a Fetched,
+    pub(super) fleet: &'a Fleet,
     /// The fleet has answered the latest request.
     pub(super) is_fresh: bool,
-    pub(super) published: &'a DerpMap,
+    pub(super) published: &'a Map,
     /// If no node answers, the link itself may be offline, and no map would help.
     pub(super) has_answer: bool,
 }
@@ -65,9 +63,9 @@ impl History {
     }
 
     /// Returns the node's fault, if it has one.
-    pub(super) fn record(&mut self, entry: &Node, reply: Reply, round: &Round<'_>) -> Option<Fault> {
-        let (name, server) = (&entry.name, server(entry)?);
-        let is_heard = round.fetched.heard.contains(name);
+    pub(super) fn record(&mut self, entry: &Entry, reply: Reply, round: &Round<'_>) -> Option<Fault> {
+        let (name, server) = (&entry.relay, entry.server()?);
+        let is_heard = round.fleet.heard.contains(name);
         self.failures = if reply == Err(Symptom::Failing) { self.failures.saturating_add(1) } else { 0 };
         let was_down = matches!(self.symptom, Some(Symptom::Refusing | Symptom::Silent));
         let failures_min = if was_down { FAILURES_WHILE_STARTING } else { MISSES_MIN };
@@ -76,17 +74,17 @@ impl History {
         match reply {
             Ok(()) => {
                 (self.symptom, self.regions) = (None, None);
-                self.number = last_number(round.published, &server).saturating_add(1);
+                self.number = last_outage(round.published, &server).saturating_add(1);
             }
             Err(Symptom::Refusing) => self.symptom = Some(Symptom::Refusing),
             Err(_) if self.misses < MISSES_MIN => {}
-            Err(_) if is_heard && round.is_fresh && !is_own_port(entry, &round.fetched.map) => self.symptom = None,
+            Err(_) if is_heard && round.is_fresh && round.fleet.map.proxy_of(name).is_none() => self.symptom = None,
             // A single probe can look as if it was accepted, when the node stops or returns during it.
             Err(Symptom::Failing) if self.failures < failures_min => {}
             Err(symptom) => {
                 self.symptom = Some(symptom);
                 self.regions.get_or_insert_with(|| {
-                    let mut clients = clients_of(round.fetched, name);
+                    let mut clients = round.fleet.clients_of(name);
                     // The fleet's last answer may be half a minute old, and the node took clients then.
                     clients.as_first_entry |= is_heard;
                     used_regions(round.published, &server, &clients)
@@ -95,7 +93,7 @@ impl History {
         }
         Some(Fault {
             symptom: self.symptom?,
-            is_unlisted: nodes(&round.fetched.map).all(|listed| listed.name != *name),
+            is_unlisted: round.fleet.map.own_entries().all(|listed| listed.relay != *name),
             regions: self.regions.clone().unwrap_or_default(),
             number: self.number,
             name: name.clone(),
@@ -104,39 +102,55 @@ impl History {
     }
 }
 
+/// The regions of `published` through which `clients` may be connected to `server`.
+fn used_regions(published: &Map, server: &Endpoint, clients: &NetworkClients) -> BTreeSet<RegionId> {
+    let is_used = |region: &Region, entry: &Entry| entry.server().as_ref() == Some(server) && may_use(clients, region, entry);
+    published
+        .regions
+        .values()
+        .filter(|region| region.entries.iter().any(|entry| is_used(region, entry)))
+        .map(Region::id)
+        .collect()
+}
+
+fn last_outage(published: &Map, server: &Endpoint) -> u32 {
+    let renamed = published.entries().filter(|entry| entry.outage() > 0);
+    renamed.filter(|entry| entry.server().as_ref() == Some(server)).map(Entry::outage).max().unwrap_or(0)
+}
+
 /// Probes the nodes of the latest map, and keeps `faults` current.
 pub(super) async fn keep_probing(
-    fetched: &watch::Sender<Option<Fetched>>,
-    published: &watch::Sender<DerpMap>,
-    fleet: Option<&TokenClient>,
+    fleet: &watch::Sender<Option<Fleet>>,
+    published: &watch::Sender<Map>,
+    token: Option<&TokenClient>,
     faults: &watch::Sender<Option<Vec<Fault>>>,
 ) -> Infallible {
-    drop(fetched.subscribe().wait_for(Option::is_some).await);
+    drop(fleet.subscribe().wait_for(Option::is_some).await);
     let mut probed: Vec<(Target, History)> = Vec::new();
     let mut is_fresh = false;
     let mut asked_at = Instant::now();
     loop {
         let started = Instant::now();
-        if let Some(fetched) = &*fetched.borrow() {
-            follow(&mut probed, fetched, &in_fleets_terms(&published.borrow()));
+        if let Some(fleet) = &*fleet.borrow() {
+            follow(&mut probed, fleet, &published.borrow());
         }
         let latest_misses = probed.iter().map(|(_, history)| history.misses).filter(|misses| *misses > 0).min();
         let ask = async {
             if latest_misses.is_some_and(|misses| misses < MISSES_RECENT || asked_at.elapsed() >= ASK_PERIOD) {
-                is_fresh = refresh(fetched, fleet).await;
+                is_fresh = refresh(fleet, token).await;
                 asked_at = started;
             }
         };
         let (mut replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| target.probe())), ask);
 
         let mut found = Vec::new();
-        if let Some(fetched) = &*fetched.borrow() {
+        if let Some(fleet) = &*fleet.borrow() {
             for ((target, _), reply) in probed.iter().zip(&mut replies) {
-                if fetched.broken.contains(&target.entry.name) && *reply != Err(Symptom::Refusing) {
+                if fleet.broken.contains(&target.entry.relay) && *reply != Err(Symptom::Refusing) {
                     *reply = Err(Symptom::Failing);
                 }
             }
-            let round = Round { fetched, is_fresh, published: &published.borrow(), has_answer: replies.contains(&Ok(())) };
+            let round = Round { fleet, is_fresh, published: &published.borrow(), has_answer: replies.contains(&Ok(())) };
             for ((target, history), reply) in probed.iter_mut().zip(replies) {
                 found.extend(history.record(&target.entry, reply, &round));
             }
@@ -149,25 +163,24 @@ pub(super) async fn keep_probing(
     }
 }
 
-fn follow(probed: &mut Vec<(Target, History)>, fetched: &Fetched, written: &DerpMap) {
-    let mut own: Vec<_> = nodes(&fetched.map).filter(|node| !is_substitute(node)).collect();
-    own.extend(members::unlisted(fetched, written));
+fn follow(probed: &mut Vec<(Target, History)>, fleet: &Fleet, published: &Map) {
+    let mut own: Vec<&Entry> = fleet.map.own_entries().chain(fleet.unlisted(published)).collect();
     // The clients of a single relay have no other.
     if own.len() == 1 {
         own.clear();
     }
-    probed.retain(|(target, _)| own.contains(&&target.entry));
-    own.retain(|entry| probed.iter().all(|(target, _)| target.entry != **entry));
+    probed.retain(|(target, _)| own.iter().any(|entry| entry.is_same_as(&target.entry)));
+    own.retain(|entry| probed.iter().all(|(target, _)| !target.entry.is_same_as(entry)));
     probed.extend(own.into_iter().filter_map(Target::new).map(|target| (target, History::new())));
 }
 
 /// Updates what the fleet knows about its nodes. Returns `false` if it has no quorum, or is unreachable.
-async fn refresh(fetched: &watch::Sender<Option<Fetched>>, fleet: Option<&TokenClient>) -> bool {
-    let Some(fleet) = fleet else { return false };
-    let Ok(Ok(answer)) = timeout(HTTPS_TIMEOUT, fleet.get_map(None)).await else { return false };
-    fetched.send_if_modified(|fetched| {
-        if let Some(fetched) = fetched {
-            (fetched.heard, fetched.broken, fetched.relays) = (answer.heard, answer.broken, answer.relays);
+async fn refresh(fleet: &watch::Sender<Option<Fleet>>, token: Option<&TokenClient>) -> bool {
+    let Some(token) = token else { return false };
+    let Ok(Ok(answer)) = timeout(HTTPS_TIMEOUT, token.get_map(None)).await else { return false };
+    fleet.send_if_modified(|fleet| {
+        if let Some(fleet) = fleet {
+            (fleet.heard, fleet.broken, fleet.relays) = (answer.heard, answer.broken, answer.relays);
         }
         false
     });
@@ -194,13 +207,13 @@ mod tests {
 
     #[test]
     fn the_fleet_does_not_vouch_for_an_own_port() {
-        for (fleet, expected) in [("a b", None), ("a b a@proxy", Some(Symptom::Silent))] {
-            let fetched = Fetched { map: map(fleet), heard: vec!["a".to_owned()], ..Fetched::default() };
-            let entry = nodes(&fetched.map).next().expect("an entry");
-            let round = Round { fetched: &fetched, is_fresh: true, published: &fetched.map, has_answer: true };
+        for (listed, expected) in [("a b", None), ("a b a@proxy", Some(Symptom::Silent))] {
+            let fleet = Fleet { map: map(listed), heard: vec!["a".to_owned()], ..Fleet::default() };
+            let entry = fleet.map.entries().next().expect("an entry");
+            let round = Round { fleet: &fleet, is_fresh: true, published: &fleet.map, has_answer: true };
             let mut history = History::new();
             let faults = [Ok(()), Err(Symptom::Silent), Err(Symptom::Silent)].map(|reply| history.record(entry, reply, &round));
-            assert_eq!(faults[2].as_ref().map(|fault| fault.symptom), expected, "{fleet}");
+            assert_eq!(faults[2].as_ref().map(|fault| fault.symptom), expected, "{listed}");
         }
     }
 
@@ -208,7 +221,7 @@ mod tests {
     #[test]
     fn an_outage_begins_after_two_misses_and_ends_with_an_answer() {
         let map = map("a b");
-        let entry = nodes(&map).next().expect("an entry");
+        let entry = map.entries().next().expect("an entry");
         for (probes, expected) in [
             ("asasrra", "....RR."),
             ("assa", "..S."),
@@ -230,8 +243,8 @@ mod tests {
                     'f' => Err(Symptom::Failing),
                     _ => Err(Symptom::Silent),
                 };
-                let fetched = Fetched { heard: Vec::from_iter((probe == 'h').then(|| "a".to_owned())), ..Fetched::default() };
-                let round = Round { fetched: &fetched, is_fresh: true, published: &map, has_answer: probe != 'o' };
+                let fleet = Fleet { heard: Vec::from_iter((probe == 'h').then(|| "a".to_owned())), ..Fleet::default() };
+                let round = Round { fleet: &fleet, is_fresh: true, published: &map, has_answer: probe != 'o' };
                 states.push(match history.record(entry, reply, &round).map(|fault| fault.symptom) {
                     None => '.',
                     Some(Symptom::Refusing) => 'R',

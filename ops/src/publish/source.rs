@@ -3,21 +3,21 @@
 //! A node without a quorum serves the last map that it saw, which may be older than the published one. A node that is not ready
 //! for another reason still counts: Headscale cannot start without a map, and nodes are not ready without Headscale.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use causeway_client::{Endpoint, MapError, http_get, load_map_json, parse_http_url, probe};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::monitor::Health;
-use causeway_rpc::wire::tokens::{MapReport, RelayFacts};
+use causeway_rpc::wire::tokens::MapReport;
 use causeway_rpc::wire::v1;
 
+use super::fleet::Fleet;
+use super::map::{Entry, Map, Role};
 use super::roots::Roots;
-use super::verify::{nodes, server};
 use crate::base::failure::Failure;
 use crate::base::map_file::{MapFile, not_loaded};
 use crate::base::output::News;
@@ -42,38 +42,6 @@ enum Source {
         endpoint: Endpoint,
         path: String,
     },
-}
-
-#[derive(Debug, Clone, Default)]
-pub(super) struct Fetched {
-    pub(super) map: DerpMap,
-    /// The regions whose entries a failover map leaves as they are.
-    pub(super) fixed_regions: Vec<RegionId>,
-    /// The names of the nodes that the fleet reaches, and that accept clients.
-    pub(super) heard: Vec<String>,
-    /// The names of the nodes that run, but fail the fleet's probes or cannot admit this network's clients.
-    pub(super) broken: Vec<String>,
-    /// Every member by its name, listed or not. Empty without a link token, and if a node before 0.5.0 has answered.
-    pub(super) relays: BTreeMap<String, RelayFacts>,
-    pub(super) held_back: Vec<String>,
-    pub(super) warnings: Vec<String>,
-}
-
-impl Fetched {
-    /// What a member has reported about itself. `None` if the answering node has no report of it, or either is older than 0.5.0.
-    pub(super) fn facts_of(&self, relay: &str) -> Option<&RelayFacts> {
-        self.relays.get(relay).filter(|facts| !facts.clients.is_empty())
-    }
-
-    /// Whether the order of substitutes depends on an RTT that is still missing, from or to a relay that is not in `known`.
-    pub(super) fn lacks_new_rtt(&self, known: &DerpMap) -> bool {
-        let members = || nodes(&self.map).filter(|node| self.relays.contains_key(&node.name));
-        let is_unmeasured = |from: &Node, to: &Node| {
-            from.region_id != to.region_id && !self.relays[&from.name].rtts_ms.contains_key(&to.region_id.0)
-        };
-        let mut new = members().filter(|node| nodes(known).all(|old| old.name != node.name));
-        self.map.regions.len() > 2 && new.any(|new| members().any(|other| is_unmeasured(new, other) || is_unmeasured(other, new)))
-    }
 }
 
 /// The sources that the operator named, and the nodes of the last map.
@@ -103,7 +71,8 @@ impl<'a> Sources<'a> {
                 named.push(Source::Http { endpoint, path: if path == "/" { MAP_PATH.to_owned() } else { path } });
             } else {
                 let bytes = load_map_json(source, None).await.map_err(|error| not_loaded(&error))?;
-                named.extend(nodes_of(&MapFile { source, bytes: &bytes }.map().with_context(|| format!("--from {source}"))?));
+                let map = MapFile { source, bytes: &bytes }.map().with_context(|| format!("--from {source}"))?;
+                named.extend(nodes_of(&Map::parse(&map)));
             }
         }
         if named.is_empty() {
@@ -113,21 +82,21 @@ impl<'a> Sources<'a> {
     }
 
     /// Only a link learns more than the map, and delivers `report`.
-    pub(super) async fn fetch(&mut self, published: &DerpMap, report: Option<MapReport>) -> Result<Fetched, Failure> {
+    pub(super) async fn fetch(&mut self, published: &Map, report: Option<MapReport>) -> Result<Fleet, Failure> {
         let Some(token) = self.token else {
-            return Ok(Fetched { map: self.fetch_from_any(published).await?, ..Fetched::default() });
+            return Ok(Fleet { map: self.fetch_from_any(published).await?, ..Fleet::default() });
         };
-        token.learn(published);
-        let mut fetched = ask(token, report.clone()).await?;
+        token.learn(published.advertised_endpoints());
+        let mut fleet = ask(token, report.clone()).await?;
         // A later correction of the order would make clients reconnect again.
         for _ in 0..RTT_ATTEMPTS {
-            if !fetched.lacks_new_rtt(published) {
+            if !fleet.lacks_new_rtt(published) {
                 break;
             }
             tokio::time::sleep(RTT_PAUSE).await;
-            fetched = ask(token, report.clone()).await?;
+            fleet = ask(token, report.clone()).await?;
         }
-        Ok(fetched)
+        Ok(fleet)
     }
 
     /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
@@ -135,7 +104,7 @@ impl<'a> Sources<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
-    async fn fetch_from_any(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
+    async fn fetch_from_any(&mut self, published: &Map) -> Result<Map, Failure> {
         let mut failures = Vec::new();
         for source in self.known.clone() {
             match self.fetch_from(&source).await {
@@ -162,7 +131,7 @@ impl<'a> Sources<'a> {
         Err(Failure::Unreachable(format!("no node has a current DERP map, so nothing was published: {}", failures.join("; "))))
     }
 
-    async fn fetch_from(&self, source: &Source) -> anyhow::Result<DerpMap> {
+    async fn fetch_from(&self, source: &Source) -> anyhow::Result<Map> {
         let (origin, json) = match source {
             Source::Connected => ("the connected node".to_owned(), self.ask_connected().await?),
             Source::Http { endpoint, path } => (endpoint.to_string(), self.get(endpoint, path).await?),
@@ -203,28 +172,29 @@ impl<'a> Sources<'a> {
     }
 }
 
-async fn ask(token: &TokenClient, report: Option<MapReport>) -> Result<Fetched, Failure> {
+async fn ask(token: &TokenClient, report: Option<MapReport>) -> Result<Fleet, Failure> {
     let answer = token.get_map(report).await?;
     let map = parse(&answer.map).context("the fleet")?;
-    token.learn(&map);
+    token.learn(map.advertised_endpoints());
     let fixed_regions = answer.regions_with_mode.into_iter().map(RegionId).collect();
-    Ok(Fetched { map, fixed_regions, heard: answer.heard, broken: answer.broken, relays: answer.relays, ..Fetched::default() })
+    Ok(Fleet { map, fixed_regions, heard: answer.heard, broken: answer.broken, relays: answer.relays, ..Fleet::default() })
 }
 
 fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {
     fleet.quorum && !causes::has(&health.findings, &health.view_of, Code::RaftFault)
 }
 
-fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+fn parse(json: &[u8]) -> anyhow::Result<Map> {
     let map = DerpMap::from_json(json)?;
     map.validate()?;
     // Any JSON object, such as a proxy's error, reads as an empty map.
     ensure!(map.regions.values().any(|region| !region.nodes.is_empty()), "the map has no nodes");
-    Ok(map)
+    Ok(Map::parse(&map))
 }
 
 /// The nodes of `map` whose certificates can be verified, by a pin or by the trusted roots.
-fn nodes_of(map: &DerpMap) -> impl Iterator<Item = Source> {
-    let endpoints = nodes(map).filter_map(server).filter(|endpoint| !endpoint.insecure_for_tests);
+fn nodes_of(map: &Map) -> impl Iterator<Item = Source> {
+    let relays = map.entries().filter(|entry| entry.role != Role::Public);
+    let endpoints = relays.filter_map(Entry::server).filter(|endpoint| !endpoint.insecure_for_tests);
     endpoints.map(|endpoint| Source::Http { endpoint, path: MAP_PATH.to_owned() })
 }

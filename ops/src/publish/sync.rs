@@ -155,10 +155,10 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
         public_map.refresh().await;
     }
     publisher.load().await?;
-    let fetched = feed.next(&publisher.written(), None).await?;
-    let plan = publisher.plan(&fetched, &[]);
-    fetched.warnings.iter().chain(&plan.warnings).for_each(|warning| note(warning));
-    let published = publisher.publish(&plan, args.dry_run).await?;
+    let fleet = feed.next(publisher.published(), None).await?;
+    let plan = publisher.plan(&fleet, &[]);
+    fleet.warnings.iter().chain(&plan.warnings).for_each(|warning| note(warning));
+    let published = publisher.publish(&plan, &[], args.dry_run).await?;
     output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
     if let Some(link) = link
         && !args.dry_run

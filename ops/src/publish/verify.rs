@@ -3,9 +3,9 @@
 use causeway_client::probe::{self, Check};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::{DerpMap, Node};
 use futures::{StreamExt, stream};
 
+use super::map::{Entry, Map};
 use super::roots::Roots;
 use crate::observe::doctor::{self, explain, is_unreachable};
 
@@ -14,7 +14,7 @@ const CHECKS_AT_ONCE: usize = 16;
 #[derive(Default)]
 pub(super) struct Verified {
     /// An entry that is held back is as it was published, or absent.
-    pub(super) map: DerpMap,
+    pub(super) map: Map,
     pub(super) held_back: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -37,18 +37,10 @@ impl Outcome {
     }
 }
 
-/// All that a client's connection depends on. A cross-listed node has several names.
-pub(super) fn server(node: &Node) -> Option<Endpoint> {
-    Endpoint::of_node(node).map(|endpoint| Endpoint { name: format!("{}:{}", endpoint.host_name, endpoint.port), ..endpoint })
-}
-
-pub(super) fn nodes(map: &DerpMap) -> impl Iterator<Item = &Node> {
-    map.regions.values().flat_map(|region| &region.nodes)
-}
-
-pub(super) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> Verified {
-    let (known, mut changed): (Vec<Endpoint>, Vec<Endpoint>) = (nodes(published).filter_map(server).collect(), Vec::new());
-    for endpoint in nodes(&map).filter_map(server) {
+pub(super) async fn verify(roots: &Roots, map: Map, published: &Map) -> Verified {
+    let (known, mut changed): (Vec<Endpoint>, Vec<Endpoint>) =
+        (published.entries().filter_map(Entry::server).collect(), Vec::new());
+    for endpoint in map.entries().filter_map(Entry::server) {
         if !known.contains(&endpoint) && !changed.contains(&endpoint) {
             changed.push(endpoint);
         }
@@ -67,16 +59,21 @@ pub(super) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> 
         }
     }
     verified.map.regions.retain(|id, region| {
-        let before = published.regions.get(id).map_or(&[][..], |region| &region.nodes);
-        let had_relay = region.nodes.iter().any(|node| !node.stun_only);
-        let usable = |node: Node| {
-            if held.contains(&server(&node)) { before.iter().find(|old| old.name == node.name).cloned() } else { Some(node) }
+        let before = published.entries_of(*id);
+        let has_relay = |entries: &[Entry]| entries.iter().any(|entry| !entry.node.stun_only);
+        let had_relay = has_relay(&region.entries);
+        let usable = |entry: Entry| {
+            if held.contains(&entry.server()) {
+                before.iter().find(|old| old.is_version_of(&entry)).cloned()
+            } else {
+                Some(entry)
+            }
         };
-        region.nodes = std::mem::take(&mut region.nodes).into_iter().filter_map(usable).collect();
-        if had_relay && region.nodes.iter().all(|node| node.stun_only) {
-            region.nodes = before.to_vec();
+        region.entries = std::mem::take(&mut region.entries).into_iter().filter_map(usable).collect();
+        if had_relay && !has_relay(&region.entries) {
+            region.entries = before.iter().filter(|old| !old.is_stun_copy()).cloned().collect();
         }
-        !region.nodes.is_empty()
+        !region.entries.is_empty()
     });
     verified
 }

@@ -5,18 +5,19 @@
 
 use std::time::Duration;
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::tokens::MapReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::failover::faults::{Fault, Symptom};
+use super::fault::{Fault, Symptom};
 use super::feed::Feed;
+use super::fleet::Fleet;
 use super::job::Job;
-use super::publisher::{Plan, Publisher};
-use super::source::Fetched;
-use super::{failover, silence};
+use super::map::Map;
+use super::plan::Plan;
+use super::publisher::Publisher;
+use super::silence;
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
 use crate::client::token::TokenClient;
@@ -30,11 +31,10 @@ const REPORT_PAUSE: Duration = Duration::from_millis(250);
 struct Link {
     interval: Duration,
     /// `None` before the first map.
-    fetched: watch::Sender<Option<Fetched>>,
+    fleet: watch::Sender<Option<Fleet>>,
     /// `None` until every node has been probed. Otherwise a restarted link would move a failing node back to the front.
     faults: watch::Sender<Option<Vec<Fault>>>,
-    /// Exactly as clients get it.
-    published: watch::Sender<DerpMap>,
+    published: watch::Sender<Map>,
     report: watch::Sender<MapReport>,
     fetching: Job,
     /// Fails while an unchanged map cannot be checked or restored.
@@ -44,7 +44,7 @@ struct Link {
 /// The latest attempt to publish.
 #[derive(Default)]
 struct Attempt {
-    map: DerpMap,
+    map: Map,
     repeat_at: Option<Instant>,
     failure: Option<String>,
     /// `map` has been published, so a failure to repeat that keeps nothing from clients yet.
@@ -76,42 +76,42 @@ pub(super) async fn run(
     let follows_faults = publisher.follows_faults();
     let link = Link {
         interval,
-        fetched: watch::Sender::new(None),
+        fleet: watch::Sender::new(None),
         faults: watch::Sender::new(if follows_faults { None } else { Some(Vec::new()) }),
         published: watch::Sender::new(publisher.published().clone()),
         report: watch::Sender::new(publisher.report(interval, Vec::new(), None)),
         fetching: Job::default(),
         rechecking: Job::default(),
     };
-    let written = publisher.written();
+    let known = publisher.published().clone();
     tokio::select! {
-        failure = link.keep_fetching(feed, written, token.is_some(), follows_faults) => failure,
+        failure = link.keep_fetching(feed, known, token.is_some(), follows_faults) => failure,
         failure = link.keep_publishing(publisher, pushing_names, output) => failure,
-        never = silence::keep_probing(&link.fetched, &link.published, token, &link.faults), if follows_faults => match never {},
+        never = silence::keep_probing(&link.fleet, &link.published, token, &link.faults), if follows_faults => match never {},
     }
 }
 
 impl Link {
     /// While the fleet does not answer, only the link's own probes count.
     fn forget_verdicts(&self) {
-        self.fetched.send_if_modified(|fetched| {
-            if let Some(fetched) = fetched {
-                fetched.broken.clear();
+        self.fleet.send_if_modified(|fleet| {
+            if let Some(fleet) = fleet {
+                fleet.broken.clear();
             }
             false
         });
     }
 
-    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: DerpMap, has_token: bool, follows_faults: bool) -> Failure {
+    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: Map, has_token: bool, follows_faults: bool) -> Failure {
         let mut reports = self.report.subscribe();
         let mut failures = News::default();
         loop {
             let report = reports.borrow_and_update().clone();
-            let is_first = self.fetched.borrow().is_none();
+            let is_first = self.fleet.borrow().is_none();
             match feed.next(&known, Some(report)).await {
-                Ok(fetched) => {
-                    known.clone_from(&fetched.map);
-                    self.fetched.send_replace(Some(fetched));
+                Ok(fleet) => {
+                    known.clone_from(&fleet.map);
+                    self.fleet.send_replace(Some(fleet));
                     self.fetching.succeeded();
                     failures = News::default();
                 }
@@ -125,7 +125,7 @@ impl Link {
                     }
                     self.forget_verdicts();
                     if is_first && follows_faults && !known.regions.is_empty() {
-                        self.fetched.send_replace(Some(failover::recover(&known)));
+                        self.fleet.send_replace(Some(Fleet::behind(&known)));
                     }
                 }
             }
@@ -137,19 +137,19 @@ impl Link {
     }
 
     async fn keep_publishing(&self, mut publisher: Publisher<'_>, pushing_names: &Job, output: &mut Output<'_>) -> Failure {
-        let mut maps = self.fetched.subscribe();
+        let mut maps = self.fleet.subscribe();
         let mut probes = self.faults.subscribe();
         let mut attempt = Attempt::default();
         let mut told = Vec::new();
         loop {
             publisher.observe().await;
-            let fetched = maps.borrow_and_update().clone();
+            let fleet = maps.borrow_and_update().clone();
             let faults = probes.borrow_and_update().clone();
             let mut problems = Vec::new();
             let mut remarks = Vec::from_iter(publisher.failover_obstacle().map(|why| format!("the map has no failover: {why}")));
-            if let (Some(fetched), Some(faults)) = (fetched, &faults) {
-                let plan = publisher.plan(&fetched, faults);
-                if let Err(failure) = self.publish_if_due(&mut publisher, &plan, &mut attempt, output).await {
+            if let (Some(fleet), Some(faults)) = (fleet, &faults) {
+                let plan = publisher.plan(&fleet, faults);
+                if let Err(failure) = self.publish_if_due(&mut publisher, &plan, faults, &mut attempt, output).await {
                     return failure;
                 }
                 self.published.send_replace(publisher.published().clone());
@@ -158,7 +158,7 @@ impl Link {
                     .clone()
                     .filter(|_| !attempt.is_published)
                     .map_or_else(|| plan.problems(), |failure| vec![failure]);
-                remarks.extend(fetched.warnings);
+                remarks.extend(fleet.warnings);
             }
             remarks.extend(attempt.failure.clone().filter(|_| attempt.is_published));
             problems.extend([&self.rechecking, &self.fetching].into_iter().filter_map(Job::problem));
@@ -183,6 +183,7 @@ impl Link {
         &self,
         publisher: &mut Publisher<'_>,
         plan: &Plan,
+        faults: &[Fault],
         last: &mut Attempt,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
@@ -194,7 +195,7 @@ impl Link {
             last.is_published = false;
             self.rechecking.succeeded();
         }
-        match publisher.publish(plan, false).await {
+        match publisher.publish(plan, faults, false).await {
             Ok(published) => {
                 if published.changed || !last.has_ever_succeeded {
                     output.event(&published, || published.to_string())?;

@@ -212,7 +212,7 @@ fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
 async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<(Files, Answer), Failure> {
     let known = dirs.links().into_iter().find(|files| has_token(&Publisher::read(files), &fleet.ticket));
     if let Some(published) = known.as_ref().and_then(|files| link_file::read(&files.map).ok()) {
-        fleet.learn(&published);
+        fleet.learn(published.advertised_endpoints());
     }
     let answer = match (fleet.get_map(None).await, known) {
         (Err(failure), Some(files)) if args.unmanage || matches!(failure, Failure::Unreachable(_)) => {

@@ -19,7 +19,7 @@ use crate::publish::headscale::local::{Config, is_same_file};
 use crate::publish::headscale::manager::settings::{self, Settings};
 use crate::publish::headscale::manager::switch::{Edit, remove_files};
 use crate::publish::headscale::manager::{Manager, link_file};
-use crate::publish::public_regions::fleet_part;
+use crate::publish::map::Kind as RegionKind;
 use crate::publish::sync::{
     CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE,
 };
@@ -206,7 +206,8 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     let preview = if settings.config.exists() { Some(Edit::unmanaging(&settings, restores_public_relays).await?) } else { None };
     if let Some(preview) = &preview {
         preview.show();
-        let has_public_ids = link_file::read(&link.files.map).is_ok_and(|map| fleet_part(map.clone()) != map);
+        let has_public_ids = link_file::read(&link.files.map)
+            .is_ok_and(|map| map.regions.values().any(|region| region.kind() != RegionKind::Fleet));
         let regains_public_map = restores_public_relays && settings.removed_public_map().is_some();
         if !preview.lists(&link.files.map) || has_public_ids && !regains_public_map {
             note(UNMANAGE_PAUSE);

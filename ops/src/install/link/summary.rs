@@ -8,7 +8,7 @@ use crate::observe::advice::ORDER_UNKNOWN;
 use crate::publish::headscale::local::is_public_map;
 use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager_status::ManagerStatus;
-use crate::publish::public_regions::{copy_ids, fleet_part};
+use crate::publish::map::Kind;
 use crate::publish::sync::{FAILOVER_VARIABLE, NO_FAULT_RESTARTS_VARIABLE, PUBLIC_MAP_VARIABLE};
 
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
@@ -90,13 +90,14 @@ pub(super) fn keeper(link: &Link, has_failed: bool) -> String {
 }
 
 fn served(status: &ManagerStatus) -> String {
-    let Some(map) = status.served.clone().map(fleet_part) else { return "Which map it serves is unknown.".to_owned() };
-    let regions: Vec<_> = map.regions.iter().map(|(id, region)| format!("{id} ({})", region.region_code)).collect();
+    let Some(map) = &status.served else { return "Which map it serves is unknown.".to_owned() };
+    let regions: Vec<_> =
+        map.regions_of(Kind::Fleet).map(|region| format!("{} ({})", region.id(), region.labels.region_code)).collect();
     format!("Headscale serves these regions of the fleet: {}.", regions.join(", "))
 }
 
 fn fallback(link: &Link) -> String {
-    if link_file::read(&link.files.map).is_ok_and(|map| !copy_ids(&map).is_empty()) {
+    if link_file::read(&link.files.map).is_ok_and(|map| !map.ids_of(Kind::PublicCopy).is_empty()) {
         "Clients fall back on Tailscale's public relays if none of yours answers.".to_owned()
     } else {
         "Warning: there is no fallback until the link can fetch Tailscale's map; `causeway status` shows why.".to_owned()

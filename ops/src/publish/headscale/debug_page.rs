@@ -14,6 +14,7 @@ use serde::Deserialize;
 use super::running::Running;
 use crate::base::failure::Failure;
 use crate::base::web;
+use crate::publish::map::Map;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,8 +53,8 @@ impl DebugPage {
         Ok(Self { map_url, settings_url, client: web::client(base, None, TIMEOUT)? })
     }
 
-    /// The served map, in the served order. Its entries have only the fields that [`visible`] keeps.
-    pub(crate) async fn served(&self) -> Result<DerpMap, Failure> {
+    /// The served map, in the served order. Its entries have only the fields that `Entry::visible` keeps.
+    pub(crate) async fn served(&self) -> Result<Map, Failure> {
         let body = self.get(&self.map_url).await?;
         Ok(parse(&body).with_context(|| format!("{} has an unknown format", self.map_url))?)
     }
@@ -73,19 +74,7 @@ impl DebugPage {
     }
 }
 
-/// What the page shows of an entry. Addresses and pins are hidden.
-pub(crate) fn visible(node: &Node) -> Node {
-    Node {
-        name: node.name.clone(),
-        region_id: node.region_id,
-        host_name: node.host_name.clone(),
-        derp_port: node.derp_port,
-        stun_port: node.stun_port,
-        ..Node::default()
-    }
-}
-
-fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+fn parse(json: &[u8]) -> anyhow::Result<Map> {
     let page: Page = serde_json::from_slice(json)?;
     ensure!(page.total_regions == page.regions.len(), "it does not list all regions");
     let mut map = DerpMap::default();
@@ -102,5 +91,5 @@ fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
         let nodes = nodes.into_iter().map(entry).collect();
         map.regions.insert(region_id, Region { region_id, region_name, nodes, ..Region::default() });
     }
-    Ok(map)
+    Ok(Map::parse(&map))
 }

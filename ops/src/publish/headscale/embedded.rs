@@ -1,11 +1,10 @@
 //! Conflicts between the fleet and Headscale's embedded relay. A shared region ID is in `other_regions`.
 
-use causeway_proto::derpmap::DerpMap;
 use reqwest::Url;
 
 use super::local::Config;
 use crate::base::text;
-use crate::publish::verify::nodes;
+use crate::publish::map::Map;
 
 const ENABLED: &str = "derp.server.enabled";
 
@@ -19,8 +18,10 @@ pub(crate) fn is_at(config: &Config, host: &str, port: u16) -> bool {
 }
 
 /// If a node of `map` has the embedded relay's address, a proxy sends that relay's clients to the node.
-pub(crate) fn shared_address(config: &Config, map: &DerpMap) -> Option<String> {
-    let (host, port) = nodes(map)
+pub(crate) fn shared_address(config: &Config, map: &Map) -> Option<String> {
+    let (host, port) = map
+        .entries()
+        .map(|entry| &entry.node)
         .filter(|node| !node.stun_only)
         .filter_map(|node| Some((&node.host_name, node.derp_port()?)))
         .find(|(host, port)| is_at(config, host, *port))?;

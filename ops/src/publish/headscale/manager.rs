@@ -1,10 +1,12 @@
 //! Delivers the link's map to Headscale: copies it, restarts Headscale, and verifies what is served.
 //!
 //! The manager runs as root or as Headscale's parent, and never talks to the fleet. Its only input from there is the link's file.
+//! `task` is its loop, `decide` says when to restart, and this file has its state and the steps that `switch` shares.
 
 pub(crate) mod child;
 mod config_edit;
 mod configtest;
+mod decide;
 mod edits;
 mod limit;
 pub(crate) mod link_file;
@@ -21,20 +23,19 @@ mod shuffle;
 mod snapshot;
 pub(crate) mod supervision;
 pub(crate) mod switch;
+mod task;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
-use anyhow::{Context, anyhow, bail, ensure};
-use causeway_proto::derpmap::DerpMap;
+use anyhow::{Context, ensure};
 use causeway_proto::text::{abridged, one_line};
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
+use self::decide::Absence;
 use self::edits::Edits;
 use self::limit::{Limit, Reason};
 use self::lock::Lock;
@@ -48,17 +49,8 @@ use super::local::Config;
 use super::manager_status::{self, ManagerStatus};
 use super::{embedded, for_headscale};
 use crate::base::output::note;
+use crate::publish::map::Map;
 
-const FILE_INTERVAL: Duration = Duration::from_millis(100);
-const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
-/// An operator's own restart is shorter, and is not reported.
-const ABSENCE_GRACE: Duration = Duration::from_secs(10);
-/// When a map is tried again: after a restart that did nothing, and after Headscale has started only without that map.
-const RETRY_IGNORED: Duration = Duration::from_secs(60);
-const RETRY_FATAL: Duration = Duration::from_secs(3600);
-/// Limits the attempts to start a Headscale that the manager's own restart has left down.
-const RESCUES_MAX: u32 = 20;
-const RESCUE_INTERVAL: Duration = Duration::from_secs(30);
 const STATE_VERSION: u32 = 1;
 const STATE_LEN_MAX: usize = 32 << 20;
 
@@ -67,9 +59,9 @@ const STATE_LEN_MAX: usize = 32 << 20;
 struct State {
     version: u32,
     /// The last map that Headscale has started with, in the link's order.
-    delivered: DerpMap,
+    delivered: Map,
     /// The same in the order of the copy.
-    copied: DerpMap,
+    copied: Map,
     run: Option<Run>,
     /// Set from before a restart until Headscale is back.
     is_restarting: bool,
@@ -87,9 +79,7 @@ pub(crate) struct Manager {
     limit: Limit,
     preflight: Preflight,
     postponed: Postponed,
-    last_seen: Instant,
-    rescues: u32,
-    next_rescue: Instant,
+    absence: Absence,
     _lock: Lock,
 }
 
@@ -116,106 +106,9 @@ impl Manager {
             limit: Limit::new(now),
             preflight: Preflight::default(),
             postponed: Postponed::default(),
-            last_seen: now,
-            rescues: 0,
-            next_rescue: now,
+            absence: Absence::new(now),
             _lock: lock,
         })
-    }
-
-    /// Runs until `stop`, or until a Headscale that is its child has exited. A restart that has begun is completed first.
-    pub(crate) async fn run(mut self, stop: &CancellationToken) {
-        let status_file = self.settings.status_file.clone();
-        let heartbeat = async {
-            loop {
-                touch(&status_file);
-                sleep(manager_status::AGE_MAX / 6).await;
-            }
-        };
-        let work = async {
-            let is_over = |settings: &Settings| stop.is_cancelled() || settings.has_child_exited();
-            while !is_over(&self.settings) {
-                let version = link_file::version(&self.settings.link_file);
-                self.step().await;
-                let next = Instant::now() + OBSERVATION_INTERVAL;
-                loop {
-                    sleep(FILE_INTERVAL).await;
-                    if is_over(&self.settings)
-                        || Instant::now() >= next
-                        || link_file::version(&self.settings.link_file) != version
-                    {
-                        break;
-                    }
-                }
-            }
-        };
-        tokio::select! {
-            () = heartbeat => {}
-            () = work => {}
-        }
-    }
-
-    /// Delivers the link's map if it can, and updates the status.
-    pub(crate) async fn step(&mut self) {
-        let outcome = self.reconcile().await;
-        self.report(outcome.err());
-    }
-
-    /// Restarts Headscale until it serves the link's map, or something stands in the way.
-    async fn reconcile(&mut self) -> anyhow::Result<()> {
-        loop {
-            self.write_copy(&self.state.copied)?;
-            let config = self.settings.load_config()?;
-            let Some(run) = self.server.run(&config).await else { return self.handle_absence(&config).await };
-            let config = self.server.inspect(config, run).await;
-            let Some(needs_correction) = self.observe(&config, run).await else { return Ok(()) };
-            let checked = self.check_restart(&config, run, Purpose::Report).await;
-            if self.server.run(&config).await != Some(run) {
-                // The operator is restarting it.
-                return Ok(());
-            }
-            self.assess(&config, run);
-            checked?;
-            config_edit::check_paths(&config, &self.settings)?;
-            if self.settings.child.is_some() && !self.settings.link_file.exists() {
-                // The fleet has not answered yet.
-                return Ok(());
-            }
-
-            let (wanted, conflict) = self.wanted()?;
-            let reason = if wanted != self.state.delivered || self.state.is_uncertain {
-                Reason::of_change(&self.state.delivered, &wanted)
-            } else if needs_correction && self.status.order_problem.is_none() {
-                Reason::Correction
-            } else {
-                self.check_served()?;
-                // Reports a limit that would delay the next failover.
-                self.limit.allows(Reason::Urgent, Instant::now())?;
-                return conflict.map_or(Ok(()), |conflict| Err(anyhow!(conflict)));
-            };
-            let next = self.postponed.choose(&wanted, &self.state.delivered)?;
-            if !self.limit.allows(reason, Instant::now())? {
-                return Ok(());
-            }
-            self.check_restart(&config, run, Purpose::Restart).await?;
-            // That check can take seconds, and can reveal a conflict.
-            self.assess(&config, run);
-            if self.wanted()?.0 != wanted || self.server.run(&config).await != Some(run) {
-                return Ok(());
-            }
-            self.check_edits(&config.reloaded()?, run).await?;
-            self.server.check_restartable().await?;
-            self.limit.record(reason, Instant::now());
-            if let Err(error) = self.deliver(&config, &next, reason).await {
-                let delay = if self.server.run(&config).await == Some(run) { RETRY_IGNORED } else { RETRY_FATAL };
-                note(&format!("{error:#}"));
-                // If the last good map fails too, the new one is not the cause, and is delivered as soon as Headscale runs.
-                self.restore(&config, run).await.context("Headscale is down, even with its previous map")?;
-                let error =
-                    error.context("Headscale keeps the last good map until you restart it or run `causeway link --manage`");
-                return Err(self.postponed.add(next, delay, &error));
-            }
-        }
     }
 
     /// Reads what is served, and returns whether its order is wrong. `None` if `run` has ended meanwhile.
@@ -224,8 +117,7 @@ impl Manager {
         if self.server.run(config).await != Some(run) {
             return None;
         }
-        self.last_seen = Instant::now();
-        self.rescues = 0;
+        self.absence = Absence::new(Instant::now());
         self.state.is_restarting = false;
         if self.state.run.replace(run) != Some(run) {
             // The manager has not started this process, so the operator may have fixed something.
@@ -272,20 +164,6 @@ impl Manager {
             note(&format!("warning: {new}"));
         }
         self.status.warnings = warnings;
-    }
-
-    /// The link's map without the regions that would replace another map's, and one such conflict.
-    fn wanted(&self) -> anyhow::Result<(DerpMap, Option<String>)> {
-        let mut map = link_file::read(&self.settings.link_file)?;
-        let mut conflict = None;
-        for other in &self.status.other_regions {
-            if other.conflicts_with(&map) {
-                map.regions.remove(&other.region.region_id);
-                ensure!(link_file::has_relay(&map), other.conflict());
-                conflict = Some(other.conflict());
-            }
-        }
-        Ok((map, conflict))
     }
 
     fn check_served(&self) -> anyhow::Result<()> {
@@ -336,7 +214,7 @@ impl Manager {
         Ok(())
     }
 
-    async fn deliver(&mut self, config: &Config, map: &DerpMap, reason: Reason) -> anyhow::Result<()> {
+    async fn deliver(&mut self, config: &Config, map: &Map, reason: Reason) -> anyhow::Result<()> {
         let copied = self.state.order.arrange(map);
         self.state.is_restarting = true;
         self.state.is_uncertain = true;
@@ -355,20 +233,6 @@ impl Manager {
         Ok(())
     }
 
-    /// Returns to the last good map, after a restart of `run` has failed.
-    async fn restore(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
-        self.write_copy(&self.state.copied)?;
-        let current = self.server.run(config).await;
-        if current == Some(run) {
-            self.state.is_uncertain = false;
-            return Ok(());
-        }
-        // Without a process, the next one reads the copy, whether the manager or the operator starts it.
-        self.state.is_uncertain = current.is_some();
-        self.next_rescue = Instant::now() + RESCUE_INTERVAL;
-        self.restart(config).await
-    }
-
     async fn restart(&mut self, config: &Config) -> anyhow::Result<()> {
         self.state.run = Some(self.server.restart(config).await?);
         self.state.is_restarting = false;
@@ -376,36 +240,11 @@ impl Manager {
         Ok(())
     }
 
-    /// Starts Headscale only if the manager has taken it down.
-    async fn handle_absence(&mut self, config: &Config) -> anyhow::Result<()> {
-        if self.state.is_restarting && self.rescues < RESCUES_MAX && Instant::now() >= self.next_rescue {
-            self.rescues += 1;
-            let restarted = self.restart(config).await;
-            self.next_rescue = Instant::now() + RESCUE_INTERVAL;
-            return restarted.context("Headscale is down");
-        }
-        if self.status.problem.is_some() || self.last_seen.elapsed() >= ABSENCE_GRACE {
-            bail!(self.server.absence(config).await);
-        }
-        Ok(())
-    }
-
-    fn write_copy(&self, map: &DerpMap) -> anyhow::Result<()> {
+    fn write_copy(&self, map: &Map) -> anyhow::Result<()> {
         if map.regions.is_empty() {
             return Ok(());
         }
         write_map(&self.settings.copy(), map)
-    }
-
-    fn report(&mut self, problem: Option<anyhow::Error>) {
-        let problem = problem.map(|problem| abridged(&one_line(&format!("{problem:#}"))));
-        if problem != self.status.problem {
-            note(problem.as_deref().unwrap_or("Headscale receives new maps again"));
-            self.status.problem = problem;
-        }
-        if let Err(error) = self.save().and(self.write_status()) {
-            note(&format!("{error:#}"));
-        }
     }
 
     fn save(&self) -> anyhow::Result<()> {
@@ -422,7 +261,7 @@ fn touch(status_file: &Path) {
     drop(File::open(status_file).and_then(|file| file.set_modified(SystemTime::now())));
 }
 
-fn write_map(file: &Path, map: &DerpMap) -> anyhow::Result<()> {
+fn write_map(file: &Path, map: &Map) -> anyhow::Result<()> {
     write_if_changed(file, for_headscale(&serde_json::to_value(map)?).as_bytes(), 0o644)
 }
 

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_proto::time::unix_us;
 use serde::{Deserialize, Serialize};
 
 use crate::base::text;
 use crate::publish::changes;
+use crate::publish::map::Map;
 use crate::publish::other_regions::OtherRegion;
 
 pub(crate) const VERSION: u32 = 1;
@@ -22,7 +22,7 @@ pub(crate) const AGE_MAX: Duration = Duration::from_secs(90);
 pub(crate) struct ManagerStatus {
     pub(crate) version: u32,
     /// The link's map that Headscale serves, in the link's order. `None` if that is unknown.
-    pub(crate) served: Option<DerpMap>,
+    pub(crate) served: Option<Map>,
     /// Why the order of a region's entries cannot be controlled, with the remedy. The link then publishes no failover map.
     pub(crate) order_problem: Option<String>,
     /// Why a new map cannot be delivered now, with the remedy.

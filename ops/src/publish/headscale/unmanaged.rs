@@ -2,18 +2,15 @@
 
 use std::path::Path;
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_rpc::wire::tokens::Delivery;
 use reqwest::Url;
 
 use super::debug_page::DebugPage;
 use super::embedded;
 use super::local::Config;
-use super::versions::{Versions, add_digests};
+use super::versions::Versions;
+use crate::publish::map::{Map, is_public_id};
 use crate::publish::other_regions::OtherRegion;
-
-/// Tailscale's own regions have lower IDs.
-const FIRST_CUSTOM_ID: u64 = 900;
 
 /// The source of a region that only the debug page shows.
 const SERVED_MAP: &str = "the map that Headscale serves";
@@ -25,7 +22,7 @@ pub(crate) struct Unmanaged<'a> {
     is_link: bool,
     debug_page: Option<(Url, DebugPage)>,
     /// `None` while the debug page cannot be read.
-    shown: Option<DerpMap>,
+    shown: Option<Map>,
     versions: Versions,
     pub(crate) other_regions: Vec<OtherRegion>,
     pub(crate) warnings: Vec<String>,
@@ -47,7 +44,7 @@ impl<'a> Unmanaged<'a> {
     }
 
     /// `file` is the map in the link's file.
-    pub(crate) async fn observe(&mut self, file: &DerpMap) {
+    pub(crate) async fn observe(&mut self, file: &Map) {
         let mut config = Config::read(self.config_file);
         let is_named = self.config_file.is_some() || self.metrics_url.is_some();
         // Without a link, the file may be meant for another machine.
@@ -65,17 +62,17 @@ impl<'a> Unmanaged<'a> {
         };
         self.other_regions = other_regions;
         self.versions.update(file, shown);
-        for other in OtherRegion::all_of(SERVED_MAP, shown.clone()) {
+        for other in OtherRegion::all_of(SERVED_MAP, shown.render()) {
             let id = other.region.region_id;
             let is_listed = self.other_regions.iter().any(|listed| listed.region.region_id == id);
-            if !is_listed && !self.versions.has_region(id) && (!are_all_known || id.0 < FIRST_CUSTOM_ID) {
+            if !is_listed && !self.versions.has_region(id) && (!are_all_known || is_public_id(id)) {
                 self.other_regions.push(other);
             }
         }
     }
 
     /// Returns the served map, and adds the running server's settings to `config`.
-    async fn read_pages(&mut self, config: &mut Config) -> Option<DerpMap> {
+    async fn read_pages(&mut self, config: &mut Config) -> Option<Map> {
         let url = self.metrics_url.cloned().or_else(|| config.metrics_url())?;
         if self.debug_page.as_ref().is_none_or(|(known, _)| *known != url) {
             let page = DebugPage::new(&url).ok()?;
@@ -87,14 +84,16 @@ impl<'a> Unmanaged<'a> {
         Some(served)
     }
 
-    /// Gives the entries of `map` the names that they get in the file.
-    pub(crate) fn name_entries(&self, map: &mut DerpMap, file: &DerpMap) {
-        if self.is_link && self.debug_page.is_some() {
-            add_digests(map, file, self.shown.as_ref());
-        }
+    /// Whether the link checks on the debug page which entries are served.
+    pub(crate) const fn is_observed(&self) -> bool {
+        self.is_link && self.debug_page.is_some()
     }
 
-    pub(crate) fn delivery(&self, file: &DerpMap) -> (Delivery, Option<DerpMap>) {
+    pub(crate) const fn shown(&self) -> Option<&Map> {
+        self.shown.as_ref()
+    }
+
+    pub(crate) fn delivery(&self, file: &Map) -> (Delivery, Option<Map>) {
         self.shown.as_ref().map_or((Delivery::Unknown, None), |shown| self.versions.delivery(file, shown))
     }
 }

@@ -1,51 +1,45 @@
 //! Finds out which version of each entry Headscale serves.
-//!
-//! Its debug page shows neither addresses nor pins. If only those change, the entry therefore gets a new name, `NAME~DIGEST`.
 
-use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::Delivery;
-use sha2::{Digest, Sha256};
 
-use super::debug_page::visible;
-use crate::publish::suffix::{add_suffix, without_suffix};
-use crate::publish::verify::nodes;
+use crate::publish::map::{Entry, Map};
 
 /// The entries that this process has seen in the file, for as long as Headscale may serve them.
 #[derive(Default)]
-pub(super) struct Versions(Vec<Node>);
+pub(super) struct Versions(Vec<Entry>);
 
 impl Versions {
-    pub(super) fn update(&mut self, file: &DerpMap, page: &DerpMap) {
+    pub(super) fn update(&mut self, file: &Map, page: &Map) {
         self.0.retain(|known| {
-            !entries_beside(known, file).contains(known) && entries_beside(known, page).contains(&visible(known))
+            !entries_beside(known, file).contains(known) && entries_beside(known, page).contains(&known.visible())
         });
-        self.0.extend(nodes(file).cloned());
+        self.0.extend(file.entries().cloned());
     }
 
     pub(super) fn has_region(&self, id: RegionId) -> bool {
-        self.0.iter().any(|known| known.region_id == id)
+        self.0.iter().any(|known| known.node.region_id == id)
     }
 
     /// Compares the page with the file. Also returns the served entries of the fleet, unless one of them cannot be identified.
-    pub(super) fn delivery(&self, file: &DerpMap, page: &DerpMap) -> (Delivery, Option<DerpMap>) {
-        let mut served = DerpMap::default();
+    pub(super) fn delivery(&self, file: &Map, page: &Map) -> (Delivery, Option<Map>) {
+        let mut served = Map::default();
         let mut is_complete = true;
         for (id, region) in &page.regions {
-            for shown in &region.nodes {
+            for shown in &region.entries {
                 let mut known = entries_beside(shown, file).iter().chain(&self.0);
-                if let Some(entry) = known.find(|known| known.name == shown.name && visible(known) == *shown) {
-                    let empty = || Region { nodes: Vec::new(), ..file.regions.get(id).unwrap_or(region).clone() };
-                    served.regions.entry(*id).or_insert_with(empty).nodes.push(without_suffix(entry));
-                } else if nodes(file).any(|ours| may_be_version_of(shown, ours)) {
+                if let Some(entry) = known.find(|known| known.visible() == *shown) {
+                    let empty = || file.regions.get(id).unwrap_or(region).with_entries(Vec::new());
+                    served.regions.entry(*id).or_insert_with(empty).entries.push(entry.clone());
+                } else if file.entries().any(|ours| may_be_version_of(shown, ours)) {
                     is_complete = false;
                 }
             }
         }
         // Headscale shuffles each region.
         let is_current = served.regions.keys().eq(file.regions.keys())
-            && nodes(file).all(|entry| {
-                entries_beside(entry, &served).contains(&without_suffix(entry))
+            && file.entries().all(|entry| {
+                entries_beside(entry, &served).iter().any(|served| served.is_same_as(entry))
                     && entries_beside(entry, page).len() == entries_beside(entry, file).len()
             });
         if is_current { (Delivery::Current, Some(served)) } else { (Delivery::Behind, is_complete.then_some(served)) }
@@ -53,39 +47,37 @@ impl Versions {
 }
 
 /// A node keeps its name when its address changes, and a reinstalled server keeps its address.
-fn may_be_version_of(shown: &Node, ours: &Node) -> bool {
-    without_suffix(shown).name == without_suffix(ours).name
-        || (ours.host_name == shown.host_name && ours.derp_port() == shown.derp_port())
-}
-
-/// Names the entries of `map` so that the page can tell them from their earlier versions in `file` and `page`.
-pub(super) fn add_digests(map: &mut DerpMap, file: &DerpMap, page: Option<&DerpMap>) {
-    for entry in map.regions.values_mut().flat_map(|region| &mut region.nodes) {
-        let written = entries_beside(entry, file);
-        let shown = page.map_or(&[][..], |page| entries_beside(entry, page));
-        if let Some(same) = written.iter().find(|old| without_suffix(old) == *entry) {
-            entry.name.clone_from(&same.name);
-        } else if written.iter().chain(shown).any(|old| visible(&without_suffix(old)) == visible(entry)) {
-            let digest = Sha256::digest(serde_json::json!(entry).to_string());
-            add_suffix(entry, &data_encoding::HEXLOWER.encode(&digest[..4]));
-        }
-    }
+fn may_be_version_of(shown: &Entry, ours: &Entry) -> bool {
+    shown.is_version_of(ours) || (ours.node.host_name == shown.node.host_name && ours.node.derp_port() == shown.node.derp_port())
 }
 
 /// The entries that `map` has in the region of `entry`.
-fn entries_beside<'a>(entry: &Node, map: &'a DerpMap) -> &'a [Node] {
-    map.regions.get(&entry.region_id).map_or(&[], |region| &region.nodes)
+fn entries_beside<'a>(entry: &Entry, map: &'a Map) -> &'a [Entry] {
+    map.entries_of(entry.node.region_id)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::publish::testing::{entries, map};
+    use causeway_proto::derpmap::Node;
 
-    fn changed(map: &DerpMap, change: impl Fn(&Node) -> Node) -> DerpMap {
+    use super::*;
+    use crate::publish::fleet::Fleet;
+    use crate::publish::plan::{self, Facts, Failover};
+    use crate::publish::testing::{entries, facts, map};
+
+    fn changed(map: &Map, change: impl Fn(&Node) -> Node) -> Map {
         let mut map = map.clone();
-        map.regions.values_mut().flat_map(|region| &mut region.nodes).for_each(|node| *node = change(node));
+        map.regions.values_mut().flat_map(|region| &mut region.entries).for_each(|entry| entry.node = change(&entry.node));
         map
+    }
+
+    fn shown(map: &Map) -> Map {
+        changed(map, |node| Entry::parse(node).visible().node)
+    }
+
+    fn next_file(map: Map, file: &Map, page: Option<&Map>) -> Map {
+        let fleet = Fleet { map, ..Fleet::default() };
+        plan::plan(&Facts { delivery: plan::Delivery::Observed(page), ..facts(&fleet, file, Failover::Off) }).map
     }
 
     #[test]
@@ -111,22 +103,19 @@ mod tests {
     #[test]
     fn a_new_pin_is_not_mistaken_for_the_served_one() {
         let pinned = |pin: &str| changed(&map("a"), |node| Node { cert_name: pin.to_owned(), ..node.clone() });
-        let page = changed(&pinned("old"), visible);
+        let page = shown(&pinned("old"));
         let mut versions = Versions::default();
         versions.update(&pinned("old"), &page);
 
-        let mut file = pinned("new");
-        add_digests(&mut file, &pinned("old"), None);
+        let file = next_file(pinned("new"), &pinned("old"), None);
         versions.update(&file, &page);
         assert_eq!(versions.delivery(&file, &page), (Delivery::Behind, Some(pinned("old"))));
         assert_eq!(Versions::default().delivery(&file, &page), (Delivery::Behind, None), "after a restart of the link");
-        assert_eq!(versions.delivery(&file, &changed(&file, visible)), (Delivery::Current, Some(pinned("new"))));
+        assert_eq!(versions.delivery(&file, &shown(&file)), (Delivery::Current, Some(file.clone())));
 
         // The name is stable, and the same if the server was removed and then installed again.
         for before in [&file, &map("b")] {
-            let mut again = pinned("new");
-            add_digests(&mut again, before, Some(&page));
-            assert_eq!(again, file);
+            assert_eq!(next_file(pinned("new"), before, Some(&page)), file);
         }
     }
 }

@@ -1,25 +1,26 @@
-//! Fetches Tailscale's map, which is not trusted.
+//! Fetches Tailscale's map, which is not trusted, and copies what clients need of it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
-use causeway_proto::derpmap::DerpMap;
+use causeway_proto::derpmap::{self, DerpMap, Node, NodeAddress};
+use causeway_proto::id::RegionId;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_proto::text::{abridged, one_line};
 use reqwest::Url;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::kinds;
 use crate::base::web;
+use crate::publish::map::{Entry, Map, Region, Role, Suffix, is_public_id};
+use crate::publish::plan::public::{ENTRIES_MAX, REGIONS_MAX};
 
 /// Headscale's default for its own refreshes.
 const REFRESH_PERIOD: Duration = Duration::from_secs(3 * 3600);
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
-/// Tailscale has about 30.
-pub(super) const REGIONS_MAX: usize = 64;
+const LABEL_LEN_MAX: usize = 64;
 
 pub(crate) struct PublicMap {
     url: Url,
@@ -33,9 +34,9 @@ struct State {
     failure: Option<String>,
 }
 
-pub(super) struct Latest {
+pub(in crate::publish) struct Latest {
     /// Its regions are copies.
-    pub(super) map: DerpMap,
+    pub(super) map: Map,
     pub(super) fetched_at: SystemTime,
 }
 
@@ -72,12 +73,58 @@ impl PublicMap {
     }
 }
 
-fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+fn parse(json: &[u8]) -> anyhow::Result<Map> {
     let public = DerpMap::from_json(json)?;
-    let copies = public.regions.iter().filter_map(|(id, region)| Some((*id, kinds::copy(*id, region)?)));
-    let map = DerpMap { regions: copies.take(REGIONS_MAX).collect(), ..DerpMap::default() };
+    let copies = public.regions.iter().filter_map(|(id, region)| copy(*id, region));
+    let map = Map::default().with_regions(copies.take(REGIONS_MAX));
     ensure!(!map.regions.is_empty(), "it lists no valid public relay");
     Ok(map)
+}
+
+/// A region of Tailscale's map, with only what a client needs to connect. `None` if it is invalid or has no relay.
+pub(in crate::publish) fn copy(id: RegionId, public: &derpmap::Region) -> Option<Region> {
+    let mut relays: Vec<&Node> = public.nodes.iter().filter(|node| !node.stun_only).collect();
+    // Another order must not count as a change.
+    relays.sort_by_key(|node| (&node.host_name, &node.name));
+    let entry = |(index, node): (usize, &Node)| Entry {
+        relay: format!("{id}-{}", index + 1),
+        role: Role::Public,
+        suffix: Suffix::None,
+        node: Node {
+            region_id: id,
+            host_name: node.host_name.clone(),
+            cert_name: node.cert_name.clone(),
+            ipv4: address(node.ipv4()),
+            ipv6: address(node.ipv6()),
+            stun_port: -1,
+            derp_port: node.derp_port,
+            can_port80: node.can_port80,
+            ..Node::default()
+        },
+    };
+    let labels = derpmap::Region {
+        region_id: id,
+        region_code: Some(label(&public.region_code)).filter(|code| !code.is_empty()).unwrap_or_else(|| id.to_string()),
+        region_name: label(&public.region_name),
+        avoid: public.avoid,
+        no_measure_no_home: public.no_measure_no_home,
+        ..derpmap::Region::default()
+    };
+    let region = Region { labels, entries: relays.into_iter().take(ENTRIES_MAX).enumerate().map(entry).collect() };
+    let is_valid = Map::default().with_regions([region.clone()]).render().validate().is_ok();
+    (is_valid && is_public_id(id) && !region.entries.is_empty()).then_some(region)
+}
+
+fn address<A: ToString>(address: NodeAddress<A>) -> String {
+    match address {
+        NodeAddress::Fixed(address) => address.to_string(),
+        NodeAddress::Dns => String::new(),
+        NodeAddress::Disabled => "none".to_owned(),
+    }
+}
+
+fn label(text: &str) -> String {
+    text.chars().filter(|c| c.is_alphanumeric() || " -.,()".contains(*c)).take(LABEL_LEN_MAX).collect()
 }
 
 #[cfg(test)]
@@ -88,11 +135,11 @@ mod tests {
     use super::*;
     use crate::base::map_file::MapFile;
     use crate::publish::headscale::for_headscale;
-    use crate::publish::verify::nodes;
+    use crate::publish::map::Kind;
 
     fn parsed(regions: impl IntoIterator<Item = (u64, Value)>) -> anyhow::Result<DerpMap> {
         let regions: serde_json::Map<_, _> = regions.into_iter().map(|(id, region)| (id.to_string(), region)).collect();
-        parse(json!({ "Regions": regions }).to_string().as_bytes())
+        parse(json!({ "Regions": regions }).to_string().as_bytes()).map(|map| map.render())
     }
 
     #[test]
@@ -128,8 +175,8 @@ mod tests {
         fn a_copy_is_valid_and_is_read_back_unchanged(regions in prop::collection::vec((0..1000_u64, region()), 1..5)) {
             let Ok(map) = parsed(regions) else { return Ok(()) };
             prop_assert_eq!(map.validate(), Ok(()));
-            prop_assert!(nodes(&map).all(|node| node.stun_port == -1 && !node.insecure_for_tests));
-            prop_assert!(map.regions.values().all(|region| kinds::is_copy(region) && region.nodes.len() <= kinds::ENTRIES_MAX));
+            prop_assert!(Map::parse(&map).entries().all(|entry| entry.node.stun_port == -1 && !entry.node.insecure_for_tests));
+            prop_assert!(Map::parse(&map).regions.values().all(|region| region.kind() == Kind::PublicCopy && region.entries.len() <= ENTRIES_MAX));
             let file = for_headscale(&json!(map));
             let read = MapFile { source: "map.yaml", bytes: file.as_bytes() }.map().expect("a map");
             prop_assert_eq!(read.regions, map.regions);

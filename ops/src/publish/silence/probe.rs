@@ -6,14 +6,13 @@ use std::time::Duration;
 use causeway_client::probe::{self, Status};
 use causeway_client::{ClientBuilder, Endpoint, MapError};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::Node;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::observe::doctor;
-use crate::publish::failover::faults::Symptom;
-use crate::publish::verify::server;
+use crate::publish::fault::Symptom;
+use crate::publish::map::Entry;
 
 const STUN_TIMEOUT: Duration = Duration::from_millis(700);
 pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,7 +27,7 @@ const HTTPS_PERIOD_WITH_STUN: Duration = Duration::from_secs(30);
 pub(super) type Reply = Result<(), Symptom>;
 
 pub(super) struct Target {
-    pub(super) entry: Node,
+    pub(super) entry: Entry,
     pub(super) server: Endpoint,
     /// Empty if the name must be resolved again.
     addresses: Vec<IpAddr>,
@@ -39,10 +38,10 @@ pub(super) struct Target {
 
 impl Target {
     /// `None` unless the entry is a relay.
-    pub(super) fn new(entry: &Node) -> Option<Self> {
+    pub(super) fn new(entry: &Entry) -> Option<Self> {
         Some(Self {
             entry: entry.clone(),
-            server: server(entry)?,
+            server: entry.server()?,
             addresses: Vec::new(),
             https_answered_at: None,
             has_stun: false,
@@ -67,10 +66,10 @@ impl Target {
 
     async fn answers_stun(&mut self) -> bool {
         if self.addresses.is_empty() {
-            (_, self.addresses) = probe::resolve(&self.entry).await;
+            (_, self.addresses) = probe::resolve(&self.entry.node).await;
         }
         let checks: FuturesUnordered<_> =
-            self.addresses.chunks(1).map(|address| probe::check_stun(address, self.entry.stun_port())).collect();
+            self.addresses.chunks(1).map(|address| probe::check_stun(address, self.entry.node.stun_port())).collect();
         checks.any(async |families| families.iter().any(|check| matches!(check.status, Status::Ok | Status::Warning))).await
     }
 
@@ -112,7 +111,7 @@ impl Target {
         if probe::proxy_for(client, &self.server).is_some() {
             return true;
         }
-        let (_, addresses) = probe::resolve(&self.entry).await;
+        let (_, addresses) = probe::resolve(&self.entry.node).await;
         let checks: FuturesUnordered<_> =
             addresses.chunks(1).map(|address| probe::check_port(address, self.server.port)).collect();
         checks.any(async |check| check.status == Status::Ok).await
@@ -123,6 +122,7 @@ impl Target {
 mod tests {
     use std::sync::Arc;
 
+    use causeway_proto::derpmap::Node;
     use sha2::{Digest, Sha256};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
@@ -150,7 +150,7 @@ mod tests {
             (&right, 502, failing),
             (&right, 200, failing),
         ] {
-            let target = Target::new(&Node { cert_name: cert_name.to_owned(), ..entry.clone() }).expect("a relay");
+            let target = Target::new(&Entry::parse(&Node { cert_name: cert_name.to_owned(), ..entry.clone() })).expect("a relay");
             let serve = async {
                 let mut stream = acceptor.accept(listener.accept().await?.0).await?;
                 stream.read_u8().await?;
@@ -161,7 +161,7 @@ mod tests {
         }
 
         // Only the kernel accepts now, as for a frozen process.
-        let target = Target::new(&entry).expect("a relay");
+        let target = Target::new(&Entry::parse(&entry)).expect("a relay");
         assert_eq!(target.probe_https().await, failing);
         drop(listener);
         assert_eq!(target.probe_https().await, Err(Symptom::Refusing));

@@ -72,9 +72,13 @@ mod tests {
             ("a", "a", "a | b", false),
         ] {
             let (mut observed, now) = (Observed::default(), SystemTime::now());
-            assert!(!observed.record(map(before), &map(before), now));
-            assert_eq!(observed.record(map(found), &map(wanted), now), is_overwritten, "{before}; {found}; {wanted}");
-            observed.record(map(wanted), &map(wanted), now);
+            assert!(!observed.record(map(before).render(), &map(before).render(), now));
+            assert_eq!(
+                observed.record(map(found).render(), &map(wanted).render(), now),
+                is_overwritten,
+                "{before}; {found}; {wanted}"
+            );
+            observed.record(map(wanted).render(), &map(wanted).render(), now);
             assert_eq!((observed.warning(now).is_some(), observed.warning(now + REPORTED_FOR)), (is_overwritten, None));
         }
     }

@@ -4,14 +4,10 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use causeway_proto::derpmap::cross_listing::is_substitute;
-use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::text::abridged;
 
 use crate::publish::changes;
-use crate::publish::failover::{entries_of, is_cross_listed, stun};
-use crate::publish::suffix::{base_name, rename_number, without_suffix, without_suffixes};
-use crate::publish::verify::nodes;
+use crate::publish::map::{Entry, Map, Role, Suffix};
 
 /// Between ordinary changes.
 const SPACING: Duration = Duration::from_secs(15);
@@ -20,7 +16,7 @@ const URGENT_BURST: u32 = 4;
 /// In this time, each of the two regains one restart.
 const REFILL: Duration = Duration::from_secs(120);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
     Change,
     /// A failover, or the fallback to a map without failover entries.
@@ -30,19 +26,17 @@ pub(super) enum Reason {
 }
 
 impl Reason {
-    pub(super) fn of_change(old: &DerpMap, new: &DerpMap) -> Self {
-        let is_renamed = |entry: &Node| {
-            let mut before = entries_of(old, entry.region_id).iter();
-            before.any(|old| base_name(old) == base_name(entry) && rename_number(old) < rename_number(entry))
+    pub(super) fn of_change(old: &Map, new: &Map) -> Self {
+        let is_renamed = |entry: &Entry| {
+            old.entries_of(entry.node.region_id).iter().any(|old| old.is_version_of(entry) && old.outage() < entry.outage())
         };
-        let has_failover = |map: &DerpMap| without_suffixes(map).regions.values().any(is_cross_listed);
-        let own_entries = |map: &DerpMap| entries(map).into_iter().filter(|node| !is_substitute(node));
-        let is_fallback = has_failover(old) && !has_failover(new) && own_entries(old).eq(own_entries(new));
-        if nodes(new).any(is_renamed) || is_fallback { Self::Urgent } else { Self::Change }
+        let own_entries = |map: &Map| entries(map).into_iter().filter(|entry| entry.role == Role::Own);
+        let is_fallback = old.has_failover() && !new.has_failover() && own_entries(old).eq(own_entries(new));
+        if new.entries().any(is_renamed) || is_fallback { Self::Urgent } else { Self::Change }
     }
 
     /// Why Headscale was restarted with `new`.
-    pub(super) fn explain(self, old: &DerpMap, new: &DerpMap) -> String {
+    pub(super) fn explain(self, old: &Map, new: &Map) -> String {
         if self == Self::Correction || old.regions.is_empty() || old == new {
             self.to_string()
         } else {
@@ -52,13 +46,14 @@ impl Reason {
 }
 
 /// Ignores the order, suffixes and STUN copies.
-pub(super) fn have_same_entries(one: &DerpMap, other: &DerpMap) -> bool {
+pub(super) fn have_same_entries(one: &Map, other: &Map) -> bool {
     entries(one) == entries(other)
 }
 
-fn entries(map: &DerpMap) -> Vec<Node> {
-    let mut entries: Vec<_> = nodes(map).filter(|node| !stun::is_copy(node)).map(without_suffix).collect();
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+fn entries(map: &Map) -> Vec<Entry> {
+    let mut entries: Vec<_> =
+        map.entries().filter(|entry| !entry.is_stun_copy()).map(|entry| entry.with_suffix(Suffix::None)).collect();
+    entries.sort_by_cached_key(Entry::name);
     entries
 }
 

@@ -13,24 +13,26 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::base::map_file::MapFile;
 use crate::base::platform;
+use crate::publish::map::Map;
 
 /// Changes whenever the file does.
 pub(super) fn version(file: &Path) -> Option<(u64, i64, i64)> {
     file.symlink_metadata().ok().map(|metadata| platform::change_marker(&metadata))
 }
 
-pub(crate) fn read(file: &Path) -> anyhow::Result<DerpMap> {
+pub(crate) fn read(file: &Path) -> anyhow::Result<Map> {
     let read = || {
         let map = MapFile { source: "map.yaml", bytes: &read_regular(file, DERP_MAP_LEN_MAX)? }.map()?;
         map.validate()?;
+        let map = Map::parse(&DerpMap { regions: map.regions, ..DerpMap::default() });
         ensure!(has_relay(&map), "it lists no relay");
-        Ok(DerpMap { regions: map.regions, ..DerpMap::default() })
+        Ok(map)
     };
     read().with_context(|| format!("{} is not a valid map (remove it, and the link writes it again)", file.display()))
 }
 
-pub(super) fn has_relay(map: &DerpMap) -> bool {
-    map.regions.values().flat_map(|region| &region.nodes).any(|node| !node.stun_only)
+pub(super) fn has_relay(map: &Map) -> bool {
+    map.entries().any(|entry| !entry.node.stun_only)
 }
 
 /// Refuses symbolic and hard links, which could lead to a file that only root may read.

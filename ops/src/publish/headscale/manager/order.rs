@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::abridged;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +10,7 @@ use super::server::Run;
 use super::shuffle::Shuffle;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
+use crate::publish::map::Map;
 
 /// One suffices, unless another map changes at the same time.
 const CORRECTIONS_MAX: u32 = 2;
@@ -36,7 +36,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub(super) fn arrange(&self, wanted: &DerpMap) -> DerpMap {
+    pub(super) fn arrange(&self, wanted: &Map) -> Map {
         self.shuffle.cancel(wanted)
     }
 

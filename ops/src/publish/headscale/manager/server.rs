@@ -5,7 +5,6 @@ use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use causeway_proto::derpmap::DerpMap;
 use causeway_secret_file::input;
 use reqwest::{Client, Url};
 use serde::{Deserialize, Serialize};
@@ -23,6 +22,7 @@ use crate::publish::headscale::embedded;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::output::unknown_release;
 use crate::publish::headscale::running::Running;
+use crate::publish::map::Map;
 
 const UNIT: &str = "headscale.service";
 /// `reset-failed` clears systemd's start limit, which would otherwise leave Headscale down after five quick restarts.
@@ -156,7 +156,7 @@ impl Server {
         self.instance.as_ref()?.release_warning.clone()
     }
 
-    pub(super) async fn served(&mut self, config: &Config) -> anyhow::Result<DerpMap> {
+    pub(super) async fn served(&mut self, config: &Config) -> anyhow::Result<Map> {
         Ok(self.listener(config)?.debug_page.served().await?)
     }
 

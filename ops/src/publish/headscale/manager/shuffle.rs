@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use causeway_proto::derpmap::{DerpMap, Node};
 use serde::{Deserialize, Serialize};
 
-use crate::publish::headscale::debug_page::visible;
+use crate::publish::map::{Entry, Map};
 
 /// By region ID, the position at which each entry of the file is served.
 #[derive(Default, Serialize, Deserialize)]
@@ -13,24 +12,24 @@ pub(super) struct Shuffle(BTreeMap<u64, Vec<usize>>);
 
 impl Shuffle {
     /// `None` unless the regions of `file` are served with exactly its entries.
-    pub(super) fn between(file: &DerpMap, served: &DerpMap) -> Option<Self> {
+    pub(super) fn between(file: &Map, served: &Map) -> Option<Self> {
         let mut regions = BTreeMap::new();
         for (id, region) in &file.regions {
-            if served.regions.get(id)?.nodes.len() != region.nodes.len() {
+            if served.regions.get(id)?.entries.len() != region.entries.len() {
                 return None;
             }
-            regions.insert(id.0, region.nodes.iter().map(|node| position(node, served)).collect::<Option<_>>()?);
+            regions.insert(id.0, region.entries.iter().map(|entry| position(entry, served)).collect::<Option<_>>()?);
         }
         Some(Self(regions))
     }
 
     /// The file that is served as `wanted`. A region of another size stays as it is.
-    pub(super) fn cancel(&self, wanted: &DerpMap) -> DerpMap {
+    pub(super) fn cancel(&self, wanted: &Map) -> Map {
         let mut file = wanted.clone();
         for (id, region) in &mut file.regions {
             let Some(positions) = self.0.get(&id.0) else { continue };
-            if positions.len() == region.nodes.len() && (0..positions.len()).all(|at| positions.contains(&at)) {
-                region.nodes = positions.iter().map(|at| region.nodes[*at].clone()).collect();
+            if positions.len() == region.entries.len() && (0..positions.len()).all(|at| positions.contains(&at)) {
+                region.entries = positions.iter().map(|at| region.entries[*at].clone()).collect();
             }
         }
         file
@@ -38,33 +37,32 @@ impl Shuffle {
 }
 
 /// The entries of `map` that are in `served`.
-pub(super) fn served_part(map: &DerpMap, served: &DerpMap) -> DerpMap {
+pub(super) fn served_part(map: &Map, served: &Map) -> Map {
     let mut part = map.clone();
     part.regions.retain(|id, _| served.regions.contains_key(id));
     for region in part.regions.values_mut() {
-        region.nodes.retain(|node| position(node, served).is_some());
+        region.entries.retain(|entry| position(entry, served).is_some());
     }
     part
 }
 
-fn position(node: &Node, served: &DerpMap) -> Option<usize> {
-    let shown = visible(node);
-    served.regions.get(&node.region_id)?.nodes.iter().position(|entry| *entry == shown)
+fn position(entry: &Entry, served: &Map) -> Option<usize> {
+    let shown = entry.visible();
+    served.entries_of(entry.node.region_id).iter().position(|other| *other == shown)
 }
 
 #[cfg(test)]
 mod tests {
-    use causeway_proto::derpmap::Region;
     use causeway_proto::id::RegionId;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::publish::testing;
 
     const ID: RegionId = RegionId(901);
 
-    fn map(names: &[usize]) -> DerpMap {
-        let nodes = names.iter().map(|name| Node { name: name.to_string(), region_id: ID, ..Node::default() }).collect();
-        DerpMap { regions: [(ID, Region { nodes, ..Region::default() })].into(), ..DerpMap::default() }
+    fn map(names: &[usize]) -> Map {
+        testing::map(&names.iter().map(usize::to_string).collect::<Vec<_>>().join(" "))
     }
 
     fn order() -> impl Strategy<Value = Vec<usize>> {
@@ -74,8 +72,8 @@ mod tests {
     proptest! {
         #[test]
         fn one_observation_yields_any_order(permutation in order(), first in order(), wanted in order()) {
-            let serve = |file: &DerpMap| {
-                let names = permutation.iter().map(|at| file.regions[&ID].nodes[*at].name.parse().expect("a number"));
+            let serve = |file: &Map| {
+                let names = permutation.iter().map(|at| file.regions[&ID].entries[*at].relay.parse().expect("a number"));
                 map(&names.collect::<Vec<_>>())
             };
             let shuffle = Shuffle::between(&map(&first), &serve(&map(&first))).expect("the same entries");

@@ -11,11 +11,12 @@ use tokio::time::{sleep, timeout};
 
 use super::config_edit::{AUTO_UPDATE, PATHS, URLS};
 use super::settings::Settings;
-use super::{FILE_INTERVAL, Manager, prerequisites};
+use super::task::FILE_INTERVAL;
+use super::{Manager, prerequisites};
 use crate::base::web;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
-use crate::publish::public_regions::is_public_id;
+use crate::publish::map::is_public_id;
 
 /// Headscale's first start waits this long for Tailscale's map.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ impl Manager {
     pub(crate) async fn prepare_start(&mut self, config: &Config) -> anyhow::Result<()> {
         prerequisites::check_clients_return(config)?;
         if self.state.copied.regions.is_empty() {
-            self.state.copied = self.public_map().await.unwrap_or_else(|| placeholder(config));
+            self.state.copied = self.public_map().await.unwrap_or_else(|| placeholder(config)).into();
             self.state.delivered = self.state.copied.clone();
         }
         self.state.is_restarting = false;

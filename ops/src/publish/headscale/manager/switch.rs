@@ -9,6 +9,7 @@ use causeway_secret_file::{atomic_file, input};
 use similar::TextDiff;
 
 use super::config_edit::{self, Derp};
+use super::decide::without_conflicts;
 use super::limit::Reason;
 use super::server::{Run, Server};
 use super::settings::Settings;
@@ -17,10 +18,12 @@ use super::{Manager, link_file, prerequisites, write_map};
 use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
-use crate::publish::failover;
+use crate::publish::fleet::Fleet;
 use crate::publish::headscale::local::{CONFIG_DIR, Config, is_public_map};
 use crate::publish::headscale::manager_status::ManagerStatus;
-use crate::publish::public_regions::{fleet_part, is_public_id, times_file};
+use crate::publish::map::{Kind, is_public_id};
+use crate::publish::plan::{Delivery, Facts, Failover, plan};
+use crate::publish::public_regions::times_file;
 
 /// A change of Headscale's configuration.
 pub(crate) struct Edit {
@@ -227,7 +230,7 @@ impl Manager {
         settings_file: &Path,
         snapshots: &mut Vec<Snapshot>,
     ) -> anyhow::Result<()> {
-        let (wanted, _) = self.wanted()?;
+        let (wanted, _) = without_conflicts(&link_file::read(&self.settings.link_file)?, &self.status.other_regions)?;
         let stored = Settings::read(settings_file).ok();
         if stored.is_none() && !edit.is_empty() && !self.settings.has_backup_of(&edit.old) {
             snapshot::write(&self.settings.backup(), edit.old_text.as_bytes(), &edit.old.file.metadata()?, SystemTime::now())?;
@@ -280,10 +283,13 @@ impl Manager {
     /// Leaves only what an unmanaged Headscale may read. Our copies and aliases would replace the public regions, and it would
     /// shuffle failover entries to the front. The link has removed those, unless the fleet did not answer.
     fn reduce_link_file(&self, is_published: bool) -> anyhow::Result<()> {
-        let mut map = fleet_part(link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone()));
-        if !is_published {
-            map = failover::remove_substitutes(&failover::recover(&map));
-        }
+        let published = &link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
+        let map = if is_published {
+            published.with_regions(published.regions_of(Kind::Fleet).cloned())
+        } else {
+            let (fleet, failover) = (&Fleet::behind(published), Failover::Impossible);
+            plan(&Facts { fleet, published, failover, delivery: Delivery::Unobserved, others: &[], public: None }).map
+        };
         write_map(&self.settings.link_file, &map)
     }
 

@@ -6,18 +6,18 @@
 use causeway_proto::derpmap::{DerpMap, Node};
 
 use super::is_cross_listed;
-use crate::publish::suffix::base_name;
+use crate::publish::previous::suffix::base_name;
 
 const TRIES: usize = 3;
 /// A copy is named `NAME+stunN`.
 const MARK: &str = "+stun";
 
-pub(in crate::publish) fn is_copy(entry: &Node) -> bool {
+pub(crate) fn is_copy(entry: &Node) -> bool {
     entry.stun_only && entry.name.contains(MARK)
 }
 
 /// The copies follow their entry wherever it is, so a region keeps its size. Headscale's shuffle depends on that.
-pub(in crate::publish) fn add_copies(map: &mut DerpMap) {
+pub(crate) fn add_copies(map: &mut DerpMap) {
     let has_stun = |node: &Node| node.stun_port().is_some();
     for region in map.regions.values_mut().filter(|region| is_cross_listed(region)) {
         let Some(first) = region.nodes.iter().position(has_stun) else { continue };

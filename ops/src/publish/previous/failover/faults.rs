@@ -14,43 +14,20 @@ use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::NetworkClients;
 
 use super::entries_of;
-use crate::publish::source::Fetched;
-use crate::publish::suffix::{add_suffix, base_name, rename_number, without_suffix};
-use crate::publish::verify::{nodes, server};
+use crate::publish::previous::source::Fetched;
+use crate::publish::previous::suffix::{add_suffix, base_name, rename_number, without_suffix};
+use crate::publish::previous::verify::{nodes, server};
 
-/// How a relay fails a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::publish) enum Symptom {
-    /// Clients try the next entry at once.
-    Refusing,
-    /// Clients try the next entry after 1.5 s.
-    Silent,
-    /// It accepts the TCP connection, so clients try no other entry.
-    Failing,
-}
-
-/// A relay that is not known to work.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::publish) struct Fault {
-    pub(in crate::publish) name: String,
-    pub(in crate::publish) server: Endpoint,
-    pub(in crate::publish) symptom: Symptom,
-    /// It has been away for so long that the fleet's own map has dropped it.
-    pub(in crate::publish) is_unlisted: bool,
-    /// The regions through which clients were connected to it when the outage began.
-    pub(in crate::publish) regions: BTreeSet<RegionId>,
-    /// The `N` of this outage.
-    pub(in crate::publish) number: u32,
-}
+pub(in crate::publish) use crate::publish::fault::{Fault, Symptom};
 
 /// The network's clients on a relay. One that reports nothing is assumed to have those of its own region.
-pub(in crate::publish) fn clients_of(fetched: &Fetched, relay: &str) -> NetworkClients {
+pub(crate) fn clients_of(fetched: &Fetched, relay: &str) -> NetworkClients {
     let reported = fetched.facts_of(relay).and_then(|facts| facts.clients.first());
     reported.cloned().unwrap_or_else(|| NetworkClients { as_first_entry: true, ..NetworkClients::default() })
 }
 
 /// Whether some of `clients` may be connected to `entry` through `region`, which lists it.
-pub(super) fn is_used(region: &Region, entry: &Node, clients: &NetworkClients) -> bool {
+pub(crate) fn is_used(region: &Region, entry: &Node, clients: &NetworkClients) -> bool {
     // If Headscale shuffles the region, any of its own entries may be the first.
     let may_be_first = region.nodes.first() == Some(entry) || !is_substitute(&without_suffix(entry)) && !entry.stun_only;
     let is_named = |node: &Node| clients.ideal_nodes.iter().any(|name| name == base_name(node));
@@ -58,18 +35,18 @@ pub(super) fn is_used(region: &Region, entry: &Node, clients: &NetworkClients) -
 }
 
 /// The regions of `written` through which `clients` may be connected to `relay`.
-pub(in crate::publish) fn used_regions(written: &DerpMap, relay: &Endpoint, clients: &NetworkClients) -> BTreeSet<RegionId> {
+pub(crate) fn used_regions(written: &DerpMap, relay: &Endpoint, clients: &NetworkClients) -> BTreeSet<RegionId> {
     let is_affected =
         |region: &&Region| region.nodes.iter().any(|entry| leads_to(entry, relay) && is_used(region, entry, clients));
     written.regions.values().filter(is_affected).map(|region| region.region_id).collect()
 }
 
 /// The highest `N` that `relay` has in `written`.
-pub(in crate::publish) fn last_number(written: &DerpMap, relay: &Endpoint) -> u32 {
+pub(crate) fn last_number(written: &DerpMap, relay: &Endpoint) -> u32 {
     nodes(written).filter(|entry| rename_number(entry) > 0 && leads_to(entry, relay)).map(rename_number).max().unwrap_or(0)
 }
 
-pub(in crate::publish) fn fault_of<'a>(entry: &Node, faults: &'a [Fault]) -> Option<&'a Fault> {
+pub(crate) fn fault_of<'a>(entry: &Node, faults: &'a [Fault]) -> Option<&'a Fault> {
     faults.iter().find(|fault| leads_to(entry, &fault.server))
 }
 
@@ -78,7 +55,7 @@ fn leads_to(entry: &Node, relay: &Endpoint) -> bool {
 }
 
 /// Gives the entries of `map` their names and places. All earlier decisions are read from `written`, the published map.
-pub(in crate::publish) fn apply(map: &mut DerpMap, written: &DerpMap, faults: &[Fault]) {
+pub(crate) fn apply(map: &mut DerpMap, written: &DerpMap, faults: &[Fault]) {
     for (id, region) in &mut map.regions {
         apply_to_region(region, entries_of(written, *id), faults);
     }

@@ -1,28 +1,25 @@
 //! From the probes and the fleet's answers to the published map, without I/O.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::time::Duration;
 
-use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::{NetworkClients, RelayFacts};
 use causeway_rpc::wire::v1::RelayEndpoint;
 use proptest::prelude::*;
 
 use super::*;
-use crate::publish::failover::faults::Symptom::{self, Failing, Refusing, Silent};
-use crate::publish::failover::{entries_of, recover};
+use crate::publish::fault::Symptom::{self, Failing, Refusing, Silent};
 use crate::publish::own_port::add_own_ports;
 use crate::publish::silence::{History, Round};
-use crate::publish::testing::{entries, map};
-use crate::publish::verify::nodes;
+use crate::publish::testing::{entries, facts, map};
 
 const THREE: &str = "a b@901 c@901 | b c@902 a@902 | c a@903 b@903";
 
 struct Link {
-    publisher: Publisher<'static>,
-    /// All members.
-    fleet: DerpMap,
-    fetched: Fetched,
+    published: Map,
+    public: Option<public::Facts<'static>>,
+    members: Map,
+    fleet: Fleet,
     has_quorum: bool,
     symptoms: BTreeMap<String, Symptom>,
     histories: BTreeMap<String, History>,
@@ -32,14 +29,15 @@ impl Link {
     /// No relay has clients.
     fn new(fleet: &str) -> Self {
         let mut link = Self {
-            publisher: Publisher::new(Destination::Headscale(Path::new("")), ControlServer::Tailscale, true),
-            fleet: map(fleet),
-            fetched: Fetched { map: map(fleet), ..Fetched::default() },
+            published: Map::default(),
+            public: None,
+            members: map(fleet),
+            fleet: Fleet { map: map(fleet), ..Fleet::default() },
             has_quorum: true,
             symptoms: BTreeMap::new(),
             histories: BTreeMap::new(),
         };
-        nodes(&map(fleet)).for_each(|node| link.set_clients(&node.name, ""));
+        map(fleet).entries().for_each(|node| link.set_clients(&node.relay, ""));
         link.settle();
         link
     }
@@ -48,26 +46,31 @@ impl Link {
     fn set_clients(&mut self, relay: &str, clients: &str) {
         let ideal_nodes = clients.split_whitespace().filter(|name| *name != "own").map(str::to_owned).collect();
         let clients = vec![NetworkClients { network: 0, as_first_entry: clients.contains("own"), ideal_nodes }];
-        self.fetched.relays.insert(relay.to_owned(), RelayFacts { clients, ..RelayFacts::default() });
+        self.fleet.relays.insert(relay.to_owned(), RelayFacts { clients, ..RelayFacts::default() });
     }
 
     /// Probes and publishes five times, and returns how often the map has changed.
     fn settle(&mut self) -> usize {
         let mut changes = 0;
         for _ in 0..5 {
-            let has_answer = nodes(&self.fleet).any(|node| !self.symptoms.contains_key(&node.name));
-            let round =
-                Round { fetched: &self.fetched, is_fresh: self.has_quorum, published: self.publisher.published(), has_answer };
+            let has_answer = self.members.entries().any(|node| !self.symptoms.contains_key(&node.relay));
+            let round = Round { fleet: &self.fleet, is_fresh: self.has_quorum, published: &self.published, has_answer };
             let mut faults = Vec::new();
-            for entry in nodes(&self.fleet) {
-                let reply = self.symptoms.get(&entry.name).map_or(Ok(()), |symptom| Err(*symptom));
-                faults.extend(self.histories.entry(entry.name.clone()).or_insert_with(History::new).record(entry, reply, &round));
+            for entry in self.members.entries() {
+                let reply = self.symptoms.get(&entry.relay).map_or(Ok(()), |symptom| Err(*symptom));
+                faults
+                    .extend(self.histories.entry(entry.relay.clone()).or_insert_with(History::new).record(entry, reply, &round));
             }
-            let planned = self.publisher.plan(&self.fetched, &faults).map;
-            assert_eq!(planned.validate(), Ok(()));
-            assert!(planned.regions.values().all(|region| !region.nodes[0].stun_only));
-            changes += usize::from(planned != self.publisher.written.map);
-            self.publisher.written.map = planned;
+            let planned = plan(&Facts {
+                delivery: Delivery::Prompt(&faults),
+                public: self.public,
+                ..facts(&self.fleet, &self.published, Failover::On)
+            })
+            .map;
+            assert_eq!(planned.render().validate(), Ok(()));
+            assert!(planned.regions.values().all(|region| !region.entries[0].node.stun_only));
+            changes += usize::from(planned != self.published);
+            self.published = planned;
         }
         changes
     }
@@ -85,14 +88,14 @@ impl Link {
 
     /// The fleet's own map becomes `listed`.
     fn list(&mut self, listed: &str) -> usize {
-        self.fetched.map = map(listed);
-        self.fetched.map.regions.retain(|_, region| !region.nodes.is_empty());
-        self.fetched.map.regions.values_mut().for_each(|region| region.no_measure_no_home = is_retired(region));
+        self.fleet.map = map(listed);
+        self.fleet.map.regions.retain(|_, region| !region.entries.is_empty());
+        self.fleet.map.regions.values_mut().for_each(|region| region.labels.no_measure_no_home = region.is_retired());
         self.settle()
     }
 
     fn entries(&self) -> String {
-        entries(self.publisher.published())
+        entries(&self.published)
     }
 }
 
@@ -138,7 +141,7 @@ fn without_a_quorum_the_last_answer_counts_and_a_serving_node_may_have_new_clien
     {
         let mut link = Link::new("a | b");
         link.set_clients("a", clients);
-        link.fetched.heard.extend(was_serving.then(|| "a".to_owned()));
+        link.fleet.heard.extend(was_serving.then(|| "a".to_owned()));
         link.has_quorum = false;
         link.set("a", Some(Silent));
         assert_eq!(link.entries(), expected);
@@ -149,7 +152,7 @@ fn without_a_quorum_the_last_answer_counts_and_a_serving_node_may_have_new_clien
 fn nothing_changes_if_only_the_link_cannot_reach_a_node() {
     let mut link = Link::new("a | b | c");
     link.set_clients("a", "own");
-    link.fetched.heard.push("a".to_owned());
+    link.fleet.heard.push("a".to_owned());
     assert_eq!((link.set("a", Some(Silent)), link.restart(), link.set("a", None)), (0, 0, 0));
 }
 
@@ -170,10 +173,10 @@ fn a_member_stays_in_the_map_until_it_is_removed() {
     assert_eq!([link.list("a | b | a@903 b@903"), link.list("a | b"), link.restart()], [0; 3]);
     assert_eq!([link.set("c", None), link.list("a | b | c"), link.set("c", Some(Silent)), link.list("a | b")], [0; 4]);
 
-    link.fleet = map("a | b");
-    link.fetched.relays.remove("c");
+    link.members = map("a | b");
+    link.fleet.relays.remove("c");
     assert_eq!((link.settle(), link.entries().as_str()), (1, "a b@901 | b a@902 | a@903 b@903"));
-    assert!(link.publisher.published().regions[&RegionId(903)].no_measure_no_home);
+    assert!(link.published.regions[&RegionId(903)].labels.no_measure_no_home);
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn a_retired_region_leaves_with_another_change_if_no_client_can_be_using_it() {
     for (clients_of_a, stays) in [("own", true), ("", false)] {
         let mut link = Link::new("a | b");
         link.set_clients("a", clients_of_a);
-        link.fetched.relays.remove("b");
+        link.fleet.relays.remove("b");
         assert_eq!((link.list("a | a@902"), link.list("a")), (1, 0));
         link.list("a c");
         assert_eq!(link.entries(), if stays { "a c | a@902 c@902" } else { "a c" });
@@ -200,7 +203,7 @@ fn a_node_that_stays_silent_moves_behind_its_neighbour() {
 #[test]
 fn a_node_that_release_0_4_0_has_moved_stays_last_until_it_answers() {
     let mut link = Link::new("a | b");
-    link.publisher.written.map = map("b@901 a~silent | b a@902~silent");
+    link.published = map("b@901 a~silent | b a@902~silent");
     link.symptoms.insert("a".to_owned(), Silent);
     assert_eq!((link.restart(), link.entries().as_str()), (1, "b@901 a | b a@902"));
     assert_eq!((link.set("a", None), link.entries().as_str()), (1, "a b@901 | b a@902"));
@@ -221,16 +224,16 @@ proptest! {
     #[test]
     fn clients_always_reach_a_working_entry_after_few_changes(events in events()) {
         let mut link = Link::new(FLEET);
-        let sizes = |map: &DerpMap| map.regions.values().map(|region| region.nodes.len()).collect::<Vec<_>>();
+        let sizes = |map: &Map| map.regions.values().map(|region| region.entries.len()).collect::<Vec<_>>();
         for (relay, symptom, clients) in events {
-            let before = link.publisher.published().clone();
+            let before = link.published.clone();
             link.set_clients(relay, clients);
             // A node that starts to answer also ends the wait for the faults of all others.
             prop_assert!(link.set(relay, symptom) <= 2);
             prop_assert_eq!(link.settle(), 0);
-            prop_assert_eq!(sizes(link.publisher.published()), sizes(&before));
-            for region in link.publisher.written().regions.values() {
-                let relays = region.nodes.iter().map(|node| link.symptoms.get(&node.name[..1]));
+            prop_assert_eq!(sizes(&link.published), sizes(&before));
+            for region in link.published.regions.values() {
+                let relays = region.entries.iter().filter(|entry| !entry.is_stun_copy()).map(|node| link.symptoms.get(&node.relay));
                 let accepting: Vec<_> = relays.filter(|symptom| matches!(symptom, None | Some(Failing))).collect();
                 prop_assert!(!accepting.contains(&None) || accepting[0].is_none(), "{}", link.entries());
             }
@@ -241,30 +244,31 @@ proptest! {
     fn one_outage_leaves_other_regions_alone_and_a_restarted_link_changes_nothing(events in events()) {
         let mut link = Link::new(FLEET);
         for (relay, symptom, clients) in events {
-            let before = link.publisher.published().clone();
+            let before = link.published.clone();
             link.set_clients(relay, clients);
             prop_assert!(link.set(relay, symptom) <= 1);
             for (id, region) in &before.regions {
-                let is_own = entries_of(&link.fleet, *id).iter().any(|node| node.name == relay);
-                let is_named = clients.split(' ').any(|name| name == entries_of(&link.fleet, *id)[0].name);
-                prop_assert!(is_own || is_named || link.publisher.published().regions[id] == *region, "{}", link.entries());
+                let is_own = link.members.entries_of(*id).iter().any(|node| node.relay == relay);
+                let is_named = clients.split(' ').any(|name| name == link.members.entries_of(*id)[0].relay);
+                prop_assert!(is_own || is_named || link.published.regions[id] == *region, "{}", link.entries());
             }
             prop_assert_eq!(link.restart(), 0);
             prop_assert!(link.set(relay, None) <= usize::from(symptom == Some(Failing)));
         }
-        link.fetched = recover(link.publisher.published());
+        link.fleet = Fleet::behind(&link.published);
         prop_assert_eq!(link.restart(), 0);
     }
 }
 
 #[tokio::test]
 async fn an_alias_that_lists_an_own_port_lists_its_proxy_too() {
-    let (mut link, dir) = (Link::new("a | b"), tempfile::tempdir().expect("a directory"));
-    link.publisher.public_regions = Some(PublicRegions::open(&dir.path().join("map.yaml"), None, &[1]));
+    let mut link = Link::new("a | b");
+    let (alias_age, copy_age) = (Duration::ZERO, Duration::ZERO);
+    link.public = Some(public::Facts { source: public::Source::Off, dropped: &[RegionId(1)], alias_age, copy_age });
     let cert_name = format!("sha256-raw:{}", "0".repeat(64));
     let own_port = RelayEndpoint { host_name: "a.example".to_owned(), derp_port: 8443, cert_name, ..RelayEndpoint::default() };
-    link.fetched.relays.get_mut("a").expect("its facts").second_entry = Some(own_port);
-    add_own_ports(&mut link.fetched, &DerpMap::default(), None).await;
+    link.fleet.relays.get_mut("a").expect("its facts").second_entry = Some(own_port);
+    add_own_ports(&mut link.fleet, &Map::default(), None).await;
     assert_eq!(link.settle(), 1);
-    assert_eq!(entries(link.publisher.published()), "a@1 b@1 a@1@proxy | a b@901 a@proxy | b a@902 a@902@proxy");
+    assert_eq!(entries(&link.published), "a@1 b@1 a@1@proxy | a b@901 a@proxy | b a@902 a@902@proxy");
 }

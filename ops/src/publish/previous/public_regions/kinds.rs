@@ -6,14 +6,14 @@ use causeway_proto::derpmap::cross_listing::{is_substitute, substitutes};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress, Region};
 use causeway_proto::id::RegionId;
 
-use crate::publish::suffix::without_suffix;
+use crate::publish::previous::suffix::without_suffix;
 
 /// No entry of the fleet has such a name. The `@` makes it a substitute, which a link neither probes nor asks for the map.
 const COPY_ENDING: &str = "@public";
 const ALIAS_CODE: &str = "former";
 const ALIAS_NAME: &str = "Former public region";
 /// In one copy or alias.
-pub(super) const ENTRIES_MAX: usize = 4;
+pub(crate) const ENTRIES_MAX: usize = 4;
 const LABEL_LEN_MAX: usize = 64;
 
 /// Tailscale leaves the IDs from 900 to self-hosted relays.
@@ -22,7 +22,7 @@ pub(crate) const fn is_public_id(id: RegionId) -> bool {
 }
 
 /// A region of Tailscale's map, with only what a client needs to connect. `None` if it is invalid or has no relay.
-pub(super) fn copy(id: RegionId, public: &Region) -> Option<Region> {
+pub(crate) fn copy(id: RegionId, public: &Region) -> Option<Region> {
     let mut relays: Vec<&Node> = public.nodes.iter().filter(|node| !node.stun_only).collect();
     // Another order must not count as a change.
     relays.sort_by_key(|node| (&node.host_name, &node.name));
@@ -64,7 +64,7 @@ fn label(text: &str) -> String {
 }
 
 /// `own` has the fleet's relays, by region.
-pub(super) fn alias(id: RegionId, own: &BTreeMap<RegionId, Vec<Node>>) -> Region {
+pub(crate) fn alias(id: RegionId, own: &BTreeMap<RegionId, Vec<Node>>) -> Region {
     let mut nodes = substitutes(id, own, ENTRIES_MAX);
     nodes.truncate(ENTRIES_MAX);
     Region {
@@ -77,7 +77,7 @@ pub(super) fn alias(id: RegionId, own: &BTreeMap<RegionId, Vec<Node>>) -> Region
     }
 }
 
-pub(super) fn is_copy(region: &Region) -> bool {
+pub(crate) fn is_copy(region: &Region) -> bool {
     region.nodes.iter().any(|node| without_suffix(node).name.ends_with(COPY_ENDING))
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn copy_ids(map: &DerpMap) -> BTreeSet<RegionId> {
     map.regions.iter().filter(|(_, region)| is_copy(region)).map(|(id, _)| *id).collect()
 }
 
-pub(super) fn alias_ids(map: &DerpMap) -> BTreeSet<RegionId> {
+pub(crate) fn alias_ids(map: &DerpMap) -> BTreeSet<RegionId> {
     map.regions.iter().filter(|(_, region)| is_alias(region)).map(|(id, _)| *id).collect()
 }
 

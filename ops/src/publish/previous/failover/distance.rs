@@ -7,13 +7,13 @@ use causeway_proto::derpmap::cross_listing::RTT_MS_BUDGET_SPENT;
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::tokens::RelayFacts;
 
-use crate::publish::suffix::base_name;
+use crate::publish::previous::suffix::base_name;
 
 /// A substitute overtakes another only if it is nearer by this much, and by a quarter of its own RTT.
 const MARGIN_MIN_MS: u32 = 20;
 
 /// The lower of the measurements from both ends, so that the first one of a restarted node cannot raise it.
-pub(super) fn rtt_ms(
+pub(crate) fn rtt_ms(
     relay: &str,
     region: RegionId,
     own: &BTreeMap<RegionId, Vec<Node>>,
@@ -29,7 +29,7 @@ pub(super) fn rtt_ms(
 }
 
 /// Keeps the order of `written`, with new entries last, except where a later entry is clearly nearer than an earlier one.
-pub(super) fn nearest_first(substitutes: Vec<Node>, written: &[Node], rtt_ms: impl Fn(&Node) -> Option<u32>) -> Vec<Node> {
+pub(crate) fn nearest_first(substitutes: Vec<Node>, written: &[Node], rtt_ms: impl Fn(&Node) -> Option<u32>) -> Vec<Node> {
     let mut waiting: Vec<(Option<u32>, Node)> = substitutes.into_iter().map(|node| (rtt_ms(&node), node)).collect();
     waiting.sort_by_key(|(_, node)| written.iter().position(|old| base_name(old) == node.name).unwrap_or(usize::MAX));
     let mut ordered = Vec::new();

@@ -9,16 +9,16 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 
 use super::faults::{clients_of, is_used};
 use super::is_retired;
-use crate::publish::other_regions::is_same_server;
-use crate::publish::source::Fetched;
-use crate::publish::suffix::relay_name;
-use crate::publish::verify::nodes;
+use crate::publish::previous::other_regions::is_same_server;
+use crate::publish::previous::source::Fetched;
+use crate::publish::previous::suffix::relay_name;
+use crate::publish::previous::verify::nodes;
 
 /// Regions with lower IDs may be Tailscale's, which the fleet has not retired.
 const FIRST_CUSTOM_ID: u64 = 900;
 
 /// The entries of `written` whose nodes are still members, but which the fleet does not list.
-pub(in crate::publish) fn unlisted<'a>(fetched: &Fetched, written: &'a DerpMap) -> Vec<&'a Node> {
+pub(crate) fn unlisted<'a>(fetched: &Fetched, written: &'a DerpMap) -> Vec<&'a Node> {
     let is_replaced = |old: &Node| {
         nodes(&fetched.map)
             .any(|node| node.name == old.name || (is_same_server(node, old) && node.derp_port() == old.derp_port()))
@@ -30,7 +30,7 @@ pub(in crate::publish) fn unlisted<'a>(fetched: &Fetched, written: &'a DerpMap) 
 /// Adds the [`unlisted`] entries to the fleet's map, and the regions that may still be a client's home. Those have no entries yet.
 ///
 /// A node before 0.5.0 does not name the members, so its map stays as it is.
-pub(in crate::publish) fn keep(fetched: &Fetched, written: &DerpMap) -> Fetched {
+pub(crate) fn keep(fetched: &Fetched, written: &DerpMap) -> Fetched {
     let mut kept = fetched.clone();
     if fetched.relays.is_empty() {
         return kept;

@@ -4,11 +4,9 @@
 //! clients reconnect, so each stage keeps what the written map has unless there is a reason to change it.
 
 mod distance;
-pub(super) mod faults;
-pub(super) mod members;
-pub(super) mod stun;
-#[cfg(test)]
-mod tests;
+pub(crate) mod faults;
+pub(crate) mod members;
+pub(crate) mod stun;
 
 use std::collections::BTreeMap;
 
@@ -21,20 +19,20 @@ use super::source::Fetched;
 use super::suffix::{relay_name, without_suffixes};
 
 /// The fleet keeps such a region in its map for a while, with the nodes of others.
-pub(super) fn is_retired(region: &Region) -> bool {
+pub(crate) fn is_retired(region: &Region) -> bool {
     region.nodes.iter().all(is_substitute)
 }
 
-pub(super) fn is_cross_listed(region: &Region) -> bool {
+pub(crate) fn is_cross_listed(region: &Region) -> bool {
     region.nodes.iter().any(|node| is_substitute(node) && !is_proxy(node)) && !is_retired(region)
 }
 
 /// Empty if `map` has no such region.
-pub(super) fn entries_of(map: &DerpMap, id: RegionId) -> &[Node] {
+pub(crate) fn entries_of(map: &DerpMap, id: RegionId) -> &[Node] {
     map.regions.get(&id).map_or(&[], |region| &region.nodes)
 }
 
-pub(super) fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
+pub(crate) fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
     let mut own: BTreeMap<RegionId, Vec<Node>> = BTreeMap::new();
     for (id, region) in &map.regions {
         for node in region.nodes.iter().filter(|node| !is_substitute(node)) {
@@ -45,7 +43,7 @@ pub(super) fn own_entries(map: &DerpMap) -> BTreeMap<RegionId, Vec<Node>> {
 }
 
 /// A published map with the fleet's entry names, and without STUN copies.
-pub(super) fn in_fleets_terms(published: &DerpMap) -> DerpMap {
+pub(crate) fn in_fleets_terms(published: &DerpMap) -> DerpMap {
     let mut map = without_suffixes(published);
     for region in map.regions.values_mut() {
         region.nodes.retain(|node| !stun::is_copy(node));
@@ -53,7 +51,7 @@ pub(super) fn in_fleets_terms(published: &DerpMap) -> DerpMap {
     map
 }
 
-pub(super) fn add_substitutes(fetched: &Fetched, written: &DerpMap) -> DerpMap {
+pub(crate) fn add_substitutes(fetched: &Fetched, written: &DerpMap) -> DerpMap {
     let own = own_entries(&fetched.map);
     // A substitute may be drained, so a region needs two.
     let per_region = if own.len() <= 2 { 2 } else { 1 };
@@ -69,7 +67,7 @@ pub(super) fn add_substitutes(fetched: &Fetched, written: &DerpMap) -> DerpMap {
     map
 }
 
-pub(super) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
+pub(crate) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
     let mut map = fetched.map.clone();
     for (id, region) in &mut map.regions {
         if !fetched.fixed_regions.contains(id) && is_cross_listed(region) {
@@ -80,7 +78,7 @@ pub(super) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
 }
 
 /// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the relays of `written`.
-pub(super) fn recover(written: &DerpMap) -> Fetched {
+pub(crate) fn recover(written: &DerpMap) -> Fetched {
     let mut written = in_fleets_terms(written);
     let mut fixed_regions = Vec::new();
     for (id, region) in &mut written.regions {
