@@ -16,8 +16,6 @@ pub(crate) mod names;
 pub(crate) mod other_regions;
 mod own_port;
 mod plan;
-#[cfg(test)]
-mod previous;
 mod public_regions;
 mod publisher;
 mod roots;
