@@ -6,7 +6,6 @@ use std::io;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A byte stream to another node.
@@ -50,7 +49,7 @@ pub(crate) async fn connect(addr: &str) -> io::Result<Box<dyn ByteStream>> {
     if let Some(simulator) = simulator() {
         return simulator.connect(addr).await;
     }
-    let socket = TcpStream::connect(addr).await?;
+    let socket = causeway_dial::connect(addr).await?;
     socket.set_nodelay(true)?;
     Ok(Box::new(socket))
 }

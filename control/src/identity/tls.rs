@@ -322,7 +322,7 @@ impl MeshTls {
         expected: Option<NodeId>,
         alpn: Alpn,
     ) -> Result<(MeshStream, PeerIdentity), MeshTlsError> {
-        let socket = within_deadline(TcpStream::connect(addr)).await??;
+        let socket = within_deadline(causeway_dial::connect(addr)).await??;
         socket.set_nodelay(true)?;
         self.connect_over(socket, expected, alpn).await
     }

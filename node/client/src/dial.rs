@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::derpmap::NodeAddress;
+use futures::TryFutureExt;
 use futures::future::Either;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -19,9 +20,6 @@ use crate::transport::Socket;
 
 /// The time limit for DNS resolution and the TCP connection to one node, after which the region's next node is tried.
 pub const NODE_DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// How long IPv4 is held back while IPv6 is tried.
-const IPV4_DELAY: Duration = Duration::from_millis(200);
 
 /// Most addresses of one family that are tried one after the other.
 const ADDRESSES_PER_FAMILY_MAX: usize = 4;
@@ -91,19 +89,13 @@ async fn race(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectErr
         (_, NodeAddress::Disabled) => return v4.await,
         (NodeAddress::Disabled, _) => return v6.await,
         (NodeAddress::Fixed(_), NodeAddress::Dns) => Duration::ZERO,
-        _ => IPV4_DELAY,
+        _ => causeway_dial::HEAD_START,
     };
-    let (v4, mut v6) = (std::pin::pin!(v4), std::pin::pin!(v6));
-    match timeout(head_start, v6.as_mut()).await {
-        Ok(Ok(stream)) => return Ok(stream),
-        Ok(Err(v6_error)) => return v4.await.map_err(|error| more_telling(error, v6_error)),
-        Err(_) => {}
-    }
-    match futures::future::select(v6, v4).await {
-        Either::Left((Ok(stream), _)) | Either::Right((Ok(stream), _)) => Ok(stream),
-        Either::Left((Err(v6_error), v4)) => v4.await.map_err(|error| more_telling(error, v6_error)),
-        Either::Right((Err(v4_error), v6)) => v6.await.map_err(|error| more_telling(v4_error, error)),
-    }
+    let attempts = [Either::Left(v6.map_err(Either::Left)), Either::Right(v4.map_err(Either::Right))];
+    causeway_dial::race(attempts, head_start).await.map_err(|mut errors| {
+        errors.sort_by_key(|error| matches!(error, Either::Left(_)));
+        errors.into_iter().map(Either::into_inner).reduce(more_telling).expect("both families have failed")
+    })
 }
 
 /// Of the errors of both families: that a name has no address in one of them says little.

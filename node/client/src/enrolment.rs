@@ -80,7 +80,7 @@ impl Channel {
     ///
     /// Returns an error if the connection fails or the server does not support the protocol.
     pub async fn dial(address: &str) -> io::Result<Self> {
-        let socket = TcpStream::connect(address).await?;
+        let socket = causeway_dial::connect(address).await?;
         socket.set_nodelay(true)?;
         Self::new(handshake(socket).await?)
     }

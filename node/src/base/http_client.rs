@@ -13,13 +13,15 @@ use http::{Request, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tower::Service;
 
@@ -29,8 +31,12 @@ use crate::base::lifecycle::tasks::{Executor, Tasks};
 const IDLE_CONNECTIONS_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time to connect, divided among the addresses of a name: one that is silent must leave time for the next.
+/// The time limit for the TCP handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A pooled connection closes if a request stays unacknowledged for this long, as when its address family has failed. That leaves
+/// time for a new connection within the deadline of a login.
+const POOLED_USER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Where a question goes.
 #[derive(Clone)]
@@ -47,20 +53,23 @@ pub(crate) enum Transport {
 /// Asks one service; connections are kept and used again.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpClient {
-    client: Client<Connector, Full<Bytes>>,
+    pooled: Client<Connector, Full<Bytes>>,
+    /// Opens a connection for each request.
+    fresh: Client<Connector, Full<Bytes>>,
 }
 
 impl HttpClient {
     pub(crate) fn new(transport: Transport, runtime: Handle, tasks: Tasks) -> Self {
         let mut builder = Client::builder(Executor::new(runtime, tasks));
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        Self { client: builder.build(Connector::new(transport)) }
+        let pooled = builder.build(Connector { transport: transport.clone(), user_timeout: Some(POOLED_USER_TIMEOUT) });
+        Self { pooled, fresh: builder.pool_max_idle_per_host(0).build(Connector::new(transport)) }
     }
 
-    /// Asks; follows no redirect. A connection that was kept may be closed by the other side just then, so it asks once more.
+    /// Follows no redirect. A pooled connection may be dead, and so may the others, so it retries once on a new one.
     pub(crate) async fn ask(&self, request: Request<Full<Bytes>>) -> Result<http::Response<Incoming>, AskError> {
-        match self.client.request(request.clone()).await {
-            Err(error) if !error.is_connect() => self.client.request(request).await.map_err(AskError::Request),
+        match self.pooled.request(request.clone()).await {
+            Err(error) if !error.is_connect() => self.fresh.request(request).await.map_err(AskError::Request),
             answer => answer.map_err(AskError::Request),
         }
     }
@@ -112,16 +121,13 @@ pub(crate) async fn drain(body: Incoming) {
 #[derive(Clone)]
 pub(crate) struct Connector {
     transport: Transport,
-    tcp: HttpConnector,
+    /// `TCP_USER_TIMEOUT`, from the end of the handshakes.
+    user_timeout: Option<Duration>,
 }
 
 impl Connector {
-    pub(crate) fn new(transport: Transport) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        Self { transport, tcp }
+    pub(crate) const fn new(transport: Transport) -> Self {
+        Self { transport, user_timeout: None }
     }
 }
 
@@ -136,8 +142,8 @@ impl Service<Uri> for Connector {
     type Error = Box<dyn std::error::Error + Send + Sync>;
     type Future = BoxFuture<'static, Result<Stream, Self::Error>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.tcp.poll_ready(cx).map_err(Into::into)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
@@ -146,15 +152,20 @@ impl Service<Uri> for Connector {
             Transport::Tcp { tls } => {
                 let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
                 let encrypted = uri.scheme_str() == Some("https");
-                let connect = self.tcp.call(uri);
+                let (port, user_timeout) = (uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 }), self.user_timeout);
                 Box::pin(async move {
-                    let tcp = connect.await?.into_inner();
+                    let addresses: Vec<_> = tokio::net::lookup_host((&*host, port)).await?.collect();
+                    let tcp =
+                        timeout(CONNECT_TIMEOUT, causeway_dial::connect(&addresses[..])).await.map_err(io::Error::from)??;
                     causeway_client::dialled::report(&tcp);
+                    tcp.set_nodelay(true)?;
                     if !encrypted {
+                        SockRef::from(&tcp).set_tcp_user_timeout(user_timeout)?;
                         return Ok(Stream::new(tcp));
                     }
-                    let name = ServerName::try_from(host)?;
-                    Ok(Stream::new(TlsConnector::from(tls).connect(name, tcp).await?))
+                    let stream = TlsConnector::from(tls).connect(ServerName::try_from(host)?, tcp).await?;
+                    SockRef::from(stream.get_ref().0).set_tcp_user_timeout(user_timeout)?;
+                    Ok(Stream::new(stream))
                 })
             }
         }

@@ -16,7 +16,6 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 use x509_parser::time::ASN1Time;
@@ -320,7 +319,7 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
                 let (address, tls, permit) = (address.clone(), tls.clone(), permit());
                 async move {
                     permit?;
-                    let stream = TcpStream::connect(address).await?;
+                    let stream = causeway_dial::connect(address).await?;
                     stream.set_nodelay(true)?;
                     let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
                     tls.connect(name, stream).await.map(TokioIo::new)

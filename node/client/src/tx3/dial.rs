@@ -8,8 +8,6 @@ use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use causeway_proto::tunnel::{CONDITION_HEADER, RELAY_DIGEST_HEADER, RESUMABLE_QUERY, TX3_PATH};
 use causeway_proto::tx3::status::Condition;
 use causeway_proto::tx3::{CertDigest, Place, Stack};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
@@ -147,7 +145,7 @@ impl Options {
     }
 }
 
-/// Tries the IP addresses of a host in order.
+/// Races the IP addresses of a host.
 async fn connect(hop: &Hop) -> Result<(TcpStream, SocketAddr), ConnectError> {
     let unresolved = |source| ConnectError::Resolve { host: hop.place.host().to_owned(), source };
     let addresses: Vec<SocketAddr> = match hop.pinned {
@@ -156,14 +154,12 @@ async fn connect(hop: &Hop) -> Result<(TcpStream, SocketAddr), ConnectError> {
             tokio::net::lookup_host((hop.place.host(), hop.place.port())).await.map_err(unresolved)?.take(ADDRESSES_MAX).collect()
         }
     };
-    let mut failed = unresolved(io::ErrorKind::NotFound.into());
-    for addr in addresses {
-        match timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(socket) => return Ok((socket, addr)),
-            Err(source) => failed = ConnectError::Dial { addr, source },
-        }
-    }
-    Err(failed)
+    let Some(&addr) = addresses.first() else { return Err(unresolved(io::ErrorKind::NotFound.into())) };
+    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect(&addresses[..])).await;
+    let socket =
+        dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|source| ConnectError::Dial { addr, source })?;
+    let addr = socket.peer_addr().unwrap_or(addr);
+    Ok((socket, addr))
 }
 
 /// Returns the first success, or the most specific error. Each attempt starts when one has failed, or after [`HEAD_START`].
@@ -171,16 +167,8 @@ pub(super) async fn first_success<T, F>(attempts: impl IntoIterator<Item = F>) -
 where
     F: Future<Output = Result<T, ConnectError>>,
 {
-    let (mut waiting, mut running, mut failed) = (attempts.into_iter(), FuturesUnordered::new(), ConnectError::NoRelay);
-    loop {
-        running.extend(waiting.next());
-        match timeout(HEAD_START, running.next()).await {
-            Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) if error.specificity() >= failed.specificity() => failed = error,
-            Ok(None) => return Err(failed),
-            Ok(Some(Err(_))) | Err(_) => {}
-        }
-    }
+    let most_specific = |errors: Vec<ConnectError>| errors.into_iter().max_by_key(ConnectError::specificity);
+    causeway_dial::race(attempts, HEAD_START).await.map_err(|errors| most_specific(errors).unwrap_or(ConnectError::NoRelay))
 }
 
 #[cfg(test)]

@@ -31,8 +31,9 @@ pub(super) async fn dial(
     alpn: Alpn,
 ) -> Result<(MeshStream, PeerIdentity), MeshTlsError> {
     let connect = |addr: String| async move {
-        let socket =
-            timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let socket = timeout(CONNECT_TIMEOUT, causeway_dial::connect(addr))
+            .await
+            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         causeway_client::dialled::report(&socket);
         tune(&socket)?;
         tls.connect_over(socket, Some(node), alpn).await

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::remote::birth_owner;
@@ -207,7 +206,7 @@ pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&st
         return Ok(());
     }
     let host = machine.ssh.host.as_str();
-    let dial = async |port: &u16| timeout(DIAL_TIMEOUT, TcpStream::connect((host, *port))).await.ok()?.ok().map(|_| *port);
+    let dial = async |port: &u16| timeout(DIAL_TIMEOUT, causeway_dial::connect((host, *port))).await.ok()?.ok().map(|_| *port);
     match join_all(ports.iter().map(dial)).await.into_iter().flatten().next() {
         Some(port) => Err(refusal(machine, &format!("{why}\n{host} still answers on port {port}."), cause)),
         None => Ok(()),

@@ -13,7 +13,6 @@ use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::options::PublicPorts;
@@ -126,7 +125,7 @@ pub(crate) async fn await_port(host: &str, port: u16, wait: Duration) {
     let mut news = News::default();
     while Instant::now() < deadline {
         for host in ["127.0.0.1", host] {
-            if matches!(timeout(RETRY_PAUSE, TcpStream::connect((host, port))).await, Ok(Ok(_))) {
+            if matches!(timeout(RETRY_PAUSE, causeway_dial::connect((host, port))).await, Ok(Ok(_))) {
                 return;
             }
         }

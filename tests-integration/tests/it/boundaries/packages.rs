@@ -7,7 +7,7 @@ use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("base2histogram", &[]),
     ("causeway-test-entropy", &[]),
     ("causeway-test-support", &[]),
@@ -16,12 +16,16 @@ const ARROWS: [(&str, &[&str]); 12] = [
         &["causeway-proto", "causeway-control", "causeway-node", "causeway-tests-integration", "causeway-test-entropy"],
     ),
     ("causeway-proto", &[]),
+    ("causeway-dial", &[]),
     ("causeway-secret-file", &[]),
     ("causeway-rpc", &["causeway-proto"]),
-    ("causeway-client", &["causeway-proto", "causeway-secret-file"]),
-    ("causeway-control", &["causeway-proto", "causeway-rpc", "causeway-secret-file"]),
-    ("causeway-node", &["causeway-proto", "causeway-rpc", "causeway-control", "causeway-client", "causeway-secret-file"]),
-    ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client", "causeway-secret-file"]),
+    ("causeway-client", &["causeway-proto", "causeway-dial", "causeway-secret-file"]),
+    ("causeway-control", &["causeway-proto", "causeway-rpc", "causeway-dial", "causeway-secret-file"]),
+    (
+        "causeway-node",
+        &["causeway-proto", "causeway-rpc", "causeway-control", "causeway-client", "causeway-dial", "causeway-secret-file"],
+    ),
+    ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client", "causeway-dial", "causeway-secret-file"]),
     (
         "causeway-tests-integration",
         &[

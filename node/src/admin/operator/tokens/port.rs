@@ -22,7 +22,6 @@ use causeway_rpc::wire::v1::DerpMapMode;
 use futures::future::try_join_all;
 use prost::Message;
 use rustls::ServerConfig;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -256,7 +255,7 @@ async fn dial_back(host: &str, port: u32) -> Result<(), Status> {
     let port = u16::try_from(port).map_err(|_| Status::invalid_argument("field ports: expected TCP ports"))?;
     let unresolved = |_| Status::failed_precondition(format!("the fleet finds no address for {host}: check its DNS record"));
     let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await.map_err(unresolved)?.collect();
-    let dialled = timeout(DIAL_TIMEOUT, TcpStream::connect(&addresses[..])).await;
+    let dialled = timeout(DIAL_TIMEOUT, causeway_dial::connect(&addresses[..])).await;
     dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop).map_err(|error| {
         Status::failed_precondition(format!(
             "the fleet cannot reach this machine at {host}, port {port}/tcp ({error}): check its firewalls and any proxy, or give \

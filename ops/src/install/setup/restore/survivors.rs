@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use futures::StreamExt;
 use rustls::server::Acceptor;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -105,7 +105,7 @@ pub(super) fn rejoining(name: &str, server: &Server, file: &Path) -> String {
 async fn answering(backup: &Unsealed) -> Option<(String, String)> {
     let records = backup.servers.values().filter_map(|server| server.record.clone());
     let dials = futures::stream::iter(records).map(async |record| {
-        let stream = timeout(WAIT, TcpStream::connect(&record.mesh_addr)).await.ok()?.ok()?;
+        let stream = timeout(WAIT, causeway_dial::connect(&record.mesh_addr)).await.ok()?.ok()?;
         // A node waits for a TLS greeting. A forwarder such as docker-proxy accepts too, and closes if nothing is behind it.
         let is_closed = matches!(timeout(CLOSE_TIMEOUT, stream.peek(&mut [0])).await, Ok(Ok(0) | Err(_)));
         (!is_closed).then_some((record.name, record.mesh_addr))

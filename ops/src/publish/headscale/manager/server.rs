@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use causeway_secret_file::input;
 use reqwest::{Client, Url};
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -264,7 +264,7 @@ impl Server {
             return true;
         }
         let Some(address) = config.address() else { return false };
-        if !matches!(timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
+        if !matches!(timeout(REQUEST_TIMEOUT, causeway_dial::connect(address)).await, Ok(Ok(_))) {
             return false;
         }
         sleep(SETTLING).await;
