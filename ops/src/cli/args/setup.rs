@@ -119,7 +119,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_enum, group = "certificate")]
     pub(crate) proxy: Option<Proxy>,
     /// Behind a proxy, also serve clients directly on this TCP port, such as 8443, so that they fail over at once when the relay
-    /// stops. `none` removes it.
+    /// stops. Clients that may use only port 443 then prefer a relay of another region. `none` removes it.
     #[arg(long, value_name = "PORT", value_parser = parse_own_port)]
     pub(crate) own_port: Option<OwnPort>,
     /// Get the certificate from Let's Encrypt, also in place of an installed node's other one.

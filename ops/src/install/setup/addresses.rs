@@ -16,8 +16,8 @@ const CANDIDATES_MAX: usize = 4;
 /// Public DNS has no hosts in these top-level domains.
 const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal", "lan", "local", "localdomain", "test"];
 /// Documentation addresses, which only a default route covers.
-const ELSEWHERE: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
+const ELSEWHERE: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), ELSEWHERE_IPV6];
+pub(super) const ELSEWHERE_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1));
 
 pub(super) fn published(config: &Config) -> Vec<IpAddr> {
     [key::ADVERTISE_IPV4, key::ADVERTISE_IPV6].into_iter().filter_map(|family| config.get(family)?.parse().ok()).collect()

@@ -71,6 +71,7 @@ impl Request {
         }
         let leads_here = async |address, config: &Config| hairpin::leads_here(address, self.node.is_proxied(), config).await;
         addresses::publish(&mut config, &self.node, leads_here).await?;
+        super::ipv6::publish(&mut config, &self.node, leads_here).await;
         Ok(config)
     }
 

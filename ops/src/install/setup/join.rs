@@ -8,7 +8,7 @@ use causeway_client::is_private;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
 use futures::future::try_join_all;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
 use super::snapshot::Snapshot;
 use super::verify::{self, Relay, Run, await_fleet};
-use super::{addresses, hairpin, own_port, regions, replace};
+use super::{addresses, hairpin, ipv6, own_port, regions, replace};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
 use crate::base::values::OwnPort;
@@ -98,6 +98,7 @@ impl<'a> Candidate<'a> {
             set_host(&mut self.config, &self.wanted.host);
             let leads_here = async |address, config: &Config| leads_here(self.request, &self.wanted, address, config).await;
             addresses::publish(&mut self.config, &self.request.node, leads_here).await?;
+            ipv6::publish(&mut self.config, &self.request.node, leads_here).await;
         }
         let text = self.render(&offer, installation)?;
         if !offer.has_policy {
@@ -305,7 +306,7 @@ async fn ask(Request { fleet, timeout, .. }: &Request, join: Join) -> Result<Off
 
 async fn check_seed(seed: &str) -> Result<(), Failure> {
     let dialled =
-        timeout(DIAL_TIMEOUT, TcpStream::connect(seed)).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+        timeout(DIAL_TIMEOUT, causeway_dial::connect(seed)).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
     let closed = |error| format!("this machine cannot reach the mesh port {seed} ({error}): open it in that server's firewalls");
     dialled.map(drop).map_err(|error| Failure::Unreachable(closed(error)))
 }

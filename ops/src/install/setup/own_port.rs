@@ -11,7 +11,8 @@ use crate::install::config::{Config, key};
 
 /// Why an operator would want one.
 pub(crate) const REASON: &str = "A proxy accepts connections even while the relay is down, so clients need 4 to 12 s to fail over to \
-    another relay. With a port of its own beside the proxy, that takes under a second.";
+    another relay. With a port of its own beside the proxy, that takes under a second. But a client that may use only port 443 \
+    then reaches this region through a relay in another one, if there is one.";
 
 pub(crate) fn of(config: &Config) -> Option<u16> {
     config
