@@ -407,9 +407,8 @@ async fn restore_settings(
         crate::operate::access::change_access(&mut operator, access).await?;
     }
     let mut operator = if may_sign { operator } else { operator.unsigned() };
-    // Even default settings would change a rebuilt fleet's map, and turn off failover for its new links.
-    let keeps_map = !map_differs && backup.fleet_id != fleet.fleet_id;
-    let applied = if keeps_map { Ok(()) } else { operator.set_derp_map_settings(map).await.map(drop) };
+    // Writing even the default settings would change the map, and turn off failover for new links.
+    let applied = if map_differs { operator.set_derp_map_settings(map).await.map(drop) } else { Ok(()) };
     let changes = [
         (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
         (new_ca.is_some(), "the operator CA is trusted"),
