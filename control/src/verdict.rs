@@ -81,6 +81,8 @@ pub(crate) struct Evidence {
     pub(crate) is_stun_only: bool,
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
+    /// It answers a link, and still hears from real clients on other machines.
+    pub(crate) works_for_clients: bool,
     pub(crate) is_admission_verified: bool,
     /// At least one network admits new clients.
     pub(crate) has_open_network: bool,

@@ -21,6 +21,9 @@ use crate::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_close
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);
 
+/// A link needs this long to notice that a relay has died.
+const LINK_DETECTION_TIME: Duration = Duration::from_secs(8);
+
 /// What the running nodes report about one node.
 #[derive(Default)]
 struct Testimony {
@@ -88,6 +91,7 @@ impl Fleet {
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
                 has_clients: with_clients.contains(&node),
+                works_for_clients: self.works_for_clients(entry),
                 is_admission_verified: self.admission_of(node) == Admission::Verified,
                 has_open_network: self.has_open_network(node),
                 is_admission_fault_shared,
@@ -116,6 +120,24 @@ impl Fleet {
     /// Whether clients log in at `target` although `prober` cannot.
     pub(crate) fn is_contradicted(&self, prober: NodeId, target: NodeId) -> bool {
         self.report_of(target).is_some_and(|known| known.condition.contradicted_probers.contains(&prober.0))
+    }
+
+    /// Whether the node answers a link, and last reported that it hears from real clients.
+    fn works_for_clients(&self, node: &NodeEntry) -> bool {
+        if !self.reports.reached_by_links.lock().contains_key(&node.record.name) {
+            return false;
+        }
+        if node.id() == self.own.id() {
+            self.reports.relay.lock().hears_clients
+        } else {
+            self.reports.last_relay_facts(node.id()).is_some_and(|facts| facts.hears_clients)
+        }
+    }
+
+    /// Whether a link has reached the node since this one cannot.
+    fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
+        let Some(reported_at) = self.reports.reached_by_links.lock().get(&node.record.name).copied() else { return false };
+        self.dial_failure(node.id()).is_some_and(|(_, since)| reported_at >= since + LINK_DETECTION_TIME)
     }
 
     /// Whether a running member can dial this node. One without reports is assumed to.
@@ -244,14 +266,19 @@ impl Fleet {
                 "it accepts logins, so it is running, but the mesh is blocked in both directions. Check the firewalls of both servers \
                  and `advertise.mesh`; until then, no packet passes between its clients and those of this node".to_owned()
             }
+            None if self.is_still_reached_by_link(node) => {
+                code = Code::LinkDown;
+                "a link reaches it, so it is running. Check the network between the two servers, including its MTU; until then, no \
+                 packet passes between its clients and those of this node".to_owned()
+            }
             None if group.voters.iter().eq([&id]) => {
                 format!(
-                    "start it; as the only voter, it cannot be evicted. If its disk is lost, {}",
+                    "if it runs, check the network between the two servers. Otherwise start it; as the only voter, it cannot be evicted. If its disk is lost, {}",
                     self.steps_to_replace_voters()
                 )
             }
             None => format!(
-                "start it, replace it (`causeway join` on its reinstalled server), or if it is gone permanently, evict it (`causeway node evict {id}`)"
+                "if it runs, check the network between the two servers. Otherwise start it, replace it (`causeway join` on its reinstalled server), or if it is gone permanently, evict it (`causeway node evict {id}`)"
             ),
         };
         (code, format!("{role}is unreachable at {address}{}: {remedy}", cause.unwrap_or_default()))

@@ -17,6 +17,8 @@ pub(crate) struct FailingProbers(BTreeMap<NodeId, Failure>);
 #[derive(Debug)]
 struct Failure {
     code: String,
+    /// The prober used to log in.
+    is_new: bool,
     /// A client's latest login since the prober first reported this code.
     login_at: Option<Instant>,
 }
@@ -33,7 +35,7 @@ impl FailingProbers {
             return;
         };
         if self.0.get(&prober).is_none_or(|known| known.code != check.code) {
-            self.0.insert(prober, Failure { code: check.code.clone(), login_at: None });
+            self.0.insert(prober, Failure { code: check.code.clone(), is_new: check.passed_before, login_at: None });
         }
     }
 
@@ -43,6 +45,10 @@ impl FailingProbers {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn has_new_failure(&self) -> bool {
+        self.0.values().any(|failure| failure.is_new)
     }
 
     pub(crate) fn record_login(&mut self, now: Instant) {

@@ -109,6 +109,8 @@ pub(crate) struct Reports {
     pub(crate) has_mesh_address: Mutex<bool>,
     /// The nodes whose reports do not arrive, but that have accepted this node's login within the last few seconds.
     pub(crate) isolated: Mutex<BTreeSet<NodeId>>,
+    /// The names of the relays that answer a link, each with the time of that report.
+    pub(crate) reached_by_links: Mutex<BTreeMap<String, Instant>>,
     pub(crate) host: Mutex<Option<Host>>,
     pub(crate) relay: Mutex<RelayFacts>,
     pub(crate) admission_sequence: Mutex<u64>,

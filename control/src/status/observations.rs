@@ -138,6 +138,20 @@ impl Status {
         !self.fleet.reports.failing_probers.lock().is_empty()
     }
 
+    /// Whether a prober that used to log in at this node no longer can.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_doubted(&self) -> bool {
+        self.fleet.reports.failing_probers.lock().has_new_failure()
+    }
+
+    /// Sets the names of the relays that answer a link's probes, each with the age of that report.
+    #[doc(hidden)]
+    pub fn set_reached_by_links(&self, relays: BTreeMap<String, Duration>) {
+        let reported = relays.into_iter().filter_map(|(name, age)| Some((name, now().checked_sub(age)?)));
+        *self.fleet.reports.reached_by_links.lock() = reported.collect();
+    }
+
     /// Records that a real client has logged in from outside.
     pub fn record_login(&self) {
         self.fleet.reports.failing_probers.lock().record_login(now());

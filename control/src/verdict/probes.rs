@@ -82,8 +82,9 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     } else {
         // A probe logs in despite an unknown CA. Only a client can show that clients trust it.
         let is_trusted = |seen: &Observation| seen.failed.iter().all(|check| check.proof() != Proof::TrustedCa);
-        outside()
-            .any(|seen| seen.is_contradicted || (seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login)))
+        evidence.works_for_clients
+            || outside()
+                .any(|seen| seen.is_contradicted || (seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login)))
     };
 
     // Each essential check needs the one before it, so they are judged as one.
@@ -119,13 +120,33 @@ fn sole_witness<'a>(evidence: &Evidence, failures: &Failures<'a>) -> Option<&'a 
     witnesses.all(|(seen, _)| seen.by == first.by).then_some(*first)
 }
 
+/// Whether the path between the servers explains these failures. It cannot cause a wrong answer, such as an expired certificate,
+/// which connected clients would not notice.
+fn is_between_servers(evidence: &Evidence, failures: &Failures<'_>) -> bool {
+    let is_lack_of_answer = |code: Code| {
+        matches!(
+            code,
+            Code::DnsNoAddress
+                | Code::PortRefused
+                | Code::PortUnreachable
+                | Code::AddressUnreachable
+                | Code::TlsFailed
+                | Code::PacketLost
+        )
+    };
+    let mut new = failures.iter().filter(|(_, check)| check.passed_before);
+    evidence.works_for_clients
+        && new.all(|(seen, check)| seen.by != evidence.node && Code::named(&check.code).is_some_and(is_lack_of_answer))
+}
+
 /// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
 fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_at_another: bool) -> Option<Severity> {
     if passes_at_another && failures.iter().all(|(seen, _)| !seen.is_current) {
         return None;
     }
     if failures.iter().any(|(_, check)| check.passed_before) {
-        let is_outweighed = sole_witness(evidence, failures).is_some_and(|seen| seen.is_contradicted);
+        let is_outweighed =
+            sole_witness(evidence, failures).is_some_and(|seen| seen.is_contradicted) || is_between_servers(evidence, failures);
         return Some(if passes_at_another || is_outweighed { Severity::Warning } else { Severity::Failure });
     }
     let of_peers = || failures.iter().filter(|(seen, _)| seen.by != evidence.node);
@@ -165,12 +186,21 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
             seen.by_name
         ),
         _ if never_passed => format!("if clients have the same problem, {remedy}"),
+        _ if check.proof().is_essential() && is_between_servers(evidence, failures) => {
+            "its link and its connected clients reach it, so check the network between the servers, including its MTU".to_owned()
+        }
         Some(seen) if seen.by != evidence.node && check.proof() == Proof::Port => {
             format!("{remedy}. No other node sees this, so also check the outgoing firewall of `{}`", seen.by_name)
         }
         _ => remedy.to_owned(),
     };
     let probers = Vec::from_iter(probers).join(", ");
-    let message = format!("node `{}` {outcome} {probers}: {} ({}); {advice}", evidence.name, code.entry().cause, check.detail);
+    let family = match check.proof() {
+        Proof::Ipv4 | Proof::StunIpv4 => " over IPv4",
+        Proof::Ipv6 | Proof::StunIpv6 => " over IPv6",
+        _ => "",
+    };
+    let (name, cause, detail) = (&evidence.name, code.entry().cause, &check.detail);
+    let message = format!("node `{name}` {outcome} {probers}{family}: {cause} ({detail}); {advice}");
     Some(Finding { severity, ..code.of_node(evidence.node, message) })
 }

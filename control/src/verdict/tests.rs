@@ -58,6 +58,7 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         is_alone: probes.iter().all(|seen| seen.by.0 == TARGET),
         is_stun_only: false,
         has_clients: false,
+        works_for_clients: false,
         is_admission_verified: false,
         has_open_network: false,
         is_admission_fault_shared: false,
@@ -94,6 +95,25 @@ fn a_check_that_used_to_pass_fails_the_node_but_one_prober_does_not_change_the_m
     for partial in [Proof::Ipv6, Proof::StunIpv4] {
         assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, partial, Passed::Here)))), (Failing, Service::Usable, 1));
     }
+}
+
+#[test]
+fn a_fault_between_the_servers_is_a_warning_while_the_node_works_for_clients() {
+    let working = |probes: &[Observation]| Evidence { works_for_clients: true, has_clients: true, ..probed(probes) };
+    let closed = |by| fails(by, Proof::Port, Passed::Here);
+    let evidence = working(&[closed(1), closed(2), fails(TARGET, Proof::Port, Passed::Never)]);
+    assert_eq!(outcome(&evidence), (Verified, Service::Usable, 1));
+    assert!(judge(&evidence).findings[0].message.ends_with("between the servers, including its MTU"));
+    assert_eq!(
+        outcome(&working(&[closed(1), closed(TARGET)])),
+        (Failing, Service::Broken, 1),
+        "its own probe crosses no such path"
+    );
+
+    let mut expired = [1, 2].map(|by| fails(by, Proof::Tls, Passed::Here));
+    expired.iter_mut().for_each(|seen| seen.failed[0].code = "certificate_expired".to_owned());
+    assert_eq!(outcome(&working(&expired)), (Failing, Service::Broken, 1));
+    assert!(judge(&working(&[fails(1, Proof::Ipv6, Passed::Here)])).findings[0].message.contains("node `n1` over IPv6: "));
 }
 
 #[test]
@@ -270,7 +290,7 @@ impl Fault {
             Self::Log => evidence.faults.push(failure(Code::RaftFault)),
             Self::Certificate => evidence.refusals.push(failure(Code::CertificateUnusable)),
             Self::Admission => evidence.degradations.push(failure(Code::AdmissionUnavailable)),
-            Self::ClientsLeave => evidence.has_clients = false,
+            Self::ClientsLeave => (evidence.has_clients, evidence.works_for_clients) = (false, false),
             Self::Restart => evidence.probes.iter_mut().for_each(|seen| seen.is_current = false),
         }
     }
@@ -285,7 +305,7 @@ proptest! {
             prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere, Passed::BeforeMove]))),
             1..=4,
         ),
-        [is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared] in any::<[bool; 5]>(),
+        [is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, works_for_clients] in any::<[bool; 6]>(),
         faults in prop::collection::vec(Fault::any(), 1..10),
     ) {
         let probes = never_passed.into_iter().zip(TARGET..).map(|(failed, by)| match failed {
@@ -293,7 +313,7 @@ proptest! {
             None => passes(by),
         });
         let mut evidence =
-            Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, ..probed(Vec::from_iter(probes)) };
+            Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, works_for_clients, ..probed(Vec::from_iter(probes)) };
         for fault in faults {
             let before = judge(&evidence);
             fault.apply(&mut evidence);

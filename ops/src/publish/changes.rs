@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use causeway_proto::id::RegionId;
 
 use super::fault::{Fault, Symptom, fault_of};
-use super::map::{Entry, Map};
+use super::map::{Entry, Map, Role};
 
 /// How many changes, and how many restarts, are reported.
 pub(super) const KEPT: usize = 8;
@@ -40,7 +40,7 @@ pub(super) fn describe(old: &Map, new: &Map, faults: &[Fault]) -> String {
 }
 
 fn relay_names(map: &Map) -> BTreeSet<&str> {
-    map.entries().map(|entry| entry.relay.as_str()).collect()
+    map.entries().filter(|entry| entry.role != Role::Placeholder).map(|entry| entry.relay.as_str()).collect()
 }
 
 fn relays_in(map: &Map, id: RegionId) -> Vec<&Entry> {

@@ -17,6 +17,8 @@ pub(super) struct Fleet {
     pub(super) heard: Vec<String>,
     /// The names of the nodes that run, but fail the fleet's probes or cannot admit this network's clients.
     pub(super) broken: Vec<String>,
+    /// The names of the nodes in service that share the link's server.
+    pub(super) beside_link: Vec<String>,
     /// Every member by its name, listed or not. Empty without a link token, and if a node before 0.5.0 has answered.
     pub(super) relays: BTreeMap<String, RelayFacts>,
     /// Why entries are missing from `map`, or are not the fleet's latest.
@@ -34,8 +36,12 @@ impl Fleet {
                 fleet.fixed_regions.push(region.id());
             }
             let mut entries: Vec<Entry> = region.entries.iter().filter(|entry| !entry.is_stun_copy()).cloned().collect();
-            // The fleet lists a region's own nodes first, by name.
-            entries.sort_by_key(|entry| if entry.role == Role::Own { (0, entry.relay.clone()) } else { (1, String::new()) });
+            // Undoes the moves for outages. The fleet lists a region's own nodes first, by name.
+            let last = region.listed_last();
+            entries.sort_by_key(|entry| match entry.role {
+                Role::Own => (u8::from(last == Some(entry)), entry.relay.clone()),
+                _ => (2, String::new()),
+            });
             regions.push(region.with_entries(entries));
         }
         Self { map: published.with_regions(regions), ..fleet }

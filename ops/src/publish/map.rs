@@ -7,14 +7,12 @@ mod entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_client::Endpoint;
+use causeway_proto::derpmap::entry_name::{ALIAS_CODE, ALIAS_NAME};
 use causeway_proto::derpmap::{self, DerpMap, HomeParams};
 use causeway_proto::id::RegionId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::entry::{Entry, Role, Suffix};
-
-const ALIAS_CODE: &str = "former";
-const ALIAS_NAME: &str = "Former public region";
 
 /// Tailscale leaves the IDs from 900 to self-hosted relays.
 pub(crate) const fn is_public_id(id: RegionId) -> bool {
@@ -176,6 +174,16 @@ impl Region {
         self.entries.iter().all(|entry| entry.role != Role::Own)
     }
 
+    /// The own node that a plan has listed last out of turn, because it shares the link's server.
+    pub(crate) fn listed_last(&self) -> Option<&Entry> {
+        let entries = || self.entries.iter().filter(|entry| !entry.is_stun_copy());
+        let own: Vec<&Entry> = entries().take_while(|entry| entry.role == Role::Own).collect();
+        let (last, before) = own.split_last()?;
+        // An outage moves a node behind the substitutes too, and gives it a suffix.
+        let is_moved_by_outage = last.suffix != Suffix::None && entries().all(|entry| entry.role != Role::Substitute);
+        (!is_moved_by_outage && before.iter().any(|entry| entry.relay > last.relay)).then_some(last)
+    }
+
     /// It has both own nodes and substitutes.
     pub(crate) fn is_cross_listed(&self) -> bool {
         self.entries.iter().any(|entry| entry.role == Role::Substitute) && !self.is_retired()
@@ -198,7 +206,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_name_is_rendered_as_it_was_parsed(
-            name in "(a|balanced|@|@901|@902|@proxy|@public|\\+stun|~|0|1|.){0,6}",
+            name in "(a|balanced|@|@901|@902|@proxy|@public|@placeholder|\\+stun|~|0|1|.){0,6}",
             stun_only: bool,
         ) {
             let node = derpmap::Node { name, stun_only, region_id: RegionId(901), ..derpmap::Node::default() };

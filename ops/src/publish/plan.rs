@@ -26,7 +26,7 @@ use super::other_regions::OtherRegion;
 /// A client waits 1.5 s for each entry that its firewall drops, and gives up after 10 s.
 const ENTRIES_BEFORE_PROXY_MAX: usize = 5;
 /// A client measures a region with one STUN request to each of its first three entries.
-const STUN_ENTRIES: usize = 3;
+pub(super) const STUN_ENTRIES: usize = 3;
 
 /// All that a map depends on.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ impl Plan {
 
 pub(super) fn plan(facts: &Facts<'_>) -> Plan {
     let members = match facts.failover {
-        Failover::On => members::with_unlisted(facts.fleet, facts.published),
+        Failover::On => members::of_failover_map(facts.fleet, facts.published),
         Failover::Off | Failover::Impossible => facts.fleet.map.clone(),
     };
     let mut plan = Plan { held_back: facts.fleet.held_back.clone(), ..Plan::default() };

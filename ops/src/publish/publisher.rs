@@ -57,7 +57,7 @@ impl<'a> Publisher<'a> {
         &self.written.map
     }
 
-    /// Whether faults should be detected, because a new map can reach clients within seconds.
+    /// Whether the map follows faults, because a new map can reach clients within seconds.
     pub(super) const fn follows_faults(&self) -> bool {
         match self.server {
             ControlServer::Tailscale => self.wants_failover,

@@ -2,7 +2,8 @@
 //!
 //! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
 //! is broken, because the link's own path may differ from that of the clients. That excludes a relay's own port: the fleet probes
-//! its proxy.
+//! its proxy. In turn, the fleet is told which nodes answer the link, so that it does not call them broken for a fault between
+//! the servers.
 
 mod probe;
 
@@ -32,6 +33,14 @@ const FAILURES_WHILE_STARTING: u32 = 4;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
+
+/// What the probes of all nodes amount to.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Probed {
+    pub(super) faults: Vec<Fault>,
+    /// The names of the nodes that answer, whatever the fleet says about them.
+    pub(super) answering: Vec<String>,
+}
 
 /// What the probes of one node amount to. No I/O.
 pub(super) struct History {
@@ -118,12 +127,12 @@ fn last_outage(published: &Map, server: &Endpoint) -> u32 {
     renamed.filter(|entry| entry.server().as_ref() == Some(server)).map(Entry::outage).max().unwrap_or(0)
 }
 
-/// Probes the nodes of the latest map, and keeps `faults` current.
+/// Probes the nodes of the latest map, and keeps `outcome` current.
 pub(super) async fn keep_probing(
     fleet: &watch::Sender<Option<Fleet>>,
     published: &watch::Sender<Map>,
     token: Option<&TokenClient>,
-    faults: &watch::Sender<Option<Vec<Fault>>>,
+    outcome: &watch::Sender<Option<Probed>>,
 ) -> Infallible {
     drop(fleet.subscribe().wait_for(Option::is_some).await);
     let mut probed: Vec<(Target, History)> = Vec::new();
@@ -143,7 +152,9 @@ pub(super) async fn keep_probing(
         };
         let (mut replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| target.probe())), ask);
 
-        let mut found = Vec::new();
+        let answering =
+            probed.iter().filter(|(target, _)| target.misses < MISSES_MIN).map(|(target, _)| target.entry.relay.clone());
+        let mut found = Probed { answering: answering.collect(), faults: Vec::new() };
         if let Some(fleet) = &*fleet.borrow() {
             for ((target, _), reply) in probed.iter().zip(&mut replies) {
                 if fleet.broken.contains(&target.entry.relay) && *reply != Err(Symptom::Refusing) {
@@ -152,12 +163,12 @@ pub(super) async fn keep_probing(
             }
             let round = Round { fleet, is_fresh, published: &published.borrow(), has_answer: replies.contains(&Ok(())) };
             for ((target, history), reply) in probed.iter_mut().zip(replies) {
-                found.extend(history.record(&target.entry, reply, &round));
+                found.faults.extend(history.record(&target.entry, reply, &round));
             }
         }
-        if faults.borrow().as_ref() != Some(&found) {
-            log_changes(faults.borrow().as_deref().unwrap_or_default(), &found);
-            faults.send_replace(Some(found));
+        if outcome.borrow().as_ref() != Some(&found) {
+            let before = outcome.send_replace(Some(found.clone()));
+            log_changes(&before.unwrap_or_default().faults, &found.faults);
         }
         sleep_until(started + PROBE_PERIOD).await;
     }

@@ -177,7 +177,15 @@ async fn ask(token: &TokenClient, report: Option<MapReport>) -> Result<Fleet, Fa
     let map = parse(&answer.map).context("the fleet")?;
     token.learn(map.advertised_endpoints());
     let fixed_regions = answer.regions_with_mode.into_iter().map(RegionId).collect();
-    Ok(Fleet { map, fixed_regions, heard: answer.heard, broken: answer.broken, relays: answer.relays, ..Fleet::default() })
+    Ok(Fleet {
+        map,
+        fixed_regions,
+        heard: answer.heard,
+        broken: answer.broken,
+        beside_link: answer.on_same_server,
+        relays: answer.relays,
+        ..Fleet::default()
+    })
 }
 
 fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {

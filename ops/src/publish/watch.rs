@@ -17,7 +17,7 @@ use super::job::Job;
 use super::map::Map;
 use super::plan::Plan;
 use super::publisher::Publisher;
-use super::silence;
+use super::silence::{self, Probed};
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
 use crate::client::token::TokenClient;
@@ -33,7 +33,7 @@ struct Link {
     /// `None` before the first map.
     fleet: watch::Sender<Option<Fleet>>,
     /// `None` until every node has been probed. Otherwise a restarted link would move a failing node back to the front.
-    faults: watch::Sender<Option<Vec<Fault>>>,
+    probed: watch::Sender<Option<Probed>>,
     published: watch::Sender<Map>,
     report: watch::Sender<MapReport>,
     fetching: Job,
@@ -77,7 +77,7 @@ pub(super) async fn run(
     let link = Link {
         interval,
         fleet: watch::Sender::new(None),
-        faults: watch::Sender::new(if follows_faults { None } else { Some(Vec::new()) }),
+        probed: watch::Sender::new((!follows_faults).then(Probed::default)),
         published: watch::Sender::new(publisher.published().clone()),
         report: watch::Sender::new(publisher.report(interval, Vec::new(), None)),
         fetching: Job::default(),
@@ -87,7 +87,7 @@ pub(super) async fn run(
     tokio::select! {
         failure = link.keep_fetching(feed, known, token.is_some(), follows_faults) => failure,
         failure = link.keep_publishing(publisher, pushing_names, output) => failure,
-        never = silence::keep_probing(&link.fleet, &link.published, token, &link.faults), if follows_faults => match never {},
+        never = silence::keep_probing(&link.fleet, &link.published, token, &link.probed), if follows_faults || token.is_some() => match never {},
     }
 }
 
@@ -138,16 +138,17 @@ impl Link {
 
     async fn keep_publishing(&self, mut publisher: Publisher<'_>, pushing_names: &Job, output: &mut Output<'_>) -> Failure {
         let mut maps = self.fleet.subscribe();
-        let mut probes = self.faults.subscribe();
+        let mut probes = self.probed.subscribe();
         let mut attempt = Attempt::default();
         let mut told = Vec::new();
         loop {
             publisher.observe().await;
             let fleet = maps.borrow_and_update().clone();
-            let faults = probes.borrow_and_update().clone();
+            let probed = probes.borrow_and_update().clone();
+            let faults = probed.as_ref().map(|probed| if publisher.follows_faults() { &probed.faults[..] } else { &[] });
             let mut problems = Vec::new();
             let mut remarks = Vec::from_iter(publisher.failover_obstacle().map(|why| format!("the map has no failover: {why}")));
-            if let (Some(fleet), Some(faults)) = (fleet, &faults) {
+            if let (Some(fleet), Some(faults)) = (fleet, faults) {
                 let plan = publisher.plan(&fleet, faults);
                 if let Err(failure) = self.publish_if_due(&mut publisher, &plan, faults, &mut attempt, output).await {
                     return failure;
@@ -165,7 +166,8 @@ impl Link {
             let mut report = publisher.report(self.interval, problems, attempt.failure.as_deref());
             report.warnings.extend(pushing_names.problem());
             let silent = faults.into_iter().flatten().filter(|fault| fault.symptom != Symptom::Refusing);
-            report.silent = silent.map(|fault| fault.name).collect();
+            report.silent = silent.map(|fault| fault.name.clone()).collect();
+            report.answering = probed.map(|probed| probed.answering).unwrap_or_default();
             remarks.extend(report.problems.iter().chain(&report.warnings).cloned());
             for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
                 note(remark);

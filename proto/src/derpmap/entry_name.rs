@@ -1,6 +1,25 @@
 //! The names that a relay has in a published map: `NAME[@REGION][@proxy]`.
 
+use super::Region;
+use super::cross_listing::SUFFIX_SEPARATOR;
 use crate::id::RegionId;
+
+/// Ends the name of a link's copy of one of Tailscale's public relays.
+pub const PUBLIC_ENDING: &str = "@public";
+/// Ends the name of an entry that has no address, and only takes up a position.
+pub const PLACEHOLDER_ENDING: &str = "@placeholder";
+/// The code of a link's region that has the ID of a public one, and lists relays of the fleet.
+pub const ALIAS_CODE: &str = "former";
+/// The name of such a region.
+pub const ALIAS_NAME: &str = "Former public region";
+
+/// Whether a link has added `region` in place of one of Tailscale's.
+#[must_use]
+pub fn replaces_public_region(region: &Region) -> bool {
+    let is_public = |name: &str| name.split(SUFFIX_SEPARATOR).next().is_some_and(|name| name.ends_with(PUBLIC_ENDING));
+    (region.region_code == ALIAS_CODE && region.region_name == ALIAS_NAME)
+        || region.nodes.iter().any(|node| is_public(&node.name))
+}
 
 /// Ends the name of a proxy that is listed beside its relay's own port.
 pub const PROXY_ENDING: &str = "@proxy";

@@ -145,7 +145,8 @@ fn check_map(map: &DerpMap, findings: &mut Findings) {
     }
     let mut names = Names::default();
     let mut codes: BTreeMap<&str, RegionId> = BTreeMap::new();
-    for (key, region) in &map.regions {
+    // A link breaks the rules for these on purpose, and the operator cannot edit them.
+    for (key, region) in map.regions.iter().filter(|(_, region)| !super::entry_name::replaces_public_region(region)) {
         check_region(*key, region, map.omit_default_regions, findings);
         if let Some(other) = codes.insert(&region.region_code, *key).filter(|_| !region.region_code.is_empty()) {
             let path = format!("Regions[{key}].RegionCode");

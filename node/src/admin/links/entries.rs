@@ -1,5 +1,6 @@
 //! Compares the entries that clients hold with the fleet's.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use causeway_control::status::ProbeTarget;
@@ -26,6 +27,11 @@ pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
 /// As [`leads_to`], but its own port beside a proxy counts too, and so does a previous entry while the node serves it.
 pub(crate) fn leads_to_node(held: &Node, node: &ProbeTarget) -> bool {
     leads_to(held, &node.entry) || node.previous_entries.iter().any(|previous| leads_to(held, previous))
+}
+
+/// Whether `entry` has no address in the family of a client at `address`. That client may or may not have the other family too.
+pub(crate) fn lacks_family_of(entry: &Node, address: IpAddr) -> bool {
+    if address.to_canonical().is_ipv4() { entry.ipv4() == NodeAddress::Disabled } else { entry.ipv6() == NodeAddress::Disabled }
 }
 
 fn is_absent_or_right<A: PartialEq>(held: &NodeAddress<A>, current: &NodeAddress<A>) -> bool {

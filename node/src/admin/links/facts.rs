@@ -13,7 +13,11 @@ use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::tokens::NetworkClients;
 
 use super::Links;
+use super::hearing::Hearing;
+use crate::base::lifecycle::clock::now;
+use crate::dataplane::clients::ClientConnection;
 use crate::dataplane::mesh::Mesh;
+use crate::ingress::derp::outside_logins::OutsideLogins;
 use crate::server::protocol::context::NodeContext;
 
 /// The period of health reports. A node that shuts down must report the departure of its last client before it exits.
@@ -42,15 +46,18 @@ impl Links {
     /// Keeps the facts current until the node shuts down.
     pub(crate) fn report_facts(&self, mesh: Arc<Mesh>, node: &NodeContext) {
         let (links, clients, nodes, health) = (self.clone(), Arc::clone(&node.clients), node.nodes.clone(), node.health.clone());
+        let logins = OutsideLogins::new(self.status.clone(), &node.advertise);
+        let is_outside = move |client: &ClientConnection| logins.is_outside(client.facts().remote.ip().to_canonical());
         let work = async move {
-            let mut distances = Distances::default();
+            let (mut distances, mut hearing) = (Distances::default(), Hearing::default());
             for tick in 0_u64.. {
                 let is_due = tick % TICKS_PER_SAMPLE == 0;
                 if is_due || clients.key_count() == 0 {
                     let connections = clients.real_connections();
                     let logins = connections.iter().map(|client| (client.network, client.software.ideal_node.as_deref()));
                     let summary = summarise(logins, || links.entry_names());
-                    links.status.update_relay_facts(|facts| facts.clients = summary);
+                    let hears_clients = hearing.check(&connections, &is_outside, links.status.is_doubted(), now());
+                    links.status.update_relay_facts(|facts| (facts.clients, facts.hears_clients) = (summary, hears_clients));
                 }
                 if is_due {
                     let nodes = Arc::clone(&nodes.borrow());

@@ -20,7 +20,11 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(super) fn is_in(&self, region: &Region) -> bool {
-        region.nodes.iter().any(|held| self.entries.iter().any(|current| leads_to(held, current)))
+        region.nodes.iter().any(|held| self.is_at(held))
+    }
+
+    fn is_at(&self, held: &Node) -> bool {
+        self.entries.iter().any(|current| leads_to(held, current))
     }
 
     /// Whether it shares a server with the link that connects from `address`. Only that can tell if either is older than 0.5.0.
@@ -35,6 +39,12 @@ impl Relay {
         let shares_server = self.host.zip(failed.host).is_some_and(|(own, other)| own.shares_server_with(&other));
         self.can_take_over && self.name != failed.name && !shares_server
     }
+}
+
+/// The relays that clients connect to: in each region, those of the first entry that works.
+pub(super) fn first_in_a_region<'a>(served: &'a DerpMap, relays: &'a [Relay]) -> impl Iterator<Item = &'a Relay> {
+    let first = |region: &'a Region| region.nodes.iter().find(|held| relays.iter().any(|relay| relay.is_at(held)));
+    served.regions.values().filter_map(first).flat_map(|held| relays.iter().filter(|relay| relay.is_at(held)))
 }
 
 /// Why some relay's clients would find no other in their region, with the remedy.

@@ -10,7 +10,7 @@ use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::tokens::{ControlServer, Delivery, MapChange};
 
 use super::entries::FleetEntries;
-use super::failover::{Relay, missing_substitute, names};
+use super::failover::{Relay, first_in_a_region, missing_substitute, names};
 use super::records::Record;
 
 /// How long a change may take after the link's next poll. That covers the manager's limit on restarts.
@@ -97,12 +97,12 @@ impl Link {
         self.served.is_none() && self.record.report.message.delivery() == Delivery::Behind
     }
 
-    /// A machine runs one link for each network, so a later token from the same address ends a silent one.
+    /// A machine runs one link for each network, so a later token from the same address ends one that is silent or was only tried out.
     pub(super) fn replaces(&self, old: &Self) -> bool {
         self.network.id == old.network.id
             && self.record.contact.address == old.record.contact.address
             && (self.record.polls() || self.record.has_report())
-            && old.record.is_silent()
+            && (old.record.is_silent() || !(old.record.polls() || old.record.has_report()))
             && self.record.contact.silent_ms < old.record.contact.silent_ms
     }
 
@@ -269,14 +269,14 @@ impl Link {
         }
         let gap = missing_substitute(served, relays);
         let contact = &self.record.contact;
-        let beside = names(relays.iter().filter(|relay| relay.is_beside(contact.host, &contact.address)));
+        let beside = names(first_in_a_region(served, relays).filter(|relay| relay.is_beside(contact.host, &contact.address)));
         if beside.is_empty() {
             return gap;
         }
         let sender = if self.server == ControlServer::Tailscale { "the link" } else { "Headscale" };
         let shared = format!(
             "{sender} runs on the server of {beside}: if that loses power, nothing can send a new map, and its clients wait up \
-             to two minutes. To avoid that, run {sender} on a server without a relay"
+             to two minutes. To avoid that, run {sender} on a server without a relay, or add a second node to that region"
         );
         Some(match gap {
             Some(gap) => format!("{gap}. Also, {shared}"),

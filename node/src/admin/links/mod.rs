@@ -5,6 +5,7 @@ mod entries;
 mod facts;
 mod failover;
 mod file;
+mod hearing;
 mod link;
 mod proxies;
 mod records;
@@ -39,7 +40,7 @@ use crate::server::admission::Policy;
 use crate::server::certificates::previous::is_pinned;
 use crate::server::protocol::context::NodeContext;
 use entries::FleetEntries;
-pub(crate) use entries::{leads_to, leads_to_node, relays};
+pub(crate) use entries::{lacks_family_of, leads_to, leads_to_node, relays};
 use failover::Relay;
 pub(crate) use link::Link;
 use records::{Reception, Records};
@@ -217,6 +218,7 @@ impl Links {
             let before = Instant::now();
             self.status.tick(TICK).await;
             let tokens: Vec<String> = self.records.borrow().by_token.keys().cloned().collect();
+            self.status.set_reached_by_links(self.records.borrow().answering());
             if tokens.is_empty() {
                 continue;
             }

@@ -178,6 +178,18 @@ impl Records {
         }
     }
 
+    /// The names of the relays that answer a link which still polls, each with the age of the latest such report.
+    pub(super) fn answering(&self) -> BTreeMap<String, Duration> {
+        let mut ages = BTreeMap::new();
+        for record in self.by_token.values().filter(|record| record.polls() && !record.is_late()) {
+            let age = Duration::from_millis(record.contact.silent_ms);
+            for name in &record.report.message.answering {
+                ages.entry(name.clone()).and_modify(|youngest: &mut Duration| *youngest = age.min(*youngest)).or_insert(age);
+            }
+        }
+        ages
+    }
+
     /// All records, without their reports.
     pub(super) fn outline(&self) -> LinkRecords {
         let outline = |(token, record): (&String, &Record)| LinkRecord {

@@ -14,6 +14,7 @@ pub(super) const PROBLEMS_MAX: usize = 8;
 pub(super) const PROBLEM_LEN_MAX: usize = 1_024;
 const REGION_IDS_MAX: usize = 256;
 pub(super) const SILENT_MAX: usize = 64;
+const ANSWERING_MAX: usize = 256;
 pub(super) const CHANGES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -48,6 +49,7 @@ impl Report {
             other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
             failover_obstacle: sent.failover_obstacle.as_deref().map(bounded),
             silent: sent.silent.iter().take(SILENT_MAX).map(|name| clean_name(name)).collect(),
+            answering: sent.answering.iter().take(ANSWERING_MAX).map(|name| clean_name(name)).collect(),
             changes: latest_changes.iter().map(|change| MapChange { text: bounded(&change.text), ..*change }).collect(),
         };
         Self { message, written, served }

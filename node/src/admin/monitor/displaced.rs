@@ -6,6 +6,7 @@ use causeway_proto::id::RegionId;
 use causeway_rpc::wire::monitor::Displacement;
 
 use super::Monitor;
+use crate::admin::links::{lacks_family_of, relays};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::ClientConnection;
 
@@ -18,7 +19,10 @@ impl Monitor {
         }
         let plan = connection.return_plan();
         let wait = plan.not_before.map(|at| at.saturating_duration_since(now())).unwrap_or_default();
+        let lacks_family = relays(&self.fleet_map())
+            .any(|entry| entry.name == ideal.relay && lacks_family_of(entry, connection.facts().remote.ip()));
         Some(Displacement {
+            lacks_family,
             from_node: ideal.relay.to_owned(),
             region_id: ideal.region.or_else(|| self.region_of(ideal.relay)).map_or(0, |region| region.0),
             failed_returns: plan.failures,

@@ -1,7 +1,6 @@
 //! Measures one connection on demand, so that `causeway client get` can name what slows it now.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::derp::frame::Frame;
@@ -23,7 +22,7 @@ pub(super) const DURATION_MAX: Duration = WINDOW.saturating_add(OTHERS_WINDOW);
 const PING_INTERVAL: Duration = Duration::from_millis(10);
 const PINGS_IN_FLIGHT_MAX: usize = 8;
 
-/// From this delay on, other clients are pinged too. That shows whether the queue is at the node's end.
+/// From this delay on, and after a loss, other clients are pinged too. That shows whether the fault is at the node's end.
 const DELAY_TO_COMPARE_US: u32 = 30_000;
 const OTHERS_MAX: usize = 4;
 
@@ -49,14 +48,19 @@ pub(super) async fn measure(registry: &Registry, connection: &ClientConnection) 
     let tcp = socket_before.zip(sockets.of(connection)).and_then(|(before, after)| difference(&before, &after, seconds));
     let is_delayed =
         pings.zip(tcp).is_some_and(|(pings, tcp)| pings.median_us.saturating_sub(tcp.lowest_rtt_us) >= DELAY_TO_COMPARE_US);
+    let has_loss = tcp.is_some_and(|tcp| tcp.retransmitted + tcp.out_of_order > 0);
+    let limits = reached_limits(registry, connection, started, (traffic.received() - sent_before) as f64 / seconds);
+    let (backlog_drops, queue_drops) = (backlog_drops() - backlog_drops_before, queue_drops() - queue_drops_before);
+    let others = if is_delayed || has_loss { measure_others(registry, connection, &sockets).await } else { Vec::new() };
     Some(Measurement {
         pings,
         tcp,
-        backlog_drops: backlog_drops() - backlog_drops_before,
-        queue_drops: queue_drops() - queue_drops_before,
-        limits: reached_limits(registry, connection, started, (traffic.received() - sent_before) as f64 / seconds),
+        backlog_drops,
+        queue_drops,
+        limits,
         budget_spent: registry.networks().egress().is_throttled(),
-        others_delay_us: if is_delayed { delays_of_others(registry, connection, &sockets).await } else { Vec::new() },
+        others_delay_us: others.iter().filter(|_| is_delayed).map(|(delay_us, _)| *delay_us).collect(),
+        others_tcp: others.iter().map(|(_, tcp)| *tcp).collect(),
     })
 }
 
@@ -167,26 +171,20 @@ fn reached_limits(registry: &Registry, connection: &ClientConnection, since: Ins
     limits
 }
 
+/// Pings some other clients, and returns the delay and the TCP counters of each that answers. The rest may be asleep.
+///
 /// Clients at one address share a line, so each address counts once.
-async fn delays_of_others(registry: &Registry, connection: &ClientConnection, sockets: &Sockets) -> Vec<u32> {
+async fn measure_others(registry: &Registry, connection: &ClientConnection, before: &Sockets) -> Vec<(u32, TcpMeasurement)> {
     let mut addresses = HashSet::from([connection.facts().remote.ip()]);
-    let mut delays = Vec::new();
-    for other in registry.connections() {
-        if let Some(socket) = sockets.of(&other)
-            && other.is_active()
-            && addresses.insert(other.facts().remote.ip())
-        {
-            delays.push(delay(other, socket.info.distance));
-        }
-        if delays.len() == OTHERS_MAX {
-            break;
-        }
-    }
-    join_all(delays).await.into_iter().flatten().collect()
-}
-
-/// `None` without an answer: the client may be asleep.
-async fn delay(connection: Arc<ClientConnection>, lowest_rtt: Duration) -> Option<u32> {
-    let pings = ping(&connection, OTHERS_WINDOW).await?;
-    (pings.answered > 0).then(|| pings.median_us.saturating_sub(micros(lowest_rtt)))
+    let mut others = registry.real_connections();
+    others.retain(|other| before.of(other).is_some() && other.is_active() && addresses.insert(other.facts().remote.ip()));
+    others.truncate(OTHERS_MAX);
+    let pings = join_all(others.iter().map(|other| ping(other, OTHERS_WINDOW))).await;
+    let after = Sockets::read().await;
+    let measured = |other: &ClientConnection, pings: Option<Pings>| {
+        let (pings, before) = (pings.filter(|pings| pings.answered > 0)?, before.of(other)?);
+        let tcp = difference(&before, &after.of(other)?, OTHERS_WINDOW.as_secs_f64())?;
+        Some((pings.median_us.saturating_sub(micros(before.info.distance)), tcp))
+    };
+    others.iter().zip(pings).filter_map(|(other, pings)| measured(other, pings)).collect()
 }

@@ -81,8 +81,7 @@ impl Schedule {
                     continue;
                 }
                 Some(Slot { record, target: old, .. }) => {
-                    let is_current = target.is_running && old.entry == target.entry;
-                    Record { epoch: if is_current { record.epoch } else { 0 }, is_unconfirmed: false, ..record }
+                    Record { epoch: if old.entry == target.entry { record.epoch } else { 0 }, is_unconfirmed: false, ..record }
                 }
                 None if is_chosen => Record::expecting(self.prober.baseline.borrow().of(target.node, &target.entry)),
                 None => continue,
@@ -107,7 +106,11 @@ impl Schedule {
         for (node, Slot { target, record: Record { reported, epoch, at_us, .. }, .. }) in &self.slots {
             let peer::FailedCheck { code, detail, .. } = reported.failed.first().cloned().unwrap_or_default();
             // As in the verdict, a node's probe of itself is shown only if there is no other.
-            if *epoch == target.epoch && target.is_open && (*node != self.prober.status.own() || self.slots.len() == 1) {
+            if *epoch == target.epoch
+                && target.is_running
+                && target.is_open
+                && (*node != self.prober.status.own() || self.slots.len() == 1)
+            {
                 let rtt_us = reported.rtt.map_or(0, |rtt| rtt.as_micros().try_into().unwrap_or(u32::MAX));
                 for_console.push(monitor::Probe {
                     node_id: node.to_string(),
@@ -118,7 +121,9 @@ impl Schedule {
                 });
             }
             let (passed, failed) = (reported.passed.iter().copied().map(i32::from).collect(), reported.failed.clone());
-            for_status.push(peer::Probe { node_id: node.0, epoch: *epoch, code, detail, passed, failed });
+            // If the same process returns, it was only cut off, and the outcome holds again.
+            let epoch = if target.is_running { *epoch } else { 0 };
+            for_status.push(peer::Probe { node_id: node.0, epoch, code, detail, passed, failed });
         }
         self.prober.status.set_probes(for_status);
         *self.prober.latest.lock() = for_console;

@@ -103,6 +103,11 @@ impl Steps {
         for (proof, check) in
             [Proof::StunIpv4, Proof::StunIpv6].into_iter().zip(stun).filter(|(_, check)| check.status != Status::Skipped)
         {
+            let family = if proof == Proof::StunIpv4 { Proof::Ipv4 } else { Proof::Ipv6 };
+            if check.has_failed() && outcome.failed.iter().any(|failed| failed.proof() == family) {
+                // The whole address family fails, which is one fault.
+                continue;
+            }
             // Nodes may reach each other through a NAT that clients do not pass.
             let code = check.code.filter(|code| *code != Code::StunAddressPrivate).map(|_| Code::StunUnanswered);
             outcome.add(proof, &Check { code, ..check });

@@ -5,6 +5,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use super::slot::Slot;
 use super::snapshot::{Relay, Snapshot};
 use super::survey::Surveyor;
 use super::time_to_move;
-use crate::admin::links::relays;
+use crate::admin::links::{lacks_family_of, relays};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::ClientConnection;
 
@@ -61,7 +62,8 @@ impl Returns {
             if due.is_early {
                 route.entries.truncate(1);
             }
-            Some(Group { network: due.network, route, guests })
+            route.entries = dialable(route.entries, due.family, due.has_come_back);
+            (!route.entries.is_empty()).then_some(Group { network: due.network, route, guests })
         };
         let groups: Vec<Group> = due.into_iter().filter_map(group).collect();
         if !groups.is_empty() {
@@ -107,7 +109,13 @@ impl Returns {
             }
             connection.set_return_plan(plan);
             if plan.not_before <= Some(now) {
-                due.entry(Due { network: connection.network, ideal_node: guest.ideal_node, is_early })
+                let family = if guest.address.to_canonical().is_ipv4() {
+                    Ipv4Addr::UNSPECIFIED.into()
+                } else {
+                    Ipv6Addr::UNSPECIFIED.into()
+                };
+                let has_come_back = plan.failures > 0;
+                due.entry(Due { network: connection.network, ideal_node: guest.ideal_node, is_early, family, has_come_back })
                     .or_default()
                     .push(connection);
             }
@@ -133,6 +141,20 @@ struct Due {
     ideal_node: Box<str>,
     /// Their backoff does not apply to their own node, because no packet passes between it and this one.
     is_early: bool,
+    /// The unspecified address of the family in which they are connected.
+    family: IpAddr,
+    /// They were sent back before, without success.
+    has_come_back: bool,
+}
+
+/// Removes the entries that a guest which is connected in `family` may be unable to dial.
+///
+/// A dual-stack client prefers IPv6, so the family alone proves nothing. But the guest has already passed over the substitutes
+/// before this node. Its first entry was down then, so that gets one attempt.
+fn dialable(entries: Vec<Entry>, family: IpAddr, has_come_back: bool) -> Vec<Entry> {
+    let is_worth_trying =
+        |(index, entry): &(usize, Entry)| !lacks_family_of(&entry.entry, family) || (*index == 0 && !has_come_back);
+    entries.into_iter().enumerate().filter(is_worth_trying).map(|(_, entry)| entry).collect()
 }
 
 /// Guests that would dial the same entries.
@@ -270,6 +292,17 @@ mod tests {
         let first_entries = [("a".to_owned(), entry(first_seen))].into();
         let route = route(ideal_node, &Vec::from_iter(served.map(map)), &first_entries, &fleet)?;
         Some((route.entries.iter().map(|entry| entry.entry.name.as_str()).collect(), route.needs_login))
+    }
+
+    #[test]
+    fn a_guest_on_ipv6_tries_a_first_entry_without_ipv6_once_and_such_a_substitute_never() {
+        let entries = [("a", "none"), ("b", "none"), ("c", ""), ("d", "2001:db8::1")]
+            .map(|(name, ipv6)| Entry { relay: 0, entry: Node { ipv6: ipv6.to_owned(), ..entry(name) } });
+        for (address, has_come_back, expected) in [("::1", false, "acd"), ("::1", true, "cd"), ("::ffff:192.0.2.1", true, "abcd")]
+        {
+            let left = dialable(entries.to_vec(), address.parse().expect("an address"), has_come_back);
+            assert_eq!(left.iter().map(|entry| entry.entry.name.as_str()).collect::<String>(), expected);
+        }
     }
 
     #[test]

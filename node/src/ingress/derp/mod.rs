@@ -11,7 +11,7 @@ mod door;
 mod downlink;
 pub(crate) mod frontend;
 mod metrics;
-mod outside_logins;
+pub(crate) mod outside_logins;
 mod probe_session;
 pub(crate) mod probed_ports;
 pub(crate) mod prober_keys;

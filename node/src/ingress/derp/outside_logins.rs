@@ -9,22 +9,27 @@ use causeway_control::Status;
 use crate::server::listener::advertise::Advertise;
 
 #[derive(Debug)]
-pub(super) struct OutsideLogins {
+pub(crate) struct OutsideLogins {
     status: Status,
     advertised: Vec<IpAddr>,
 }
 
 impl OutsideLogins {
-    pub(super) fn new(status: Status, advertise: &Advertise) -> Self {
+    pub(crate) fn new(status: Status, advertise: &Advertise) -> Self {
         let hosts = [&advertise.host_name, &advertise.ipv4, &advertise.ipv6];
         Self { status, advertised: hosts.into_iter().filter_map(|host| host.parse().ok()).collect() }
     }
 
     /// For the login of an admitted client that is not a prober.
     pub(super) fn record(&self, source: IpAddr) {
-        if self.status.has_failing_prober() && is_outside(source, &self.advertised) {
+        if self.status.has_failing_prober() && self.is_outside(source) {
             self.status.record_login();
         }
+    }
+
+    /// Whether a client at `source` is on another machine, and has passed the node's firewalls.
+    pub(crate) fn is_outside(&self, source: IpAddr) -> bool {
+        is_outside(source, &self.advertised)
     }
 }
 

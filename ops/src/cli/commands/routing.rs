@@ -4,7 +4,7 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Output, microseconds};
+use crate::base::output::{Output, microseconds, note};
 use crate::base::values::ClientArg;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, Identity};
@@ -35,7 +35,14 @@ pub(crate) async fn trace(src: ClientArg, dst: ClientArg, settings: &Settings, o
     let [src_machine, dst_machine] = keys.map(|key| identities.get(&key).cloned().unwrap_or_default());
     let ends = [("from", &src_machine), ("to", &dst_machine)].into_iter().filter(|(_, end)| !end.name.is_empty());
     let text = ends.map(|(label, end)| format!("{label} {}\n", end.text())).collect::<String>() + &trace.text(&start);
-    Ok(output.one(&NamedTrace { trace, start, src_machine, dst_machine }, || text)?)
+    let limit = if trace.delivered {
+        "no packet was sent, so the clients' own lines are untested: `causeway client get NAME` measures one"
+    } else {
+        "this covers only the fleet: the two machines may still talk directly, or through other relays"
+    };
+    output.one(&NamedTrace { trace, start, src_machine, dst_machine }, || text)?;
+    note(limit);
+    Ok(())
 }
 
 #[derive(Serialize)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
-use causeway_proto::derpmap::DerpMap;
+use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::Answer;
 
@@ -34,6 +34,8 @@ pub(super) struct Link {
     pub(super) managed: Option<Settings>,
     /// The names of the relays that run on this server.
     pub(super) local_relays: Vec<String>,
+    /// Their regions have nodes on other servers, which a failover map lists first.
+    pub(super) local_relays_have_neighbours: bool,
     is_rerun: bool,
 }
 
@@ -70,7 +72,14 @@ impl Link {
 
         let is_new = other.is_some() || publisher.get(LINK_TOKEN_VARIABLE).is_none() || args.manage && managed.is_none();
         // A map has `home_params` once the operator has applied map settings.
-        let has_no_settings = DerpMap::from_json(&answer.map).is_ok_and(|map| map.home_params.is_none());
+        let map = DerpMap::from_json(&answer.map).ok();
+        let has_no_settings = map.as_ref().is_some_and(|map| map.home_params.is_none());
+        let is_local = |node: &Node| answer.on_same_server.contains(&node.name);
+        let mut regions = map.iter().flat_map(|map| map.regions.values()).filter(|region| region.nodes.iter().any(is_local));
+        let local_relays_have_neighbours = regions.all(|region| {
+            !answer.regions_with_mode.contains(&region.region_id.0)
+                && region.nodes.iter().any(|node| !node.stun_only && !is_local(node))
+        });
         if args.failover || args.no_failover {
             publisher.set(FAILOVER_VARIABLE, args.failover);
         } else if is_new && has_no_settings && publisher.get(FAILOVER_VARIABLE).is_none() {
@@ -80,7 +89,16 @@ impl Link {
         publisher.set(LINK_TOKEN_VARIABLE, fleet.ticket.expose_text());
         set_variables(&mut publisher, args)?;
         let units = if args.dir.is_none() { Units::of(&files.network) } else { None };
-        Ok(Self { dirs, files, publisher, units, managed, local_relays: answer.on_same_server, is_rerun })
+        Ok(Self {
+            dirs,
+            files,
+            publisher,
+            units,
+            managed,
+            local_relays: answer.on_same_server,
+            local_relays_have_neighbours,
+            is_rerun,
+        })
     }
 
     pub(super) fn headscale(&self) -> Config {

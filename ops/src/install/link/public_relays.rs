@@ -20,6 +20,7 @@ What should happen to Tailscale's public relays?
   fallback  Clients use your relays, and the public ones if none of yours answers.
   drop      Clients use only your relays.
   keep      Clients use whichever relay is nearest. There is no failover between your regions.
+While you have only one region, choose keep: the others can end direct connections behind some NATs.
 [fallback/drop/KEEP]";
 
 pub(super) async fn choose(

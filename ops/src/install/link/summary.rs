@@ -1,5 +1,6 @@
 //! What `link` prints at its end.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use super::choices::Link;
@@ -21,6 +22,9 @@ const NO_FAULT_RESTARTS: &str = "It is not restarted for a silent relay, whose i
 const NO_TLS: &str = "Without an https `server_url`, clients can take 10 s longer to get a new map, also in a failover.";
 const UNMANAGED: &str =
     "Failover between regions needs `causeway link --manage`, which also edits and restarts Headscale for you.";
+const ONE_REGION: &str = "Warning: clients now have only one region that answers STUN. A machine behind a NAT that varies its ports, \
+    as pfSense and OPNsense do, then no longer announces its forwarded port, and direct connections to it can become relayed. A \
+    second region avoids that, and so does `--public-relays keep`.";
 const NOT_CHOSEN: &str = "The map follows the fleet's map settings. `causeway link --failover` adds failover between regions.";
 
 /// `keeper` is the first sentence.
@@ -37,6 +41,7 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
         lines.push("Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.".to_owned());
         lines.push(if forbids_fault_restarts { NO_FAULT_RESTARTS } else { RESTART_COST }.to_owned());
         lines.push(served(status));
+        lines.extend((stun_regions(link, status) == 1).then(|| ONE_REGION.to_owned()));
         lines.extend(link.publisher.get(PUBLIC_MAP_VARIABLE).map(|_| fallback(link)));
         if headscale.text("server_url").is_some_and(|url| url.starts_with("http://")) {
             lines.push(NO_TLS.to_owned());
@@ -69,15 +74,31 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
     output.event(&linked, || lines.join("\n"))
 }
 
-/// The exception to failover, if a relay runs on this server.
+/// What a power cut of this server would do, if a relay runs on it.
 fn shared_server(link: &Link) -> Option<String> {
-    (!link.local_relays.is_empty()).then(|| {
-        format!(
-            "It does not cover a power cut of this server, which also runs {}: nothing could send a new map, so that relay's \
-             clients would wait up to two minutes. `causeway status` therefore shows `FAILOVER no`.",
-            one_line(&link.local_relays.join(", "))
-        )
-    })
+    let names = one_line(&link.local_relays.join(", "));
+    if link.local_relays.is_empty() {
+        None
+    } else if link.local_relays_have_neighbours {
+        Some(format!(
+            "This server also runs {names}, which comes last in its region, so that a power cut here affects no client."
+        ))
+    } else {
+        Some(format!(
+            "It does not cover a power cut of this server, which also runs {names}: nothing could send a new map, so that relay's \
+             clients would wait up to two minutes. `causeway status` therefore shows `FAILOVER no`, until that region has a second \
+             node."
+        ))
+    }
+}
+
+/// In how many regions of Headscale's maps clients can measure their address.
+fn stun_regions(link: &Link, status: &ManagerStatus) -> usize {
+    let ours = link_file::read(&link.files.map).unwrap_or_default().render();
+    let regions = ours.regions.values().chain(status.other_regions.iter().map(|other| &other.region));
+    let measured =
+        regions.filter(|region| !region.no_measure_no_home && region.nodes.iter().any(|node| node.stun_port().is_some()));
+    measured.map(|region| region.region_id).collect::<BTreeSet<_>>().len()
 }
 
 /// Says what keeps the map current.

@@ -20,6 +20,7 @@ pub(super) enum Cause {
     Budget,
     Limit,
     Loss,
+    NodeLoss,
     NodeUplink,
     Uplink,
     Downlink,

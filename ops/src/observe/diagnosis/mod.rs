@@ -73,7 +73,7 @@ impl Diagnosis {
         let mut answers = evidence.obstacles();
         if !matches!(history.login, Login::ExpiredIn(_)) {
             answers.extend(speed::causes(&connections));
-            answers.extend(connections.iter().filter_map(displacement::answer));
+            answers.extend(connections.iter().filter_map(|connection| displacement::answer(connection, &health)));
         }
         if answers.is_empty() {
             answers.push(speed::no_cause(&connections));

@@ -1,6 +1,6 @@
 //! Why a client is slow, judged only by what its nodes have just measured.
 
-use causeway_rpc::wire::monitor::{Client, Measurement, ReachedLimit};
+use causeway_rpc::wire::monitor::{Client, Measurement, ReachedLimit, TcpMeasurement};
 
 use super::answer::{Answer, Cause};
 use crate::base::output::microseconds;
@@ -19,6 +19,8 @@ const LOST_SEGMENTS_MIN: u32 = 3;
 const RETRANSMITTED_PERCENT: f64 = 1.0;
 /// Higher, because all segments that follow a lost one are out of order until it is retransmitted.
 const OUT_OF_ORDER_PERCENT: f64 = 5.0;
+/// Another client's connection counts as free of loss from this many segments on.
+const CLEAN_SEGMENTS_MIN: u32 = 50;
 
 pub(super) fn causes(connections: &[Client]) -> Vec<Answer> {
     let mut answers = Vec::new();
@@ -149,7 +151,7 @@ impl Path<'_> {
             Answer::new(
                 Cause::Silent,
                 &format!("It has a connection to {}, but did not answer within 2 s.", self.client.node),
-                "Check that the machine is awake and online, and that its line is not overloaded.",
+                "Check that the machine is awake and online. If it is, its line may be overloaded or drop large packets: run `causeway doctor` in its network.",
             )
         })
     }
@@ -162,13 +164,28 @@ impl Path<'_> {
             let percent = significant(tcp.out_of_order, tcp.segments_from, OUT_OF_ORDER_PERCENT)?;
             format!("{percent:.0} % of the packets from it arrived after a gap")
         };
+        let (node, others) = (&self.client.node, &self.measured.others_tcp);
+        let has_loss = |tcp: &TcpMeasurement| tcp.retransmitted + tcp.out_of_order > 0;
+        if 2 * others.iter().filter(|tcp| has_loss(tcp)).count() > others.len() {
+            return Some(Answer::new(
+                Cause::NodeLoss,
+                &format!(
+                    "The network of {node} probably loses packets: {evidence}, and clients at other addresses have loss too."
+                ),
+                "Check the server's line, and look for other traffic that fills it.",
+            ));
+        }
+        let is_clean = |tcp: &TcpMeasurement| !has_loss(tcp) && tcp.segments_to >= CLEAN_SEGMENTS_MIN;
+        let next_step = if others.iter().any(is_clean) {
+            "Another client of that relay has none, so check its Wi-Fi or mobile signal, or try another network."
+        } else {
+            "No other client shows at which end the loss is. Run `causeway doctor` from another network, or try the machine in one."
+        };
         let doubt = if self.is_busy() { "A full line loses packets too, so check again when it is idle. " } else { "" };
         Some(Answer::new(
             Cause::Loss,
-            &format!("There is packet loss between it and {}: {evidence}.", self.client.node),
-            &format!(
-                "{doubt}Check its Wi-Fi or mobile signal, or try another network. If all clients have loss, check the server's network."
-            ),
+            &format!("There is packet loss between it and {node}: {evidence}."),
+            &format!("{doubt}{next_step}"),
         ))
     }
 
@@ -176,8 +193,8 @@ impl Path<'_> {
         let shared_us = self.delay_us().min(*self.measured.others_delay_us.iter().min()?);
         (shared_us >= QUEUE_US && self.has_queue_on_line()).then(|| Answer::new(
             Cause::NodeUplink,
-            &format!("The uplink of {} is probably full: this client and those measured at other addresses all wait at least {} longer than usual.", self.client.node, microseconds(shared_us.into())),
-            "Find the busiest clients with `causeway top`, and look for other traffic on the server; or add a node.",
+            &format!("The uplink of {} is full, or its path has become longer: this client and those measured at other addresses all wait at least {} longer than usual.", self.client.node, microseconds(shared_us.into())),
+            "If `causeway top` or the server shows much traffic, limit it or add a node. Otherwise check the server's network.",
         ))
     }
 

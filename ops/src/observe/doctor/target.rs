@@ -7,6 +7,7 @@ use std::time::Duration;
 use causeway_client::probe::{self, Check, Step};
 use causeway_client::{ClientBuilder, Endpoint, MapError, load_map_json, parse_http_url};
 use causeway_proto::checks::Code;
+use causeway_proto::derpmap::entry_name::PLACEHOLDER_ENDING;
 use causeway_proto::derpmap::lint::{Level, Reading};
 use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
@@ -133,7 +134,8 @@ async fn read(file: &str) -> Result<Vec<u8>, String> {
 
 fn examine(file: &MapFile<'_>) -> (Check, Vec<Vec<Node>>) {
     let Reading { map, findings } = file.read();
-    let regions: Vec<Vec<Node>> = map.unwrap_or_default().regions.into_values().map(|region| region.nodes).collect();
+    let mut regions: Vec<Vec<Node>> = map.unwrap_or_default().regions.into_values().map(|region| region.nodes).collect();
+    regions.iter_mut().for_each(|nodes| nodes.retain(|node| !node.name.ends_with(PLACEHOLDER_ENDING)));
     let check = match findings.into_iter().next() {
         Some(finding) if finding.level == Level::Error => Step::Map.found(Code::MapInvalid, finding),
         _ if regions.iter().flatten().all(|node| node.stun_only) => Step::Map.found(Code::MapInvalid, "it has no usable relay"),

@@ -285,6 +285,12 @@ pub(crate) async fn create_api_key(program: &OsStr, config: Option<&str>) -> any
     }
     let created =
         command.args(["apikeys", "create", "--expiration", "3650d"]).output().await.context("failed to run headscale")?;
-    ensure!(created.status.success(), "headscale apikeys create: {}", String::from_utf8_lossy(&created.stderr).trim());
+    let printed = String::from_utf8_lossy(&created.stderr);
+    ensure!(
+        created.status.success() || !super::output::is_unknown_command(&printed),
+        "this Headscale has no `apikeys` command, which costs only the machines' names: create a key for its API as its manual \
+         describes, and set it in HEADSCALE_API_KEY"
+    );
+    ensure!(created.status.success(), "headscale apikeys create: {}", printed.trim());
     Ok(String::from_utf8_lossy(&created.stdout).split_whitespace().last().context("headscale printed no key")?.to_owned())
 }

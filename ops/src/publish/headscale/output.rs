@@ -7,6 +7,11 @@ use serde_json::Value;
 /// The minor versions of 0.x whose pages, settings and shuffle the manager knows.
 const KNOWN_RELEASES: RangeInclusive<u64> = 27..=29;
 
+/// Whether Headscale has answered that it lacks a subcommand.
+pub(crate) fn is_unknown_command(printed: &str) -> bool {
+    printed.contains("unknown command \"")
+}
+
 /// The last fatal error in a log, on one line and without its time.
 pub(crate) fn fatal_error(log: &str) -> Option<String> {
     let lines: Vec<&str> = log.lines().collect();
@@ -33,6 +38,11 @@ pub(crate) fn unknown_release(printed: &str) -> Option<String> {
     let mut words = printed.lines().next()?.split([' ', '"']);
     let version = words.find_map(|word| semver::Version::parse(word.trim_start_matches('v')).ok())?;
     let is_development = (version.major, version.minor) == (0, 0);
+    if (version.major, version.minor, version.patch) == (0, 27, 0) {
+        return Some(
+            "Headscale 0.27.0 orders each region's entries at random, so there is no failover: upgrade Headscale".to_owned(),
+        );
+    }
     if is_development || version.major == 0 && KNOWN_RELEASES.contains(&version.minor) {
         return None;
     }
@@ -65,7 +75,8 @@ mod tests {
     fn only_releases_outside_the_known_range_are_reported() {
         for (printed, remedy) in [
             ("0.26.1", Some("upgrade Headscale")),
-            ("headscale version v0.27.0\ncommit: 1.2.3", None),
+            ("headscale version v0.27.0", Some("upgrade Headscale")),
+            ("headscale version v0.27.1\ncommit: 1.2.3", None),
             (r#"{"version":"v0.29.8","commit":"a"}"#, None),
             ("headscale version v0.30.0-beta.1", Some("look for a newer Causeway")),
             ("headscale version v1.28.0", Some("look for a newer Causeway")),

@@ -3,10 +3,9 @@
 use causeway_client::Endpoint;
 use causeway_proto::derpmap::Node;
 use causeway_proto::derpmap::cross_listing::{SUFFIX_SEPARATOR, balancer_name};
-use causeway_proto::derpmap::entry_name::PROXY_ENDING;
+use causeway_proto::derpmap::entry_name::{PLACEHOLDER_ENDING, PROXY_ENDING, PUBLIC_ENDING};
 use causeway_proto::id::RegionId;
 
-const PUBLIC_ENDING: &str = "@public";
 const STUN_MARK: &str = "+stun";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +31,8 @@ pub(crate) enum Role {
     StunCopy(u32),
     /// `1-2@public`: the second entry of Tailscale's region 1.
     Public,
+    /// `1-2@placeholder`: has no address, so a client neither measures nor dials it.
+    Placeholder,
 }
 
 /// Makes an entry look changed although its address is the same.
@@ -52,6 +53,19 @@ impl Suffix {
 }
 
 impl Entry {
+    pub(crate) fn placeholder(region_id: RegionId, number: usize) -> Self {
+        let node = Node {
+            region_id,
+            host_name: "placeholder.invalid".to_owned(),
+            ipv4: "none".to_owned(),
+            ipv6: "none".to_owned(),
+            stun_only: true,
+            stun_port: -1,
+            ..Node::default()
+        };
+        Self { relay: format!("{region_id}-{number}"), role: Role::Placeholder, suffix: Suffix::None, node }
+    }
+
     pub(crate) fn parse(node: &Node) -> Self {
         let (name, suffix) = match node.name.rsplit_once(SUFFIX_SEPARATOR) {
             None => (node.name.as_str(), Suffix::None),
@@ -60,6 +74,8 @@ impl Entry {
         let stun_copy = name.rsplit_once(STUN_MARK).and_then(|(relay, text)| Some((relay, number(text)?)));
         let (relay, role) = if let Some(relay) = name.strip_suffix(PUBLIC_ENDING) {
             (relay, Role::Public)
+        } else if let Some(relay) = name.strip_suffix(PLACEHOLDER_ENDING) {
+            (relay, Role::Placeholder)
         } else if let Some((relay, number)) = stun_copy {
             (relay, Role::StunCopy(number))
         } else if let Some(name) = name.strip_suffix(PROXY_ENDING) {
@@ -90,6 +106,7 @@ impl Entry {
             Role::Proxy { of_substitute: true } => format!("{relay}@{region}{PROXY_ENDING}"),
             Role::StunCopy(number) => format!("{relay}{STUN_MARK}{number}"),
             Role::Public => format!("{relay}{PUBLIC_ENDING}"),
+            Role::Placeholder => format!("{relay}{PLACEHOLDER_ENDING}"),
         }
     }
 

@@ -1,16 +1,33 @@
-//! Keeps the entries and regions that the fleet's own map drops after its grace time.
-//!
-//! In a failover map, clients pass over an entry that is down. Removing it, and adding it again, would change every region twice.
+//! Which nodes and regions a failover map has, and the order of a region's own nodes.
 
 use std::collections::BTreeSet;
 
 use crate::publish::fleet::{Fleet, may_use};
-use crate::publish::map::{Entry, Kind, Map, is_public_id};
+use crate::publish::map::{Entry, Kind, Map, Region, Role, is_public_id};
+
+pub(super) fn of_failover_map(fleet: &Fleet, published: &Map) -> Map {
+    let mut map = with_unlisted(fleet, published);
+    for region in map.regions.values_mut().filter(|region| !fleet.fixed_regions.contains(&region.id())) {
+        move_back_link_server(region, fleet, published.regions.get(&region.id()));
+    }
+    map
+}
+
+/// If the link's server loses power, nothing can send a new map, and the clients of its node wait two minutes. A node that comes
+/// last has none. The fleet names it only while it is in service, so it stays last until the fleet names another.
+fn move_back_link_server(region: &mut Region, fleet: &Fleet, published: Option<&Region>) {
+    let is_named = |entry: &Entry| entry.role == Role::Own && fleet.beside_link.contains(&entry.relay);
+    let former = published.and_then(Region::listed_last).filter(|_| !region.entries.iter().any(is_named));
+    region
+        .entries
+        .sort_by_key(|entry| (entry.role != Role::Own, is_named(entry) || former.is_some_and(|old| old.is_version_of(entry))));
+}
 
 /// The fleet's map with its unlisted members, and with the regions that may still be a client's home. Those have no entries yet.
 ///
-/// A node before 0.5.0 does not name the members, so its map stays as it is.
-pub(super) fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
+/// Clients pass over an entry that is down. Removing it, and adding it again, would change every region twice. A node before 0.5.0
+/// does not name the members, so its map stays as it is.
+fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
     let mut map = fleet.map.clone();
     if fleet.relays.is_empty() {
         return map;

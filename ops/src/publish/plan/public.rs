@@ -102,7 +102,7 @@ fn is_taken(id: RegionId, others: &[OtherRegion]) -> bool {
 fn patience(published: &Regions, latest: &Regions) -> Duration {
     let is_usable = |region: &&Region| {
         let current = latest.get(&region.id()).map_or(&[][..], |region| &region.entries);
-        region.entries.iter().any(|old| current.iter().any(|new| old.server() == new.server()))
+        region.entries.iter().filter_map(Entry::server).any(|old| current.iter().any(|new| new.server().as_ref() == Some(&old)))
     };
     if published.is_empty() {
         Duration::ZERO
@@ -204,6 +204,18 @@ mod tests {
         let written = extended("a", &map("a"), &taken, &facts(Source::Fetched(&tailscale), NEW));
         assert_eq!(entries(&written), "2-1@public | a");
         assert!(is_current(&written, &tailscale, &taken) && !is_current(&written, &tailscale, &[]));
+    }
+
+    #[test]
+    fn a_copy_of_an_earlier_release_gets_its_placeholders_with_the_next_change() {
+        let tailscale = public("p");
+        let current = extended("a", &map("a"), &[], &facts(Source::Fetched(&tailscale), NEW));
+        let names: Vec<String> = current.entries_of(RegionId(1)).iter().map(Entry::name).collect();
+        assert_eq!(names, ["1-1@placeholder", "1-2@placeholder", "1-3@placeholder", "1-1@public"]);
+        let mut earlier = current.clone();
+        earlier.regions.values_mut().for_each(|region| region.entries.retain(|entry| entry.role != Role::Placeholder));
+        assert_eq!(extended("a", &earlier, &[], &facts(Source::Fetched(&tailscale), 6 * DAY)), earlier);
+        assert_eq!(extended("a", &earlier, &[], &facts(Source::Fetched(&tailscale), 7 * DAY)), current);
     }
 
     #[test]

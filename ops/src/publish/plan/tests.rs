@@ -209,6 +209,29 @@ fn a_node_that_release_0_4_0_has_moved_stays_last_until_it_answers() {
     assert_eq!((link.set("a", None), link.entries().as_str()), (1, "a b@901 | b a@902"));
 }
 
+#[test]
+fn the_node_on_the_links_server_comes_last_and_stays_there_while_it_is_down() {
+    for (fleet, expected) in [("a b | c", "b a c@901 | c b@902 a@902"), ("a b c", "b c a"), ("a | b", "a b@901 | b a@902")] {
+        let mut link = Link::new(fleet);
+        link.fleet.beside_link.push("a".to_owned());
+        link.published = Map::default();
+        assert_eq!((link.settle(), link.entries().as_str()), (1, expected));
+        link.fleet.beside_link.clear();
+        assert_eq!([link.set("a", Some(Silent)), link.restart(), link.set("a", None)], [0; 3]);
+        link.fleet = Fleet::behind(&link.published);
+        assert_eq!(link.restart(), 0);
+    }
+}
+
+#[test]
+fn a_link_that_moves_to_another_node_swaps_them() {
+    let mut link = Link::new("a b");
+    for (beside, expected) in [("a", "b a"), ("b", "a b")] {
+        link.fleet.beside_link = vec![beside.to_owned()];
+        assert_eq!((link.settle(), link.entries().as_str()), (1, expected));
+    }
+}
+
 const FLEET: &str = "a b | c | d | e";
 const RELAYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 

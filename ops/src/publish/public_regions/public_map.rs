@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::base::web;
 use crate::publish::map::{Entry, Map, Region, Role, Suffix, is_public_id};
+use crate::publish::plan::STUN_ENTRIES;
 use crate::publish::plan::public::{ENTRIES_MAX, REGIONS_MAX};
 
 /// Headscale's default for its own refreshes.
@@ -110,9 +111,13 @@ pub(in crate::publish) fn copy(id: RegionId, public: &derpmap::Region) -> Option
         no_measure_no_home: public.no_measure_no_home,
         ..derpmap::Region::default()
     };
-    let region = Region { labels, entries: relays.into_iter().take(ENTRIES_MAX).enumerate().map(entry).collect() };
+    // A client plans STUN requests for the first entries that have an address, even without a STUN port, and waits 3 s for them.
+    let placeholders = (1..=STUN_ENTRIES).map(|number| Entry::placeholder(id, number));
+    let has_relay = !relays.is_empty();
+    let region =
+        Region { labels, entries: placeholders.chain(relays.into_iter().take(ENTRIES_MAX).enumerate().map(entry)).collect() };
     let is_valid = Map::default().with_regions([region.clone()]).render().validate().is_ok();
-    (is_valid && is_public_id(id) && !region.entries.is_empty()).then_some(region)
+    (is_valid && is_public_id(id) && has_relay).then_some(region)
 }
 
 fn address<A: ToString>(address: NodeAddress<A>) -> String {
@@ -154,7 +159,9 @@ mod tests {
             (901, region(json!([good]))),
         ]);
         let entry = json!({ "Name": "1-1@public", "RegionID": 1, "HostName": "a.example", "IPv4": "192.0.2.1", "STUNPort": -1 });
-        let expected = json!({ "1": { "RegionID": 1, "RegionCode": "nyc", "RegionName": "", "Nodes": [entry] } });
+        let [first, second, third] = [1, 2, 3].map(|number| Entry::placeholder(RegionId(1), number).render());
+        let expected =
+            json!({ "1": { "RegionID": 1, "RegionCode": "nyc", "RegionName": "", "Nodes": [first, second, third, entry] } });
         assert_eq!(json!(map.expect("a map").regions), expected);
 
         assert!(parsed([]).is_err() && parse(b"<html>").is_err());
@@ -176,7 +183,7 @@ mod tests {
             let Ok(map) = parsed(regions) else { return Ok(()) };
             prop_assert_eq!(map.validate(), Ok(()));
             prop_assert!(Map::parse(&map).entries().all(|entry| entry.node.stun_port == -1 && !entry.node.insecure_for_tests));
-            prop_assert!(Map::parse(&map).regions.values().all(|region| region.kind() == Kind::PublicCopy && region.entries.len() <= ENTRIES_MAX));
+            prop_assert!(Map::parse(&map).regions.values().all(|region| region.kind() == Kind::PublicCopy && region.entries.len() <= STUN_ENTRIES + ENTRIES_MAX));
             let file = for_headscale(&json!(map));
             let read = MapFile { source: "map.yaml", bytes: file.as_bytes() }.map().expect("a map");
             prop_assert_eq!(read.regions, map.regions);

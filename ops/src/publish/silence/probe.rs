@@ -34,6 +34,8 @@ pub(super) struct Target {
     /// `None` unless the latest HTTPS probe was answered.
     https_answered_at: Option<Instant>,
     has_stun: bool,
+    /// The latest probes in a row without an answer.
+    pub(super) misses: u32,
 }
 
 impl Target {
@@ -45,10 +47,17 @@ impl Target {
             addresses: Vec::new(),
             https_answered_at: None,
             has_stun: false,
+            misses: u32::MAX,
         })
     }
 
     pub(super) async fn probe(&mut self) -> Reply {
+        let reply = self.probe_cheaply().await;
+        self.misses = if reply.is_ok() { 0 } else { self.misses.saturating_add(1) };
+        reply
+    }
+
+    async fn probe_cheaply(&mut self) -> Reply {
         if let Some(at) = self.https_answered_at
             && at.elapsed() < HTTPS_PERIOD_WITH_STUN
         {

@@ -53,6 +53,19 @@ fn loss_is_named() -> anyhow::Result<()> {
 }
 
 #[test]
+fn loss_that_other_addresses_share_is_the_nodes() -> anyhow::Result<()> {
+    across(Some(Wire { round_trip_ms: 20, loss_ppm: 50_000, ..Wire::default() }), async |cluster, [_, host]| {
+        let mut phone = TestClient::connect_despite_loss(cluster, "a-1").await?;
+        let key = phone.key().to_text();
+        host.ip(&format!("addr add 10.90.1.3/24 dev {UPLINK}"))?;
+        host.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK} src 10.90.1.3"))?;
+        let mut other = TestClient::connect_despite_loss(cluster, "a-1").await?;
+        let answer = wait_for_answer(cluster, &key, "node_loss", "The network of a-1 probably loses packets");
+        during(listen(&mut phone), during(listen(&mut other), answer)).await
+    })
+}
+
+#[test]
 fn a_full_uplink_is_named_only_while_it_is_full() -> anyhow::Result<()> {
     across(None, async |cluster, [_, host]| {
         let mut phone = TestClient::connect(cluster, "a-1").await?;

@@ -11,30 +11,50 @@ use tokio::time::timeout;
 use super::log::tail;
 use super::process::Process;
 use crate::base::files::scratch_dir;
-use crate::publish::headscale::output::fatal_error;
+use crate::publish::headscale::output::{fatal_error, is_unknown_command};
 
 /// Headscale waits up to 30 s for its OIDC issuer.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
+/// Headscale 0.30 has only the second.
+const CHECKS: [&str; 2] = ["configtest", "check all"];
+
 pub(super) enum Error {
+    /// This release of Headscale has no such check.
+    Missing(&'static str),
     /// Nothing is known about Headscale's next start.
     CannotRun(anyhow::Error),
     /// Headscale must not be restarted.
     Failed(anyhow::Error),
 }
 
-/// Runs `headscale configtest` as the server's user, with its arguments and variables.
+/// Runs Headscale's own check as the server's user, with its arguments and variables.
 pub(super) async fn run(process: &Process) -> Result<(), Error> {
-    let (status, printed) = run_subcommand(process, "configtest", process.arguments_for("configtest")).await?;
-    verdict("`headscale configtest`", status, &printed).map_err(Error::Failed)
+    for check in CHECKS {
+        let (status, printed) = run_subcommand(process, check, process.arguments_for(check)).await?;
+        if !lacks_command(status, &printed) {
+            return verdict(&format!("`headscale {check}`"), status, &printed).map_err(Error::Failed);
+        }
+    }
+    Err(Error::Missing("it has neither that command nor `check all`"))
 }
 
 /// Runs the operator's replacement for [`run`].
-pub(super) async fn run_command(text: &str) -> anyhow::Result<()> {
-    let output = tempfile::tempfile()?;
-    let child = spawn(Command::new("/bin/sh").args(["-c", text]), &output).context("failed to run /bin/sh")?;
-    let status = wait(child).await.context("--check-command")?;
-    verdict("--check-command", status, &tail(&output, 0))
+pub(super) async fn run_command(text: &str) -> Result<(), Error> {
+    let run = async {
+        let output = tempfile::tempfile()?;
+        let child = spawn(Command::new("/bin/sh").args(["-c", text]), &output).context("failed to run /bin/sh")?;
+        anyhow::Ok((wait(child).await.context("--check-command")?, tail(&output, 0)))
+    };
+    let (status, printed) = run.await.map_err(Error::Failed)?;
+    if lacks_command(status, &printed) {
+        return Err(Error::Missing("it lacks the command that --check-command runs; Headscale 0.30 has `check all`"));
+    }
+    verdict("--check-command", status, &printed).map_err(Error::Failed)
+}
+
+fn lacks_command(status: ExitStatus, printed: &str) -> bool {
+    !status.success() && is_unknown_command(printed)
 }
 
 /// What `headscale version` prints.

@@ -106,13 +106,13 @@ impl Order {
         }
         if let Some(error) = &self.page_error {
             return Some(format!(
-                "the served order cannot be verified ({error}): use Headscale 0.27 or later, and set `metrics_listen_addr` in \
+                "the served order cannot be verified ({error}): use Headscale 0.27.1 or later, and set `metrics_listen_addr` in \
                  {file} or run `causeway link --manage --headscale-metrics URL`; a container also needs TS_ALLOW_DEBUG_IP"
             ));
         }
         self.is_unpredictable.then(|| {
-            "this Headscale orders each region's entries unpredictably: upgrade Causeway, and \
-             run `causeway link --manage`"
+            "this Headscale orders each region's entries unpredictably: upgrade Headscale if it is older than 0.27.1, \
+             or else Causeway, and run `causeway link --manage`"
                 .to_owned()
         })
     }

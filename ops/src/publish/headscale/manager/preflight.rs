@@ -50,7 +50,7 @@ struct Outcome {
 #[derive(Default)]
 pub(super) struct Preflight {
     last: Option<Outcome>,
-    /// Why `headscale configtest` cannot be run.
+    /// The warning if Headscale's own check cannot be run.
     untested: Option<String>,
     /// The regions of `derp.urls`.
     pub(super) remote_regions: Vec<OtherRegion>,
@@ -95,26 +95,29 @@ impl Preflight {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        self.untested.as_ref().map(|why| {
-            format!(
-                "Headscale is restarted without `headscale configtest` ({why}), so a fault in its policy or database would leave it \
-                 down: run `causeway link --manage --check-command 'docker exec headscale headscale configtest'`, or the equivalent"
-            )
-        })
+        self.untested.clone()
     }
 }
 
-/// Returns the reason if it cannot be asked.
+/// Returns a warning if it cannot be asked.
 async fn ask_headscale(settings: &Settings, process: Result<&Process, &str>) -> anyhow::Result<Option<String>> {
-    if let Some(command) = &settings.check_command {
-        return configtest::run_command(command).await.map(|()| None);
-    }
-    match process {
-        Ok(process) => match configtest::run(process).await {
-            Ok(()) => Ok(None),
-            Err(Error::CannotRun(why)) => Ok(Some(format!("{why:#}"))),
-            Err(Error::Failed(error)) => Err(error),
-        },
-        Err(why) => Ok(Some(why.to_owned())),
-    }
+    let outcome = match (&settings.check_command, process) {
+        (Some(command), _) => configtest::run_command(command).await,
+        (None, Ok(process)) => configtest::run(process).await,
+        (None, Err(why)) => Err(Error::CannotRun(anyhow!("{why}"))),
+    };
+    let (why, remedy) = match outcome {
+        Ok(()) => return Ok(None),
+        Err(Error::Failed(error)) => return Err(error),
+        Err(Error::Missing(why)) => {
+            (why.to_owned(), "give `causeway link --manage` a --check-command that works, or look for a newer Causeway")
+        }
+        Err(Error::CannotRun(why)) => (
+            format!("{why:#}"),
+            "run `causeway link --manage --check-command 'docker exec headscale headscale configtest'`, or the equivalent",
+        ),
+    };
+    Ok(Some(format!(
+        "Headscale is restarted without `headscale configtest` ({why}), so a fault in its policy or database would leave it down: {remedy}"
+    )))
 }

@@ -178,7 +178,10 @@ impl Process {
 
     /// The server's arguments, with `subcommand` in place of `serve`.
     pub(super) fn arguments_for(&self, subcommand: &str) -> Vec<OsString> {
-        self.arguments.iter().skip(1).map(|word| if word == "serve" { subcommand.into() } else { word.clone() }).collect()
+        let replace = |word: &OsString| {
+            if word == "serve" { subcommand.split(' ').map(OsString::from).collect() } else { vec![word.clone()] }
+        };
+        self.arguments.iter().skip(1).flat_map(replace).collect()
     }
 
     /// The server's program and variables, with other `arguments`. Call it within [`Self::enter`].

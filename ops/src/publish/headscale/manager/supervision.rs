@@ -16,7 +16,7 @@ use super::{Manager, prerequisites};
 use crate::base::web;
 use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
-use crate::publish::map::is_public_id;
+use crate::publish::map::{Entry, is_public_id};
 
 /// Headscale's first start waits this long for Tailscale's map.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ impl Manager {
     }
 }
 
-/// Regions without relays, because Headscale does not start with an empty map.
+/// Regions without relays, because Headscale does not start with an empty map. From 0.30 on, each region needs an entry too.
 ///
 /// An idle client may never redial a home that has left the map and returned, but it does redial one that has changed. So these have
 /// the usual IDs, unless they could replace the regions of another map.
@@ -100,6 +100,7 @@ fn placeholder(config: &Config) -> DerpMap {
         region_code: "none".to_owned(),
         region_name: "Waiting for Causeway".to_owned(),
         no_measure_no_home: true,
+        nodes: vec![Entry::placeholder(region_id, 1).render()],
         ..Region::default()
     };
     DerpMap { regions: ids.map(RegionId).map(|id| (id, region(id))).collect(), ..DerpMap::default() }

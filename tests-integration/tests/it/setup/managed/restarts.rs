@@ -117,3 +117,23 @@ fn another_user_cannot_hold_the_lock() -> anyhow::Result<()> {
         hs.until("stat -c %u:%a .causeway-manager.lock", 0, "0:600").await.map(drop)
     })
 }
+
+/// Headscale 0.30 has `check all` in place of `configtest`. The stand-ins are today's program with that command renamed.
+#[test]
+fn a_check_that_headscale_lacks_holds_no_map_back() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        let _manager = server.manage("drop").await?;
+        hs.run(r#"echo 'headscale() { exec ./server "$@"; }' >hook"#, 0, "").await?;
+        for (renamed, letter, status) in [
+            ("check     ", "a", r#""problem":null,"warnings":[]"#),
+            ("configbest", "b", "it has neither that command nor `check all`"),
+        ] {
+            hs.run(&format!("sed 's/configtest/{renamed}/g' headscale >new; chmod 755 new; mv new server; ./restart"), 0, "")
+                .await?;
+            server.publish(901, letter)?;
+            server.serves("901", letter).await?;
+            hs.until(STATUS, 0, status).await?;
+        }
+        Ok(())
+    })
+}

@@ -59,6 +59,22 @@ fn a_link_runs_headscale_and_delivers_maps_and_names() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_headscale_without_api_keys_gets_its_map_without_names() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        hs.run(&format!("{STOP}; sed 's/apikeys/apikeyz/g' headscale >new; chmod 755 new; mv new headscale"), 0, "").await?;
+        hs.run(
+            &format!("echo {} >token; ln -s state/status/status.json default.status.json", word(&server.tokens, "cwl1:")?),
+            0,
+            "",
+        )
+        .await?;
+        let (link, _) = hs.start(&format!("{LINK} serve"), "has no `apikeys` command").await?;
+        server.serves("901", "f").await?;
+        hs.stop(link).await
+    })
+}
+
+#[test]
 fn headscale_runs_without_a_relay_and_without_a_link() -> anyhow::Result<()> {
     with_server(async |_, hs| {
         let serve = format!("{LINK} serve");
