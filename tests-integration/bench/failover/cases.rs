@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use causeway_tests_integration::rig::Event::{Blip, Confine, Join, Kill, PowerCut, PowerOn, RestartWithoutMesh, Start, Upgrade};
+use causeway_tests_integration::rig::Event::{
+    Blip, BreakIpv6, Confine, Join, Kill, MtuHole, PowerCut, PowerOn, RestartWithoutMesh, Start, Upgrade,
+};
 use causeway_tests_integration::rig::clients::{BUSY, DESK, IDLE, LAPTOP, Pair, ROUTER, TO_SUBNET, UNINVOLVED, WITHOUT_UDP};
 use causeway_tests_integration::rig::judge::Script;
 use causeway_tests_integration::rig::{Event, FRA, Layout, Link, NYC, SIN};
@@ -33,6 +35,8 @@ pub(super) const CASES: &[Case] = &[
     Case::new("outages", "silent", NEAR, &[PowerCut(FRA), PowerOn(FRA)]),
     Case::new("outages", "silent, far", FAR, &[PowerCut(FRA), PowerOn(FRA)]),
     Case::new("outages", "silent, two nodes", NEAR, &[PowerCut(FRA), PowerOn(FRA)]).with_regions(2),
+    Case::new("servers", "mtu hole", &[BUSY, IDLE], &[MtuHole(NYC)]),
+    Case::new("servers", "broken ipv6", &[BUSY, IDLE], &[BreakIpv6(NYC)]).dual_stack(),
     Case::new("reach", "new region", NEAR, &[Join(SIN)]).with_regions(2),
     Case::new("reach", "one region", NEAR_CONTACT, &[Confine(LAPTOP)]),
     Case::new("reach", "one region, far", FAR_CONTACT, &[Confine(ROUTER)]),
@@ -50,6 +54,11 @@ impl Case {
 
     const fn with_regions(mut self, regions: usize) -> Self {
         self.layout.regions = regions;
+        self
+    }
+
+    const fn dual_stack(mut self) -> Self {
+        self.layout.is_dual_stack = true;
         self
     }
 

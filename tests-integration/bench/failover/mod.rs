@@ -122,11 +122,15 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<()> {
 /// The seeds and lists of the plan, or else its cases.
 fn trials(plan: &Plan) -> anyhow::Result<Vec<Trial>> {
     let trial = |name: String, script, rounds| Trial { name, script, rounds, runs: Mutex::default() };
-    let untimed = |name, events| trial(name, Script { layout: Layout::with(ALL_PAIRS), events, is_timed: false }, 1);
+    let untimed = |name, events: Vec<Event>, is_dual_stack: bool| {
+        let is_dual_stack = is_dual_stack || events.iter().any(|event| matches!(event, Event::BreakIpv6(_)));
+        trial(name, Script { layout: Layout { is_dual_stack, ..Layout::with(ALL_PAIRS) }, events, is_timed: false }, 1)
+    };
     let Options { seeds, lists, .. } = &plan.failover;
     let seeds = seeds.clone().into_iter().flatten();
-    let mut trials: Vec<Trial> = seeds.map(|seed| untimed(format!("seed {seed}"), Event::generate(seed))).collect();
-    trials.extend(lists.iter().zip(1..).map(|(events, number)| untimed(format!("list {number}"), events.clone())));
+    let mut trials: Vec<Trial> =
+        seeds.map(|seed| untimed(format!("seed {seed}"), Event::generate(seed), seed % 2 == 0)).collect();
+    trials.extend(lists.iter().zip(1..).map(|(events, number)| untimed(format!("list {number}"), events.clone(), false)));
     if trials.is_empty() || plan.case.is_some() {
         let chosen = CASES.iter().filter(|case| plan.case.as_deref().is_none_or(|name| name == case.name || name == case.group));
         let before = trials.len();
@@ -173,7 +177,8 @@ impl Trial {
         };
         let column = |relay: &Relay| (*relay, (0..self.rounds).filter_map(|round| outcomes(*relay, round)).collect());
         let events: Vec<String> = self.script.events.iter().map(Event::to_string).collect();
-        print!("\n{}: {}\n{}", self.name, events.join(","), report::table(&relays.iter().map(column).collect::<Vec<_>>()));
+        let stack = if self.script.layout.is_dual_stack { " (dual-stack)" } else { "" };
+        print!("\n{}{stack}: {}\n{}", self.name, events.join(","), report::table(&relays.iter().map(column).collect::<Vec<_>>()));
 
         let compared = (0..self.rounds).filter_map(|round| outcomes(Relay::Causeway, round).zip(outcomes(Relay::Derper, round)));
         let exceptions = compared.flat_map(|(fleet, derpers)| judge::exceptions(fleet, derpers));

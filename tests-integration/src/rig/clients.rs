@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::headscale::{self, Headscale};
 use super::machine::ROOTS;
-use super::network::{CITIES, City, FRA, Filter, NYC, Network, SIN};
+use super::network::{CITIES, City, FRA, Filter, NYC, Network, SIN, ipv6_of};
 use crate::cluster::{DEADLINE, wait_for};
 use crate::netns::Host;
 use crate::programs::output_of;
@@ -92,16 +92,21 @@ pub(super) fn clients_of(pairs: &[Pair]) -> BTreeSet<Client> {
 pub struct Connection {
     /// Where the server is, whichever region the client has dialled.
     pub server: City,
+    pub is_ipv6: bool,
     local_port: u16,
 }
 
 /// The connections of the client on `host`.
 pub(super) fn connections(host: &Host) -> anyhow::Result<BTreeSet<Connection>> {
-    let listed = output_of(host.command("ss").args(["-4Htn", "state", "established", "dport", "=", ":443"]))?;
+    let listed = output_of(host.command("ss").args(["-Htn", "state", "established", "dport", "=", ":443"]))?;
     let connection = |line: &str| {
-        let mut ends = line.split_whitespace().filter_map(|word| word.parse::<SocketAddrV4>().ok());
+        let mut ends = line.split_whitespace().filter_map(|word| word.parse::<SocketAddr>().ok());
         let (local, remote) = (ends.next()?, ends.next()?);
-        Some(Connection { server: CITIES.into_iter().find(|city| city.server() == *remote.ip())?, local_port: local.port() })
+        Some(Connection {
+            server: CITIES.into_iter().find(|city| remote.ip() == city.server() || remote.ip() == ipv6_of(city.server()))?,
+            is_ipv6: remote.is_ipv6(),
+            local_port: local.port(),
+        })
     };
     Ok(listed.lines().filter_map(connection).collect())
 }

@@ -30,6 +30,14 @@ pub enum Event {
     /// Blocks the mesh port, and restarts the relay once the fleet has noticed.
     RestartWithoutMesh(City),
     UnblockMesh(City),
+    /// The path between the server and the other servers drops packets over 1,400 bytes.
+    MtuHole(City),
+    RepairMtu(City),
+    /// That path drops IPv6. It needs a dual-stack site.
+    BreakIpv6(City),
+    RepairIpv6(City),
+    /// A firewall drops all packets to the DERP port, also those of open connections.
+    BlockPort(City),
     /// The client loses all packets for 2 s while it redials.
     Blip(Client),
     /// The client's firewall drops its packets to and from one relay.
@@ -57,6 +65,11 @@ impl fmt::Display for Event {
             Self::BlockMesh(city) => format!("block-mesh:{city}"),
             Self::RestartWithoutMesh(city) => format!("restart-without-mesh:{city}"),
             Self::UnblockMesh(city) => format!("unblock-mesh:{city}"),
+            Self::MtuHole(city) => format!("mtu-hole:{city}"),
+            Self::RepairMtu(city) => format!("repair-mtu:{city}"),
+            Self::BreakIpv6(city) => format!("break-ipv6:{city}"),
+            Self::RepairIpv6(city) => format!("repair-ipv6:{city}"),
+            Self::BlockPort(city) => format!("block-port:{city}"),
             Self::Blip(client) => format!("blip:{client}"),
             Self::Firewall(client, city) => format!("firewall:{client}:{city}"),
             Self::Confine(client) => format!("confine:{client}"),
@@ -107,7 +120,7 @@ impl Event {
         // Most clients are in New York.
         let city = [NYC, NYC, FRA, SIN][random.random_range(0..4)];
         let client = [LAPTOP, NAS, DESK][random.random_range(0..3)];
-        match random.random_range(0..20) {
+        match random.random_range(0..26) {
             0..3 => Self::Kill(city),
             3..7 => Self::PowerCut(city),
             7..9 => Self::Restart(city),
@@ -117,12 +130,23 @@ impl Event {
             14..16 => Self::Blip(client),
             16..18 => Self::Firewall(client, city),
             18 => Self::RestartHeadscale,
-            _ => Self::Upgrade,
+            19 => Self::Upgrade,
+            20..23 => Self::MtuHole(city),
+            _ => Self::BreakIpv6(city),
         }
     }
 
     const fn is_repair(self) -> bool {
-        matches!(self, Self::Start(_) | Self::PowerOn(_) | Self::Undrain(_) | Self::UnblockMesh(_) | Self::OpenFirewall(_))
+        matches!(
+            self,
+            Self::Start(_)
+                | Self::PowerOn(_)
+                | Self::Undrain(_)
+                | Self::UnblockMesh(_)
+                | Self::RepairMtu(_)
+                | Self::RepairIpv6(_)
+                | Self::OpenFirewall(_)
+        )
     }
 
     fn all() -> Vec<Self> {
@@ -137,6 +161,11 @@ impl Event {
             Self::BlockMesh,
             Self::RestartWithoutMesh,
             Self::UnblockMesh,
+            Self::MtuHole,
+            Self::RepairMtu,
+            Self::BreakIpv6,
+            Self::RepairIpv6,
+            Self::BlockPort,
             Self::Join,
         ];
         let mut all: Vec<Self> = of_relays.iter().flat_map(|event| CITIES.map(event)).collect();
@@ -159,6 +188,7 @@ enum RelayState {
     Killed,
     PoweredOff,
     Drained,
+    Blocked,
 }
 
 /// What the events so far have done to a site.
@@ -166,6 +196,8 @@ enum RelayState {
 pub(super) struct State {
     relays: BTreeMap<City, RelayState>,
     without_mesh: BTreeSet<City>,
+    with_mtu_hole: BTreeSet<City>,
+    without_ipv6: BTreeSet<City>,
     clients: BTreeSet<Client>,
     firewalled: BTreeSet<Client>,
     is_upgraded: bool,
@@ -177,6 +209,8 @@ impl State {
         Self {
             relays: CITIES.into_iter().enumerate().map(|(index, city)| (city, state(index))).collect(),
             without_mesh: BTreeSet::new(),
+            with_mtu_hole: BTreeSet::new(),
+            without_ipv6: BTreeSet::new(),
             clients: clients_of(pairs),
             firewalled: BTreeSet::new(),
             is_upgraded: false,
@@ -199,10 +233,11 @@ impl State {
     }
 
     fn after(mut self, event: Event) -> anyhow::Result<Self> {
-        use RelayState::{Absent, Drained, Killed, PoweredOff, Serving};
+        use RelayState::{Absent, Blocked, Drained, Killed, PoweredOff, Serving};
 
         if matches!(event, Event::Drain(_) | Event::Upgrade | Event::Join(_)) {
-            let is_healthy = self.without_mesh.is_empty() && self.relays.values().all(|state| matches!(state, Serving | Absent));
+            let is_healthy = [&self.without_mesh, &self.with_mtu_hole, &self.without_ipv6].iter().all(|cities| cities.is_empty())
+                && self.relays.values().all(|state| matches!(state, Serving | Absent));
             ensure!(is_healthy, "it needs a healthy fleet");
         }
         match event {
@@ -219,6 +254,11 @@ impl State {
                 ensure!(self.without_mesh.insert(city), "the mesh port is already blocked");
             }
             Event::UnblockMesh(city) => ensure!(self.without_mesh.remove(&city), "the mesh port is not blocked"),
+            Event::MtuHole(city) => ensure!(self.with_mtu_hole.insert(city), "it already has an MTU hole"),
+            Event::RepairMtu(city) => ensure!(self.with_mtu_hole.remove(&city), "it has no MTU hole"),
+            Event::BreakIpv6(city) => ensure!(self.without_ipv6.insert(city), "its IPv6 is already broken"),
+            Event::RepairIpv6(city) => ensure!(self.without_ipv6.remove(&city), "its IPv6 is not broken"),
+            Event::BlockPort(city) => self.change(city, Serving, Blocked)?,
             Event::Blip(client) => ensure!(self.clients.contains(&client), "the site has no such client"),
             Event::Firewall(client, _) | Event::Confine(client) => {
                 ensure!(self.clients.contains(&client), "the site has no such client");
@@ -284,7 +324,9 @@ mod tests {
             kinds.extend(events.iter().map(discriminant));
         }
         let mut missing = Event::all();
-        missing.retain(|event| !kinds.contains(&discriminant(event)) && !matches!(event, Event::Join(_) | Event::Confine(_)));
+        missing.retain(|event| {
+            !kinds.contains(&discriminant(event)) && !matches!(event, Event::Join(_) | Event::Confine(_) | Event::BlockPort(_))
+        });
         assert_eq!(missing, []);
         Ok(())
     }

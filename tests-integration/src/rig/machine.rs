@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use causeway_test_support::fixture;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use super::network::{CITIES, HEADSCALE};
+use super::network::{CITIES, HEADSCALE, ipv6_of};
 use crate::cluster::{DEADLINE, wait_for};
 use crate::netns::Host;
 use crate::programs::{Programs, other_build, output_of};
@@ -65,11 +65,14 @@ impl Image {
         let mut names = vec![HEADSCALE.to_string(), PUBLIC_MAP_HOST.to_owned()];
         names.extend(CITIES.map(|city| city.server().to_string()));
         let key = KeyPair::generate()?;
+        let servers =
+            CITIES.map(|city| format!("{} {city}.test\n{} {city}.test\n", ipv6_of(city.server()), city.server())).concat();
         let files = vec![
             (ROOTS, authority.pem()),
             (CERTIFICATE, CertificateParams::new(names)?.signed_by(&key, &authority)?.pem()),
             (KEY, key.serialize_pem()),
-            ("/etc/hosts", format!("127.0.0.1 localhost {}\n", PUBLIC_MAP_HOST)),
+            ("/etc/hosts", format!("127.0.0.1 localhost {PUBLIC_MAP_HOST}\n{servers}")),
+            ("/etc/host.conf", "multi on\n".to_owned()),
             ("/etc/passwd", "root:x:0:0::/var/lib:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n".to_owned()),
             ("/etc/group", "root:x:0:\nnogroup:x:65534:\n".to_owned()),
         ];

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::netns::{Host, UPLINK};
+use crate::programs::output_of;
 use crate::talking::Talking;
 use crate::wire::Wire;
 
@@ -27,6 +28,43 @@ pub(super) const CITIES: [City; 3] = [FRA, NYC, SIN];
 const ROUND_TRIPS: [(City, City, u32); 3] = [(FRA, NYC, 90), (FRA, SIN, 160), (NYC, SIN, 230)];
 
 pub(super) const HEADSCALE: Ipv4Addr = FRA.address(3);
+
+/// An MTU hole drops longer packets.
+const HOLE_MTU: u32 = 1400;
+
+/// The IPv6 address that a host has in a dual-stack site.
+pub(super) const fn ipv6_of(host: Ipv4Addr) -> Ipv6Addr {
+    let [.., city, number] = host.octets();
+    Ipv6Addr::new(0x2001, 0xdb8, 0x90, city as u16, 0, 0, 0, number as u16)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    const fn of(self, host: Ipv4Addr) -> IpAddr {
+        match self {
+            Self::Ipv4 => IpAddr::V4(host),
+            Self::Ipv6 => IpAddr::V6(ipv6_of(host)),
+        }
+    }
+
+    /// The network of `host` that has `bits` for its hosts.
+    fn network(self, host: Ipv4Addr, bits: u8) -> String {
+        format!("{}/{}", self.of(host), if self == Self::Ipv4 { 32 } else { 128 } - bits)
+    }
+
+    /// For `ip`.
+    const fn flag(self) -> &'static str {
+        match self {
+            Self::Ipv4 => "-4",
+            Self::Ipv6 => "-6",
+        }
+    }
+}
 
 /// A city, and the region of its relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +91,10 @@ impl City {
         self.address(128 + number)
     }
 
+    fn other_servers(self) -> impl Iterator<Item = Ipv4Addr> {
+        CITIES.into_iter().filter(move |other| *other != self).map(Self::server)
+    }
+
     pub(super) fn region_id(self) -> u32 {
         900 + u32::from(self.number)
     }
@@ -76,52 +118,79 @@ pub(super) struct Filter {
     /// Each kind of filter has its own, or `ip rule del` could delete a narrower rule of another kind.
     priority: u8,
     /// In the syntax of `ip rule`.
-    selectors: Vec<String>,
+    selectors: Vec<(Family, String)>,
 }
 
 impl Filter {
+    fn new(city: City, priority: u8, selectors: impl Fn(Family) -> Vec<String>) -> Self {
+        let of_family = |family| selectors(family).into_iter().map(move |selector| (family, selector));
+        Self { city, priority, selectors: [Family::Ipv4, Family::Ipv6].into_iter().flat_map(of_family).collect() }
+    }
+
     /// All packets from and to a host of the city.
     pub(super) fn host(city: City, host: Ipv4Addr) -> Self {
-        Self { city, priority: 1, selectors: vec![format!("from {host}"), format!("to {host}")] }
+        Self::new(city, 1, |family| vec![format!("from {}", family.of(host)), format!("to {}", family.of(host))])
     }
 
     /// All packets between a host of the city and `other`.
     pub(super) fn between(city: City, host: Ipv4Addr, other: Ipv4Addr) -> Self {
-        Self { city, priority: 2, selectors: vec![format!("from {host} to {other}"), format!("from {other} to {host}")] }
+        Self::new(city, 2, |family| both_ways(family.of(host), family.of(other)))
     }
 
     /// The UDP packets of a host of the city.
     pub(super) fn udp(city: City, host: Ipv4Addr) -> Self {
-        Self { city, priority: 3, selectors: vec![format!("from {host} ipproto udp")] }
+        Self::new(city, 3, |family| vec![format!("from {} ipproto udp", family.of(host))])
     }
 
     /// The mesh connections of the city's server, whichever side has opened them.
     pub(super) fn mesh(city: City) -> Self {
-        Self {
-            city,
-            priority: 4,
-            selectors: ["sport", "dport"].map(|port| format!("to {} ipproto tcp {port} 7443", city.server())).into(),
-        }
+        let selector = |family: Family, port| format!("to {} ipproto tcp {port} 7443", family.of(city.server()));
+        Self::new(city, 4, |family| vec![selector(family, "sport"), selector(family, "dport")])
     }
+
+    /// All packets to the DERP port of the city's server.
+    pub(super) fn derp_port(city: City) -> Self {
+        Self::new(city, 6, |family| vec![format!("to {} ipproto tcp dport 443", family.of(city.server()))])
+    }
+
+    /// The IPv6 packets between the city's server and the other servers.
+    pub(super) fn ipv6(city: City) -> Self {
+        let selectors = city.other_servers().flat_map(|other| both_ways(Family::Ipv6.of(city.server()), Family::Ipv6.of(other)));
+        Self { city, priority: 7, selectors: selectors.map(|selector| (Family::Ipv6, selector)).collect() }
+    }
+}
+
+fn both_ways(one: IpAddr, other: IpAddr) -> Vec<String> {
+    vec![format!("from {one} to {other}"), format!("from {other} to {one}")]
 }
 
 #[derive(Debug)]
 pub(super) struct Network {
+    families: &'static [Family],
     hosts: BTreeMap<Ipv4Addr, Host>,
     wires: Vec<Talking>,
 }
 
 impl Network {
-    /// With Headscale's host and a server in each city. Clients will have no direct path to each other.
-    pub(super) fn new() -> anyhow::Result<Self> {
-        let mut network = Self { hosts: BTreeMap::new(), wires: Vec::new() };
+    /// With a server in each city. Clients will have no direct path to each other.
+    pub(super) fn new(is_dual_stack: bool) -> anyhow::Result<Self> {
+        let families: &[Family] = if is_dual_stack { &[Family::Ipv4, Family::Ipv6] } else { &[Family::Ipv4] };
+        let mut network = Self { families, hosts: BTreeMap::new(), wires: Vec::new() };
         for city in CITIES {
             let router = Host::new()?;
-            router.run(async || Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
+            router.run(async || {
+                std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
+                if is_dual_stack {
+                    std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")?;
+                }
+                Ok(())
+            })?;
             network.hosts.insert(city.router(), router);
             network.attach(city, city.server())?;
-            let selectors = CITIES.map(|other| format!("from {}/25 to {}/25", city.client(0), other.client(0))).into();
-            network.block(&Filter { city, priority: 5, selectors })?;
+            let clients = |family: Family, city: City| family.network(city.client(0), 7);
+            let direct_paths =
+                |family| CITIES.map(|other| format!("from {} to {}", clients(family, city), clients(family, other))).into();
+            network.block(&Filter::new(city, 5, direct_paths))?;
         }
         for (a, b, round_trip_ms) in ROUND_TRIPS {
             let wire = Wire { round_trip_ms, ..Wire::default() };
@@ -129,11 +198,12 @@ impl Network {
             network.wires.push(wire);
             for (here, there) in [(a, b), (b, a)] {
                 let router = network.host(here.router());
-                bring_up(router, there.code, here.router(), there.router())?;
-                router.ip(&format!("route add {}/24 via {}", there.address(0), there.router()))?;
+                network.bring_up(router, there.code, here.router(), there.router())?;
+                for family in families {
+                    router.ip(&format!("route add {} via {}", family.network(there.address(0), 8), family.of(there.router())))?;
+                }
             }
         }
-        network.attach(FRA, HEADSCALE)?;
         Ok(network)
     }
 
@@ -143,10 +213,31 @@ impl Network {
         let router = self.host(city.router());
         let device = format!("host{}", address.octets()[3]);
         router.ip(&format!("link add {device} type veth peer name {UPLINK} netns {}", host.namespace()))?;
-        bring_up(router, &device, city.router(), address)?;
-        bring_up(&host, UPLINK, address, city.router())?;
+        self.bring_up(router, &device, city.router(), address)?;
+        self.bring_up(&host, UPLINK, address, city.router())?;
         host.ip(&format!("route add 10.90.0.0/16 via {}", city.router()))?;
+        if self.families.contains(&Family::Ipv6) {
+            // `init` takes a default route as the sign of working IPv6. The router has none.
+            host.ip(&format!("route add default via {}", ipv6_of(city.router())))?;
+        }
         self.hosts.insert(address, host);
+        Ok(())
+    }
+
+    /// Gives the city's server a second IPv4 address.
+    pub(super) fn add_to_server(&self, city: City, address: Ipv4Addr) -> anyhow::Result<()> {
+        self.host(city.server()).ip(&format!("addr add {address}/32 dev lo"))?;
+        self.host(city.router()).ip(&format!("route add {address} via {}", city.server()))
+    }
+
+    /// Sets up one end of a point-to-point link.
+    fn bring_up(&self, host: &Host, device: &str, address: Ipv4Addr, peer: Ipv4Addr) -> anyhow::Result<()> {
+        host.ip(&format!("addr add {address} peer {peer} dev {device}"))?;
+        host.ip(&format!("link set {device} up"))?;
+        if self.families.contains(&Family::Ipv6) {
+            host.ip(&format!("addr add {}/128 dev {device} nodad", ipv6_of(address)))?;
+            host.ip(&format!("route add {}/128 dev {device}", ipv6_of(peer)))?;
+        }
         Ok(())
     }
 
@@ -164,12 +255,28 @@ impl Network {
 
     fn change_rules(&self, action: &str, Filter { city, priority, selectors }: &Filter) -> anyhow::Result<()> {
         let router = self.host(city.router());
-        selectors.iter().try_for_each(|selector| router.ip(&format!("rule {action} priority {priority} {selector} blackhole")))
+        for (family, selector) in selectors.iter().filter(|(family, _)| self.families.contains(family)) {
+            router.ip(&format!("{} rule {action} priority {priority} {selector} blackhole", family.flag()))?;
+        }
+        Ok(())
     }
-}
 
-/// Sets up one end of a point-to-point link.
-fn bring_up(host: &Host, device: &str, address: Ipv4Addr, peer: Ipv4Addr) -> anyhow::Result<()> {
-    host.ip(&format!("addr add {address} peer {peer} dev {device}"))?;
-    host.ip(&format!("link set {device} up"))
+    /// Drops the long packets between the city's server and the other servers. `ip rule` cannot match a length.
+    pub(super) fn open_mtu_hole(&self, city: City) -> anyhow::Result<()> {
+        let mut rules = String::new();
+        for (family, protocol) in [(Family::Ipv4, "ip"), (Family::Ipv6, "ip6")] {
+            let servers = CITIES.map(|city| family.of(city.server()).to_string()).join(", ");
+            rules +=
+                &format!("{protocol} saddr {{ {servers} }} {protocol} daddr {{ {servers} }} meta length > {HOLE_MTU} drop; ");
+        }
+        self.nft(city, &format!("table inet hole {{ chain forward {{ type filter hook forward priority 0; {rules} }}; }}"))
+    }
+
+    pub(super) fn close_mtu_hole(&self, city: City) -> anyhow::Result<()> {
+        self.nft(city, "delete table inet hole")
+    }
+
+    fn nft(&self, city: City, commands: &str) -> anyhow::Result<()> {
+        output_of(self.host(city.router()).command("nft").arg(commands)).map(drop)
+    }
 }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::machine::{CERTIFICATE, KEY, Machine, retried};
-use super::network::{City, FRA};
+use super::network::{City, FRA, ipv6_of};
 use super::{headscale, holds_within};
 use crate::cluster::{DEADLINE, wait_for};
 
@@ -82,7 +82,8 @@ impl Relays {
         Self { kind, cities: Vec::new(), servers: BTreeMap::new() }
     }
 
-    pub(super) async fn install(&mut self, city: City, machine: Machine) -> anyhow::Result<()> {
+    /// `options` are for `init` or `join`.
+    pub(super) async fn install(&mut self, city: City, machine: Machine, options: &str) -> anyhow::Result<()> {
         let (address, url) = (city.server(), headscale::url());
         self.cities.push(city);
         if self.kind == Relay::Derper {
@@ -98,7 +99,7 @@ impl Relays {
         } else {
             format!("join {}", self.token("cwj1:").await?)
         };
-        let command = retried(&format!("causeway {command} --region {city}"), LOG, INSTALLED);
+        let command = retried(&format!("causeway {command} --region {city}{options}"), LOG, INSTALLED);
         machine.start(LOG, &format!("{command} & {SUPERVISE}"))?;
         machine.until_logged(LOG, INSTALLED).await?;
         self.servers.insert(city, machine);
@@ -189,11 +190,12 @@ impl Relays {
 }
 
 /// Headscale's map file for a derper in each of the cities.
-pub(super) fn derper_map(cities: &[City]) -> String {
+pub(super) fn derper_map(cities: &[City], is_dual_stack: bool) -> String {
     let region = |city: &City| {
         let id = city.region_id();
+        let ipv6 = if is_dual_stack { ipv6_of(city.server()).to_string() } else { "none".to_owned() };
         let node =
-            json!({"name": city.to_string(), "regionid": id, "hostname": city.server(), "ipv4": city.server(), "ipv6": "none"});
+            json!({"name": city.to_string(), "regionid": id, "hostname": city.server(), "ipv4": city.server(), "ipv6": ipv6});
         format!("  {id}: {}\n", json!({"regionid": id, "regioncode": city.to_string(), "nodes": [node]}))
     };
     format!("regions:\n{}", cities.iter().map(region).collect::<String>())

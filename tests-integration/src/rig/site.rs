@@ -32,6 +32,10 @@ pub struct Layout {
     /// How many of fra, nyc and sin have a relay.
     pub regions: usize,
     pub link: Link,
+    /// Every host has IPv6 too, and the nodes dial each other by names that have both addresses.
+    pub is_dual_stack: bool,
+    /// Headscale and the link run on the server of fra's relay.
+    pub shares_server: bool,
     pub pairs: &'static [Pair],
     /// Pings cause most of a site's CPU load.
     pub ping_interval: Duration,
@@ -41,7 +45,26 @@ impl Layout {
     /// The README's three regions, and two pings a second.
     #[must_use]
     pub const fn with(pairs: &'static [Pair]) -> Self {
-        Self { regions: 3, link: Link::Managed, pairs, ping_interval: Duration::from_millis(500) }
+        Self {
+            regions: 3,
+            link: Link::Managed,
+            is_dual_stack: false,
+            shares_server: false,
+            pairs,
+            ping_interval: Duration::from_millis(500),
+        }
+    }
+
+    /// For `init` or `join`.
+    fn options(&self, city: City) -> String {
+        let mut options = String::new();
+        if self.is_dual_stack {
+            options += &format!(" --set advertise.mesh={city}.test:7443");
+        }
+        if self.shares_server && city == FRA {
+            options += &format!(" --set derp.listen={}:443", city.server());
+        }
+        options
     }
 }
 
@@ -72,11 +95,18 @@ impl<'a> Site<'a> {
     /// The machine [cannot run a site](super::is_available), or the site does not get there.
     pub async fn start(image: &'a Image, dir: &'a Path, relay: Relay, layout: Layout) -> anyhow::Result<Self> {
         let cities = &CITIES[..layout.regions];
-        let network = Network::new().context("failed to create the network, which needs root")?;
-        let control = Machine::boot(image, network.host(HEADSCALE), dir.join("headscale"))?;
+        let mut network = Network::new(layout.is_dual_stack).context("failed to create the network, which needs root")?;
+        let control_host = if layout.shares_server {
+            network.add_to_server(FRA, HEADSCALE)?;
+            FRA.server()
+        } else {
+            network.attach(FRA, HEADSCALE)?;
+            HEADSCALE
+        };
+        let control = Machine::boot(image, network.host(control_host), dir.join("headscale"))?;
         let mut config = Config::of_site()?;
         if relay == Relay::Derper {
-            control.write(DERPER_MAP_FILE, &derper_map(cities))?;
+            control.write(DERPER_MAP_FILE, &derper_map(cities, layout.is_dual_stack))?;
             config = config.with_own_map(DERPER_MAP_FILE)?;
         }
         let mut site = Self {
@@ -96,7 +126,7 @@ impl<'a> Site<'a> {
         };
         site.note("Headscale serves")?;
         for &city in cities {
-            site.relays.install(city, site.boot(city)?).await?;
+            site.relays.install(city, site.boot(city)?, &layout.options(city)).await?;
         }
         if relay == Relay::Causeway {
             site.relays.link(&site.headscale.machine, layout.link).await?;
@@ -201,6 +231,11 @@ impl<'a> Site<'a> {
                 self.relays.restart(city).await?;
             }
             Event::UnblockMesh(city) => self.network.unblock(&Filter::mesh(city))?,
+            Event::MtuHole(city) => self.network.open_mtu_hole(city)?,
+            Event::RepairMtu(city) => self.network.close_mtu_hole(city)?,
+            Event::BreakIpv6(city) => self.network.block(&Filter::ipv6(city))?,
+            Event::RepairIpv6(city) => self.network.unblock(&Filter::ipv6(city))?,
+            Event::BlockPort(city) => self.network.block(&Filter::derp_port(city))?,
             Event::Blip(client) => {
                 let loss = Filter::host(client.city, client.address());
                 self.network.block(&loss)?;
@@ -216,9 +251,9 @@ impl<'a> Site<'a> {
             Event::RestartHeadscale => self.headscale.restart().await?,
             Event::Upgrade => self.relays.upgrade(&self.image.next_release(), self.dir).await?,
             Event::Join(city) => {
-                self.relays.install(city, self.boot(city)?).await?;
+                self.relays.install(city, self.boot(city)?, &self.layout.options(city)).await?;
                 if !is_fleet {
-                    self.headscale.machine.write(DERPER_MAP_FILE, &derper_map(&self.relays.cities))?;
+                    self.headscale.machine.write(DERPER_MAP_FILE, &derper_map(&self.relays.cities, self.layout.is_dual_stack))?;
                 }
                 holds_within(DELIVERY_MAX, || self.have_map(|servers, expected| servers.first() == expected.first())).await?;
             }
@@ -278,6 +313,11 @@ impl<'a> Site<'a> {
     /// Whether [`Self::is_home`] holds for all clients.
     pub fn are_all_home(&self) -> anyhow::Result<bool> {
         self.clients.keys().try_fold(true, |all, client| Ok(all && self.is_home(*client)?))
+    }
+
+    /// What `causeway status` prints on the city's server, whatever its exit code.
+    pub fn status(&self, city: City) -> anyhow::Result<String> {
+        self.relays.causeway(city, "status || true")
     }
 
     /// How often Headscale has restarted since the site was ready.

@@ -10,11 +10,15 @@ use causeway_tests_integration::rig::{self, Event, FRA, Image, Layout, NYC, Rela
 const WATCH: Duration = Duration::from_secs(30);
 
 async fn with_site(pairs: &'static [Pair], test: impl AsyncFnOnce(&mut Site<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    with_layout(Layout::with(pairs), test).await
+}
+
+async fn with_layout(layout: Layout, test: impl AsyncFnOnce(&mut Site<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     if !rig::is_available() {
         return Ok(());
     }
     let (image, dir) = (Image::new(None)?, tempfile::Builder::new().prefix("causeway-tailnet-").tempdir()?);
-    let outcome = async { test(&mut Site::start(&image, dir.path(), Relay::Causeway, Layout::with(pairs)).await?).await }.await;
+    let outcome = async { test(&mut Site::start(&image, dir.path(), Relay::Causeway, layout).await?).await }.await;
     outcome.with_context(|| format!("the logs are in {}", dir.keep().display()))
 }
 
@@ -26,6 +30,11 @@ async fn busy_pair_moves_to_frankfurt(site: &Site<'_>) -> anyhow::Result<()> {
     let has_moved =
         |site: &Site<'_>| Ok(site.do_pairs_talk() && site.servers(LAPTOP)? == [FRA].into() && site.servers(NAS)? == [FRA].into());
     site.until("the pair in New York to talk through Frankfurt", has_moved).await
+}
+
+/// Waits until every node has probed every other, so that a later failure counts.
+async fn until_verified(site: &Site<'_>) -> anyhow::Result<()> {
+    site.until("a healthy fleet", |site| Ok(site.status(FRA)?.matches(" verified").count() == 3)).await
 }
 
 fn expect_restarts(site: &Site<'_>, expected: usize) -> anyhow::Result<()> {
@@ -120,6 +129,54 @@ async fn clients_return_after_a_drain_and_after_a_restart() -> anyhow::Result<()
             site.apply(event).await?;
             all_return(site).await?;
         }
+        expect_restarts(site, 0)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_mtu_hole_between_the_servers_moves_no_client() -> anyhow::Result<()> {
+    with_site(&[BUSY], async |site| {
+        until_verified(site).await?;
+        let before = site.connections(LAPTOP)?;
+        site.apply(Event::MtuHole(NYC)).await?;
+        // Whether the mesh survives the hole depends on the sizes of its messages.
+        let names_the_path =
+            |status: String| status.contains("between the servers, including") || status.contains("a link reaches it");
+        site.until("a finding about the path", |site| Ok(names_the_path(site.status(FRA)?))).await?;
+        tokio::time::sleep(WATCH).await;
+        ensure!(site.connections(LAPTOP)? == before && site.do_pairs_talk(), "{}\n{}", site.describe()?, site.status(FRA)?);
+        expect_restarts(site, 0)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_firewalled_port_moves_its_clients_although_the_link_on_that_server_reaches_it() -> anyhow::Result<()> {
+    with_layout(Layout { shares_server: true, ..Layout::with(&[UNINVOLVED]) }, async |site| {
+        until_verified(site).await?;
+        site.apply(Event::BlockPort(FRA)).await?;
+        let has_moved = |site: &Site<'_>| Ok(site.restarts()? > 0 && site.do_pairs_talk() && site.servers(DESK)?.contains(&NYC));
+        site.until("a new map, and the pair in Frankfurt to talk through New York", has_moved).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_mesh_of_dual_stack_nodes_survives_without_ipv6() -> anyhow::Result<()> {
+    const ACROSS: &[Pair] = &[Pair::idle("across", LAPTOP, DESK)];
+    with_layout(Layout { is_dual_stack: true, ..Layout::with(ACROSS) }, async |site| {
+        until_verified(site).await?;
+        // Neither `init` nor `join` has been given a name or an IPv6 address.
+        for client in [LAPTOP, DESK] {
+            ensure!(site.connections(client)?.iter().any(|connection| connection.is_ipv6), "{client} does not use IPv6");
+        }
+        for event in [Event::Confine(LAPTOP), Event::Confine(DESK), Event::BreakIpv6(NYC)] {
+            site.apply(event).await?;
+        }
+        site.start_pings(ACROSS[0])?;
+        site.until("the pair to talk through the mesh", |site| Ok(site.do_pairs_talk())).await?;
+        site.until("a finding that names IPv6", |site| Ok(site.status(FRA)?.contains(" over IPv6: "))).await?;
         expect_restarts(site, 0)
     })
     .await
