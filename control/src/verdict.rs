@@ -81,7 +81,7 @@ pub(crate) struct Evidence {
     pub(crate) is_stun_only: bool,
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
-    /// It answers a link, and still hears from real clients on other machines.
+    /// It answers a link, and still hears from real clients on other machines. It implies `has_clients`.
     pub(crate) works_for_clients: bool,
     pub(crate) is_admission_verified: bool,
     /// At least one network admits new clients.

@@ -83,6 +83,7 @@ impl Fleet {
             let shares_region = nodes.iter().any(is_neighbour);
             // This node takes its peers' view of itself, unless that could take its whole region out of the map.
             let is_undialable = node == self.own.id() && shares_region && link.is_some() && !self.is_dialled_by_any(&nodes);
+            let works_for_clients = self.works_for_clients(entry);
             Evidence {
                 node,
                 name: name.clone(),
@@ -90,8 +91,8 @@ impl Fleet {
                 is_leased,
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
-                has_clients: with_clients.contains(&node),
-                works_for_clients: self.works_for_clients(entry),
+                has_clients: with_clients.contains(&node) || works_for_clients,
+                works_for_clients,
                 is_admission_verified: self.admission_of(node) == Admission::Verified,
                 has_open_network: self.has_open_network(node),
                 is_admission_fault_shared,

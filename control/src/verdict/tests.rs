@@ -312,6 +312,7 @@ proptest! {
             Some((proof, before)) => fails(by, proof, before),
             None => passes(by),
         });
+        let has_clients = has_clients || works_for_clients;
         let mut evidence =
             Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, works_for_clients, ..probed(Vec::from_iter(probes)) };
         for fault in faults {

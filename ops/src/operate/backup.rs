@@ -408,7 +408,9 @@ async fn restore_settings(
     }
     let mut operator = if may_sign { operator } else { operator.unsigned() };
     // Writing even the default settings would change the map, and turn off failover for new links.
-    let applied = if map_differs { operator.set_derp_map_settings(map).await.map(drop) } else { Ok(()) };
+    // The node refuses a missing signature with the remedy, and before the rest is restored.
+    let is_refused = fleet.signed_changes && operator.signer(false).await?.is_none();
+    let applied = if map_differs || is_refused { operator.set_derp_map_settings(map).await.map(drop) } else { Ok(()) };
     let changes = [
         (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
         (new_ca.is_some(), "the operator CA is trusted"),
