@@ -83,6 +83,8 @@ pub(crate) struct Evidence {
     pub(crate) has_clients: bool,
     /// It answers a link, and still hears from real clients on other machines. It implies `has_clients`.
     pub(crate) works_for_clients: bool,
+    /// Since a probe began to fail, its clients on other machines have stopped answering.
+    pub(crate) has_lost_clients: bool,
     pub(crate) is_admission_verified: bool,
     /// At least one network admits new clients.
     pub(crate) has_open_network: bool,
@@ -105,7 +107,7 @@ pub(crate) struct Evidence {
 /// What a node is worth to a new client, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Service {
-    /// It attracts clients and fails them, by its own report or by the probes of two nodes.
+    /// It attracts clients and fails them, by its own report, or by a probe that another node or its clients' silence confirms.
     Broken,
     /// It is unreachable or refuses connections, so clients move on by themselves.
     Withdrawn,

@@ -9,6 +9,7 @@ use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
 use causeway_rpc::legacy;
 use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
+use causeway_rpc::wire::tokens::RelayFacts;
 
 use super::{Fleet, now};
 use crate::discovery::{NodeEntry, NodeSet};
@@ -83,7 +84,8 @@ impl Fleet {
             let shares_region = nodes.iter().any(is_neighbour);
             // This node takes its peers' view of itself, unless that could take its whole region out of the map.
             let is_undialable = node == self.own.id() && shares_region && link.is_some() && !self.is_dialled_by_any(&nodes);
-            let works_for_clients = self.works_for_clients(entry);
+            let facts = self.latest_relay_facts(node);
+            let works_for_clients = facts.hears_clients && self.reports.reached_by_links.lock().contains_key(name);
             Evidence {
                 node,
                 name: name.clone(),
@@ -93,6 +95,7 @@ impl Fleet {
                 is_stun_only: !is_relay(&entry.record),
                 has_clients: with_clients.contains(&node) || works_for_clients,
                 works_for_clients,
+                has_lost_clients: facts.has_lost_clients,
                 is_admission_verified: self.admission_of(node) == Admission::Verified,
                 has_open_network: self.has_open_network(node),
                 is_admission_fault_shared,
@@ -123,20 +126,17 @@ impl Fleet {
         self.report_of(target).is_some_and(|known| known.condition.contradicted_probers.contains(&prober.0))
     }
 
-    /// Whether the node answers a link, and last reported that it hears from real clients.
-    fn works_for_clients(&self, node: &NodeEntry) -> bool {
-        if !self.reports.reached_by_links.lock().contains_key(&node.record.name) {
-            return false;
-        }
-        if node.id() == self.own.id() {
-            self.reports.relay.lock().hears_clients
+    /// They outlast a broken mesh link.
+    fn latest_relay_facts(&self, node: NodeId) -> RelayFacts {
+        if node == self.own.id() {
+            self.reports.relay.lock().clone()
         } else {
-            self.reports.last_relay_facts(node.id()).is_some_and(|facts| facts.hears_clients)
+            self.reports.last_relay_facts(node).unwrap_or_default()
         }
     }
 
     /// Whether a link has reached the node since this one cannot.
-    fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
+    pub(crate) fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
         let Some(reported_at) = self.reports.reached_by_links.lock().get(&node.record.name).copied() else { return false };
         self.dial_failure(node.id()).is_some_and(|(_, since)| reported_at >= since + LINK_DETECTION_TIME)
     }

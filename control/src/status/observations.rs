@@ -97,6 +97,15 @@ impl Status {
         }
     }
 
+    /// The nodes that run although this one cannot reach them: the isolated ones, and those that only a link reaches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cut_off(&self) -> BTreeSet<NodeId> {
+        let nodes = self.fleet.directory.nodes();
+        let reached = nodes.others().filter(|node| self.fleet.is_still_reached_by_link(node));
+        reached.map(NodeEntry::id).chain(self.isolated()).collect()
+    }
+
     /// The nodes that [`Self::set_isolated`] has marked.
     #[doc(hidden)]
     #[must_use]

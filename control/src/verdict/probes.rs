@@ -104,7 +104,9 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
         findings.extend(finding(evidence, severity, &failures, is_verified || evidence.has_clients));
         if severity == Severity::Failure && (proof.is_essential() || proof == Proof::TrustedCa) {
             // Clients may trust a new CA that the nodes do not know, so that never changes the map.
-            let witnesses = failures.iter().filter(|(_, check)| check.passed_before && proof.is_essential()).count();
+            let probers = failures.iter().filter(|(_, check)| check.passed_before && proof.is_essential()).count();
+            // A fleet of two has no other second witness.
+            let witnesses = probers + usize::from(evidence.has_lost_clients);
             service = service.min(if witnesses >= WITNESSES_MIN { Service::Broken } else { Service::Doubtful });
         }
     }
@@ -189,7 +191,7 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
         _ if check.proof().is_essential() && is_between_servers(evidence, failures) => {
             "its link and its connected clients reach it, so check the network between the servers, including its MTU".to_owned()
         }
-        Some(seen) if seen.by != evidence.node && check.proof() == Proof::Port => {
+        Some(seen) if seen.by != evidence.node && check.proof() == Proof::Port && !evidence.has_lost_clients => {
             format!("{remedy}. No other node sees this, so also check the outgoing firewall of `{}`", seen.by_name)
         }
         _ => remedy.to_owned(),

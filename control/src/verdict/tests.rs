@@ -59,6 +59,7 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         is_stun_only: false,
         has_clients: false,
         works_for_clients: false,
+        has_lost_clients: false,
         is_admission_verified: false,
         has_open_network: false,
         is_admission_fault_shared: false,
@@ -114,6 +115,15 @@ fn a_fault_between_the_servers_is_a_warning_while_the_node_works_for_clients() {
     expired.iter_mut().for_each(|seen| seen.failed[0].code = "certificate_expired".to_owned());
     assert_eq!(outcome(&working(&expired)), (Failing, Service::Broken, 1));
     assert!(judge(&working(&[fails(1, Proof::Ipv6, Passed::Here)])).findings[0].message.contains("node `n1` over IPv6: "));
+}
+
+#[test]
+fn the_silence_of_its_clients_confirms_a_single_failed_probe() {
+    let with =
+        |has_lost_clients, passed| judge(&Evidence { has_lost_clients, ..probed([fails(1, Proof::Port, passed)]) }).listener;
+    assert_eq!(with(false, Passed::Here), Service::Doubtful);
+    assert_eq!(with(true, Passed::Here), Service::Broken);
+    assert_eq!(with(true, Passed::Never), Service::Usable);
 }
 
 #[test]

@@ -57,7 +57,11 @@ impl Links {
                     let logins = connections.iter().map(|client| (client.network, client.software.ideal_node.as_deref()));
                     let summary = summarise(logins, || links.entry_names());
                     let hears_clients = hearing.check(&connections, &is_outside, links.status.is_doubted(), now());
-                    links.status.update_relay_facts(|facts| (facts.clients, facts.hears_clients) = (summary, hears_clients));
+                    links.status.update_relay_facts(|facts| {
+                        facts.clients = summary;
+                        facts.hears_clients = hears_clients;
+                        facts.has_lost_clients = !hears_clients && hearing.has_pinged();
+                    });
                 }
                 if is_due {
                     let nodes = Arc::clone(&nodes.borrow());

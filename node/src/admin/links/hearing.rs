@@ -1,5 +1,5 @@
 //! Whether this node still hears from real clients on other machines. If it does, failed probes of other nodes are about the path
-//! between the servers.
+//! between the servers. If they have all stopped answering, that confirms the probes.
 //!
 //! An idle client sends nothing, so it must be pinged. That would wake phones, so it happens only while a probe fails.
 
@@ -20,9 +20,16 @@ const PINGS_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct Hearing {
     doubted_since: Option<Instant>,
+    /// Whether clients have been pinged since the node last heard one, during the present doubt.
+    has_pinged: bool,
 }
 
 impl Hearing {
+    /// Whether the last [`Self::check`] failed because clients have stopped answering, and not because there were none.
+    pub(super) const fn has_pinged(&self) -> bool {
+        self.has_pinged
+    }
+
     /// Call it every second. Until the clients have had time to answer, a connection suffices: otherwise the node would lose its
     /// place at the moment at which the probes begin to fail.
     pub(super) fn check(
@@ -33,6 +40,7 @@ impl Hearing {
         now: Instant,
     ) -> bool {
         self.doubted_since = is_doubted.then(|| self.doubted_since.unwrap_or(now));
+        self.has_pinged &= is_doubted;
         let has_client = || connections.iter().any(|connection| is_outside(connection));
         let Some(doubted_since) = self.doubted_since else { return has_client() };
         let has_heard_within = |time: Duration| {
@@ -40,9 +48,11 @@ impl Hearing {
             connections.iter().any(|connection| connection.proof().is_heard_since(since) && is_outside(connection))
         };
         if has_heard_within(SILENCE_BEFORE_PING) {
+            self.has_pinged = false;
             return true;
         }
         let outside: Vec<_> = connections.iter().filter(|connection| is_outside(connection)).collect();
+        self.has_pinged |= !outside.is_empty();
         for connection in outside.choose_multiple(&mut rand::rng(), PINGS_MAX) {
             // Unlike `send`, this does not close a connection whose queue is full.
             let _unanswered = connection.outbox().push_control(Frame::Ping { data: rand::random() });

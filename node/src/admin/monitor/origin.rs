@@ -70,7 +70,7 @@ impl Monitor {
     }
 
     fn regions(&self, map: &DerpMap, availabilities: &BTreeMap<NodeId, Availability>) -> BTreeMap<RegionId, Region> {
-        let (nodes, isolated, mut targets) = (self.others.all(), self.status.isolated(), self.status.probe_targets());
+        let (nodes, isolated, mut targets) = (self.others.all(), self.status.cut_off(), self.status.probe_targets());
         targets.retain(|target| match availabilities.get(&target.node) {
             Some(Availability::Down) => isolated.contains(&target.node),
             Some(Availability::Unspecified | Availability::Failing | Availability::Closed | Availability::Full) | None => false,
@@ -87,7 +87,7 @@ impl Monitor {
 
     /// The nodes that run, but whose clients this node cannot know, by name.
     fn hidden(&self, availabilities: &BTreeMap<NodeId, Availability>) -> Vec<Hidden> {
-        let (nodes, isolated) = (self.others.all(), self.status.isolated());
+        let (nodes, isolated) = (self.others.all(), self.status.cut_off());
         let mut hidden = Vec::new();
         for node in nodes.others().filter(|node| !self.others.is_up(node) && self.view.transits(node.id()).is_empty()) {
             let sends_reports = availabilities.get(&node.id()).is_some_and(|availability| *availability > Availability::Down);
