@@ -445,7 +445,7 @@ fn note_shuffle(map: &DerpMap, findings: &mut Findings) {
     findings.note(
         "Regions",
         problem,
-        "no action is needed for Tailscale; for Headscale, list one node per region, behind a load balancer",
+        "no action is needed for Tailscale, or with `causeway link --manage`; otherwise list one node per region, behind a load balancer",
     );
 }
 
