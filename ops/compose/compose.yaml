@@ -10,6 +10,9 @@ services:
     command: >-
       init ${DOMAIN:?set DOMAIN to the DNS name of this host in .env} --headscale https://${DOMAIN}
       --port 8443 --self-signed --link-token-file /run/causeway-link/token
+    # The public address may not work from the inside, as behind a home router.
+    environment:
+      CAUSEWAY_CONNECT_TO: ${DOMAIN}:443=headscale:443
     # The node advertises its ports, so each needs the same number on the host.
     ports: ["8443:8443", "3478:3478/udp", "7443:7443"]
     volumes: [relay:/var/lib/causeway, link:/run/causeway-link]
@@ -29,6 +32,7 @@ services:
     environment:
       HEADSCALE_SERVER_URL: https://${DOMAIN}
       HEADSCALE_TLS_LETSENCRYPT_HOSTNAME: ${DOMAIN}
+      CAUSEWAY_CONNECT_TO: ${DOMAIN}:8443=relay:8443,${DOMAIN}:443=127.0.0.1:443
     ports: ["443:443"]
     volumes: ["./headscale.yaml:/etc/headscale/config.yaml:ro", headscale:/var/lib/headscale, "link:/run/causeway-link:ro"]
     read_only: true

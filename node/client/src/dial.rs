@@ -74,10 +74,20 @@ pub const fn is_private(ip: IpAddr) -> bool {
 /// A TCP connection within [`NODE_DIAL_TIMEOUT`]. Both families are tried at the same time, each with its own look-up; the first that
 /// connects wins and the other is dropped.
 async fn dial(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
-    timeout(NODE_DIAL_TIMEOUT, race(endpoint)).await.unwrap_or_else(|_| {
+    timeout(NODE_DIAL_TIMEOUT, race_with_shortcut(endpoint)).await.unwrap_or_else(|_| {
         let node = endpoint.name.clone();
         Err(ConnectError::DialTimeout { node, limit: NODE_DIAL_TIMEOUT })
     })
+}
+
+/// Another container of the same stack is tried first. The error is that of the public address.
+async fn race_with_shortcut(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
+    let Some((host, port)) = causeway_dial::shortcut::to(&endpoint.host_name, endpoint.port) else { return race(endpoint).await };
+    let direct =
+        Endpoint { host_name: host.to_owned(), port, ipv4: NodeAddress::Dns, ipv6: NodeAddress::Dns, ..endpoint.clone() };
+    let attempts = [Either::Left(race(&direct).map_err(|_| None)), Either::Right(race(endpoint).map_err(Some))];
+    let raced = causeway_dial::race(attempts, causeway_dial::HEAD_START).await;
+    raced.map_err(|errors| errors.into_iter().flatten().next().expect("the public address has failed"))
 }
 
 async fn race(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {

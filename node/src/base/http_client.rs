@@ -154,22 +154,33 @@ impl Service<Uri> for Connector {
                 let encrypted = uri.scheme_str() == Some("https");
                 let (port, user_timeout) = (uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 }), self.user_timeout);
                 Box::pin(async move {
-                    let addresses: Vec<_> = tokio::net::lookup_host((&*host, port)).await?.collect();
-                    let tcp =
-                        timeout(CONNECT_TIMEOUT, causeway_dial::connect(&addresses[..])).await.map_err(io::Error::from)??;
-                    causeway_client::dialled::report(&tcp);
-                    tcp.set_nodelay(true)?;
-                    if !encrypted {
-                        SockRef::from(&tcp).set_tcp_user_timeout(user_timeout)?;
-                        return Ok(Stream::new(tcp));
-                    }
-                    let stream = TlsConnector::from(tls).connect(ServerName::try_from(host)?, tcp).await?;
-                    SockRef::from(stream.get_ref().0).set_tcp_user_timeout(user_timeout)?;
-                    Ok(Stream::new(stream))
+                    let tls = encrypted.then(|| ServerName::try_from(host.clone())).transpose()?.map(|name| (tls, name));
+                    let places = causeway_dial::shortcut::to(&host, port).into_iter().chain([(&*host, port)]);
+                    let attempts = Vec::from_iter(places.map(|place| connect(place, tls.clone(), user_timeout)));
+                    let raced = causeway_dial::race(attempts, causeway_dial::HEAD_START).await;
+                    Ok(raced.map_err(|mut errors| errors.pop().unwrap_or_else(|| io::ErrorKind::NotFound.into()))?)
                 })
             }
         }
     }
+}
+
+async fn connect(
+    (host, port): (&str, u16),
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    user_timeout: Option<Duration>,
+) -> io::Result<Stream> {
+    let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+    let tcp = timeout(CONNECT_TIMEOUT, causeway_dial::connect(&addresses[..])).await??;
+    causeway_client::dialled::report(&tcp);
+    tcp.set_nodelay(true)?;
+    let Some((config, name)) = tls else {
+        SockRef::from(&tcp).set_tcp_user_timeout(user_timeout)?;
+        return Ok(Stream::new(tcp));
+    };
+    let stream = TlsConnector::from(config).connect(name, tcp).await?;
+    SockRef::from(stream.get_ref().0).set_tcp_user_timeout(user_timeout)?;
+    Ok(Stream::new(stream))
 }
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use causeway_client::Trust;
+use causeway_dial::shortcut;
 use causeway_proto::text::with_causes;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{HeaderMap, LOCATION};
-use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, redirect};
+use tokio::net::lookup_host;
 
 use super::failure::Failure;
 
@@ -34,20 +37,42 @@ pub(crate) fn below<'a>(base: &Url, path: impl IntoIterator<Item = &'a str>) -> 
 
 /// A client for the API at `base` that follows no redirect. Without `trust`, it uses the system's roots.
 pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
-    build_client(base.host_str().is_some_and(is_loopback), trust, timeout)
+    let host = base.host_str().unwrap_or_default();
+    match base.port_or_known_default().and_then(|port| Some(Shortcut { direct: shortcut::to(host, port)?, public_port: port })) {
+        Some(shortcut) => build_client(Client::builder().no_proxy().dns_resolver(shortcut), trust, timeout),
+        None if is_loopback(host) => build_client(Client::builder().no_proxy(), trust, timeout),
+        None => build_client(Client::builder(), trust, timeout),
+    }
+}
+
+/// Puts the addresses of another service of the stack before the public ones.
+struct Shortcut {
+    direct: (&'static str, u16),
+    public_port: u16,
+}
+
+impl Resolve for Shortcut {
+    fn resolve(&self, name: Name) -> Resolving {
+        let Self { direct, public_port } = *self;
+        Box::pin(async move {
+            let (direct, public) = tokio::join!(lookup_host(direct), lookup_host((name.as_str().to_owned(), public_port)));
+            let addresses: Addrs = match direct {
+                Ok(direct) => Box::new(direct.chain(public.into_iter().flatten())),
+                Err(_) => Box::new(public?),
+            };
+            Ok(addresses)
+        })
+    }
 }
 
 /// As [`client`], but it never uses a proxy.
 pub(crate) fn direct_client(timeout: Duration) -> Result<Client, Failure> {
-    build_client(true, None, timeout)
+    build_client(Client::builder().no_proxy(), None, timeout)
 }
 
-fn build_client(is_direct: bool, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
+fn build_client(builder: ClientBuilder, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
     let trust = trust.map_or_else(Trust::system, Ok).context("failed to load the system's root certificates")?;
-    let mut client = Client::builder().tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
-    if is_direct {
-        client = client.no_proxy();
-    }
+    let client = builder.tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
     let client = client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));
     Ok(client.build().context("failed to create an HTTP client")?)
 }

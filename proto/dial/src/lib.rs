@@ -1,6 +1,8 @@
 //! Opens TCP connections as Tailscale's clients do: a silent address family delays the other by [`HEAD_START`], and no longer
 //! (RFC 8305). Internal to Causeway: this crate has no stable API.
 
+pub mod shortcut;
+
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

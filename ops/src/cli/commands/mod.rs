@@ -66,6 +66,7 @@ use crate::tunnels::{self, transfer};
 pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut dyn Write) -> Result<(), Failure> {
     #[cfg(target_os = "linux")]
     let Cli { global, command } = container::unwrap(Cli { global, command });
+    causeway_dial::shortcut::check().map_err(Failure::Usage)?;
     let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
     let format = match command {
         // `cluster ca > FILE` must write PEM, whatever format the configuration file prefers.

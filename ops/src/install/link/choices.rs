@@ -184,7 +184,10 @@ impl Link {
 
 pub(super) fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<()> {
     let credentials = if publisher.is_tailscale { "TAILSCALE_" } else { KEY_VARIABLE };
-    let is_passed_on = |name: &str| name.starts_with(credentials) || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE"].contains(&name);
+    let is_passed_on = |name: &str| {
+        name.starts_with(credentials)
+            || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE", causeway_dial::shortcut::VARIABLE].contains(&name)
+    };
     let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     for (name, value) in environment.filter(|(name, value)| is_passed_on(name) && !value.is_empty()) {
         publisher.set(&name, value);

@@ -1,0 +1,68 @@
+//! Direct routes between the containers of one stack, whose public address may not work from the inside.
+//!
+//! Only the address that is dialled changes. The URL and the name in the certificate stay, and the public address is the fallback.
+
+use std::sync::LazyLock;
+
+/// `HOST:PORT=HOST:PORT`, separated by commas: the public address, and the one to try first.
+pub const VARIABLE: &str = "CAUSEWAY_CONNECT_TO";
+
+static SHORTCUTS: LazyLock<Result<Vec<[Place; 2]>, String>> =
+    LazyLock::new(|| parse(&std::env::var(VARIABLE).unwrap_or_default()));
+
+/// A host and a port.
+type Place = (String, u16);
+
+/// Where to connect first for this public address.
+#[must_use]
+pub fn to(host: &str, port: u16) -> Option<(&'static str, u16)> {
+    let [_, (host, port)] =
+        SHORTCUTS.as_ref().ok()?.iter().find(|[public, _]| public.0.eq_ignore_ascii_case(host) && public.1 == port)?;
+    Some((host, *port))
+}
+
+/// Checks the variable, which has no effect while it is invalid.
+///
+/// # Errors
+/// Names the invalid part.
+pub fn check() -> Result<(), String> {
+    SHORTCUTS.as_ref().map(drop).map_err(String::clone)
+}
+
+fn parse(text: &str) -> Result<Vec<[Place; 2]>, String> {
+    let place = |text: &str| {
+        let (host, port) = text.trim().rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']);
+        let is_valid = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c));
+        Some((host.to_owned(), port.parse().ok().filter(|port| is_valid && *port != 0)?))
+    };
+    let pair = |part: &str| {
+        let places = part.split_once('=').and_then(|(public, direct)| Some([place(public)?, place(direct)?]));
+        places.ok_or_else(|| {
+            format!("{VARIABLE}: invalid part {part:?}: expected a pair such as vpn.example.com:443=headscale:443")
+        })
+    };
+    text.split(',').filter(|part| !part.trim().is_empty()).map(pair).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pairs_are_read_and_anything_else_is_named() {
+        let place = |host: &str, port| (host.to_owned(), port);
+        let expected = vec![[place("a.example", 443), place("b", 8443)], [place("::1", 1), place("c", 2)]];
+        assert_eq!(parse("a.example:443=b:8443, [::1]:1 = c:2,"), Ok(expected));
+        for invalid in ["a=b", "a:1", ":443=b:443", "a:1=b:0", "https://a:1=b:1"] {
+            assert!(parse(invalid).is_err_and(|error| error.contains(invalid)), "{invalid}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_refused_or_has_hosts_and_ports(text in "([a-b\\[\\]:=, ]|443|.){0,12}") {
+            assert!(parse(&text).unwrap_or_default().iter().flatten().all(|(host, port)| !host.is_empty() && *port != 0));
+        }
+    }
+}
