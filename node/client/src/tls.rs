@@ -43,7 +43,7 @@ enum Anchor {
 #[derive(Debug, Clone)]
 struct Roots {
     verifier: Arc<WebPkiServerVerifier>,
-    /// Those of a CA file: `openssl req -x509` makes server certificates that are their own CA, which the verifier refuses as servers.
+    /// The roots themselves: `openssl req -x509` makes server certificates that are their own CA, which the verifier refuses as servers.
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
@@ -71,12 +71,12 @@ impl Trust {
     fn read_system() -> Result<Self, ConfigError> {
         let found = rustls_native_certs::load_native_certs();
         let mut roots = RootCertStore::empty();
-        let (added, _) = roots.add_parsable_certificates(found.certs);
+        let (added, _) = roots.add_parsable_certificates(found.certs.iter().cloned());
         if added == 0 {
             let why: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
             return Err(ConfigError::NoSystemRoots(why.join("; ")));
         }
-        Self::roots(roots)
+        Self::roots_and_servers(roots, found.certs)
     }
 
     /// Trusts only the certificates in a PEM file, and not the system's roots.
@@ -368,7 +368,7 @@ fn explained(error: Error, certificate: &CertificateDer<'_>) -> Error {
     let is_odd = matches!(error, Error::InvalidCertificate(CertificateError::Other(_)));
     if is_odd && X509Certificate::from_der(certificate).is_ok_and(|(_, certificate)| certificate.is_ca()) {
         return refuse(
-            "the server presented a CA certificate (CA:TRUE): expected CA:FALSE, or this exact certificate in the CA file",
+            "the server presented a CA certificate (CA:TRUE): expected CA:FALSE, or this exact certificate in the CA file or the system's roots",
         );
     }
     error

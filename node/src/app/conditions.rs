@@ -59,6 +59,12 @@ pub(super) fn add_rejections(node: &NodeContext, links: Links) {
     let certificate = Arc::clone(&node.certificate);
     let name = node.site.node_name.clone();
     node.health.add_check(Code::CertificateDoubtful, move || {
+        if let Some(source) = certificate.rejecting_client().filter(|_| links.all_serve_pin_of(&name) == Some(true)) {
+            return vec![format!(
+                "a client at {source} keeps rejecting the pinned DERP certificate, and tries no other relay of this region. Tailscale \
+                 supports pins from 1.84 on: upgrade that client, or give this node a certificate from a CA (`--acme`, `--cert-file`)"
+            )];
+        }
         let warnings = certificate.warnings();
         if warnings.is_empty() {
             return warnings;

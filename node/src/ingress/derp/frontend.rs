@@ -28,6 +28,7 @@ use crate::dataplane::limits::turn::Turn;
 use crate::dataplane::transport::websocket::{self, WebSocketStream};
 use crate::dataplane::transport::{TlsSocket, Transport};
 use crate::server::certificates::challenges::ACME_TLS;
+use crate::server::certificates::rejections::watch_hello;
 use crate::server::certificates::{HTTP2, ServerCertificate};
 use crate::server::http::response::Response;
 use crate::server::http::routes::is_tunnel;
@@ -243,7 +244,7 @@ impl Frontend {
             let config = selector.as_ref().map_or_else(|| Arc::clone(shared), |selector| selector.config(shared));
             TlsSocket::accept(config, socket).await
         };
-        let handshake = timeout_at(by, handshake).await;
+        let (handshake, is_derp_client) = watch_hello(timeout_at(by, handshake)).await;
         drop(turn);
         let outcome = match &handshake {
             Ok(Ok(_)) => "ok",
@@ -268,6 +269,9 @@ impl Frontend {
                 match selector {
                     Some(selector) => selector.note_failed(&error),
                     None => self.parts.certificate.note_failed(&error),
+                }
+                if is_derp_client {
+                    self.parts.certificate.note_derp_client_failed(&error, remote.ip());
                 }
                 tracing::debug!(%remote, %error, "TLS handshake failed");
                 Err(RefusalReason::TlsFailed)

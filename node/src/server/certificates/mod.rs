@@ -14,6 +14,7 @@ mod files;
 mod generate;
 mod leaf;
 pub(crate) mod previous;
+pub(crate) mod rejections;
 mod reload;
 mod renewal;
 pub(crate) mod selection;
@@ -163,6 +164,7 @@ pub struct ServerCertificate {
     expected: Mutex<Expected>,
     shown: Mutex<Shown>,
     selection: Selection,
+    rejections: Mutex<rejections::Rejections>,
     standing: watch::Sender<CertificateStatus>,
 }
 
@@ -237,6 +239,7 @@ impl ServerCertificate {
             expected: Mutex::default(),
             shown: Mutex::new(Shown::new(now)),
             selection: Selection::default(),
+            rejections: Mutex::default(),
             standing: watch::Sender::default(),
         };
         certificate.look(now);
@@ -263,23 +266,22 @@ impl ServerCertificate {
 
     /// A handshake failed: by the certificate, if the client said so.
     pub fn note_failed(&self, error: &io::Error) {
-        use AlertDescription as Alert;
-        let told = error.get_ref().and_then(|error| error.downcast_ref());
-        let Some(rustls::Error::AlertReceived(alert)) = told else { return };
-        let is_about_certificate = matches!(
-            alert,
-            Alert::BadCertificate
-                | Alert::CertificateExpired
-                | Alert::CertificateRevoked
-                | Alert::CertificateUnknown
-                | Alert::DecryptError
-                | Alert::UnknownCA
-                | Alert::UnsupportedCertificate
-        );
         let mut shown = self.shown.lock();
-        if is_about_certificate && shown.said == Said::Nothing {
+        if is_about_certificate(error) && shown.said == Said::Nothing {
             shown.said = Said::Refused;
         }
+    }
+
+    /// As [`Self::note_failed`], for a DERP client at `source`.
+    pub(crate) fn note_derp_client_failed(&self, error: &io::Error, source: std::net::IpAddr) {
+        if is_about_certificate(error) {
+            self.rejections.lock().record(source.to_canonical(), crate::base::lifecycle::clock::now());
+        }
+    }
+
+    /// The address of a DERP client that keeps rejecting the certificate.
+    pub(crate) fn rejecting_client(&self) -> Option<std::net::IpAddr> {
+        self.rejections.lock().persistent(crate::base::lifecycle::clock::now())
     }
 
     /// What clients say of a certificate in which nothing can be seen to be wrong: whom they trust, they alone know. Any stranger can say so, so it
@@ -538,8 +540,26 @@ fn looks() -> Interval {
     ticks
 }
 
+/// Whether a client has ended the handshake with an alert about the certificate.
+fn is_about_certificate(error: &io::Error) -> bool {
+    use AlertDescription as Alert;
+    let told = error.get_ref().and_then(|error| error.downcast_ref());
+    let Some(rustls::Error::AlertReceived(alert)) = told else { return false };
+    matches!(
+        alert,
+        Alert::BadCertificate
+            | Alert::CertificateExpired
+            | Alert::CertificateRevoked
+            | Alert::CertificateUnknown
+            | Alert::DecryptError
+            | Alert::UnknownCA
+            | Alert::UnsupportedCertificate
+    )
+}
+
 impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        rejections::note_hello(&hello);
         if is_challenge(&hello) {
             return self.challenges.certificate(&hello.server_name()?.to_ascii_lowercase());
         }

@@ -1,0 +1,72 @@
+//! Notices a DERP client that keeps rejecting the certificate while others accept it, as Tailscale before 1.84 does with a pin.
+//!
+//! Current clients ignore the pin too when they ask for bootstrap DNS. Those requests offer ALPN, and a DERP connection does not.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use rustls::server::ClientHello;
+
+/// A client's longest backoff is 7.5 s, so a longer pause ends a series.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// One run of `doctor` is shorter, and so is the delivery of a new map.
+const DURATION_MIN: Duration = Duration::from_secs(20);
+const COUNT_MIN: u32 = 4;
+
+tokio::task_local! {
+    static LACKS_ALPN: Cell<bool>;
+}
+
+/// Runs a handshake, and also returns whether its ClientHello was that of a DERP client. rustls shows that only to the resolver.
+pub(crate) async fn watch_hello<T>(handshake: impl Future<Output = T>) -> (T, bool) {
+    LACKS_ALPN.scope(Cell::new(false), async { (handshake.await, LACKS_ALPN.with(Cell::get)) }).await
+}
+
+pub(super) fn note_hello(hello: &ClientHello<'_>) {
+    let _unwatched = LACKS_ALPN.try_with(|lacks_alpn| lacks_alpn.set(hello.alpn().is_none()));
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Rejections(Option<Series>);
+
+#[derive(Debug, Clone, Copy)]
+struct Series {
+    began: Instant,
+    latest: Instant,
+    count: u32,
+    source: IpAddr,
+}
+
+impl Rejections {
+    pub(super) fn record(&mut self, source: IpAddr, now: Instant) {
+        let (began, count) = self.current(now).map_or((now, 0), |series| (series.began, series.count));
+        self.0 = Some(Series { began, latest: now, count: count.saturating_add(1), source });
+    }
+
+    /// The source of the latest rejection, if they keep coming.
+    pub(super) fn persistent(&self, now: Instant) -> Option<IpAddr> {
+        let series = self.current(now)?;
+        (series.count >= COUNT_MIN && series.latest >= series.began + DURATION_MIN).then_some(series.source)
+    }
+
+    fn current(&self, now: Instant) -> Option<Series> {
+        self.0.filter(|series| now < series.latest + PAUSE_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_series_counts_and_a_pause_ends_it() {
+        for (seconds, asked_at, expected) in
+            [(&[0, 1, 2, 3][..], 30, false), (&[0, 30], 31, false), (&[0, 7, 14, 21], 22, true), (&[0, 7, 14, 21], 81, false)]
+        {
+            let (mut rejections, start) = (Rejections::default(), Instant::now());
+            seconds.iter().for_each(|second| rejections.record([192, 0, 2, 1].into(), start + Duration::from_secs(*second)));
+            assert_eq!(rejections.persistent(start + Duration::from_secs(asked_at)).is_some(), expected, "{seconds:?}");
+        }
+    }
+}
