@@ -63,7 +63,8 @@ impl TestClient {
     pub async fn connect_as(cluster: &Cluster, node: &str, key: NodePrivate) -> anyhow::Result<Self> {
         let address = cluster.node(node).listeners.derp.parse().context("DERP address")?;
         let endpoint = Endpoint::at(address, &format!("{node}.causeway.test"));
-        let builder = ClientBuilder::new(key.clone()).preferred(false).endpoint(endpoint).ca_file(&cluster.ready().ca_file)?;
+        let builder =
+            ClientBuilder::new(key.clone()).app_name("").preferred(false).endpoint(endpoint).ca_file(&cluster.ready().ca_file)?;
         Self::connect_by(builder, node, key).await
     }
 
@@ -77,7 +78,7 @@ impl TestClient {
         region: RegionId,
         key: NodePrivate,
     ) -> anyhow::Result<Self> {
-        let builder = ClientBuilder::new(key.clone()).preferred(false).region(Arc::clone(map), region);
+        let builder = ClientBuilder::new(key.clone()).app_name("").preferred(false).region(Arc::clone(map), region);
         let builder = builder.ca_file(&cluster.ready().ca_file)?;
         Self::login(builder, key).await.with_context(|| format!("log in at region {region}"))
     }

@@ -21,6 +21,9 @@ use crate::region::{connect_region, find_region};
 use crate::tls::Trust;
 use crate::turbo::Tunnel;
 
+/// A node takes a client without a name for Tailscale, which chooses its connections differently.
+const DEFAULT_APP_NAME: &str = "causeway-client";
+
 /// The server that a client connects to.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -79,7 +82,7 @@ impl ClientBuilder {
     /// connection as its home.
     #[must_use]
     pub fn new(key: NodePrivate) -> Self {
-        let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
+        let info = ClientInfo { can_ack_pings: true, app_name: DEFAULT_APP_NAME.to_owned(), ..ClientInfo::current() };
         let login = Login { key, info, route: Route::default(), tunnel: None, server_key: None, preferred: true, watch: false };
         Self { server: None, forced_home: None, login }
     }
@@ -190,7 +193,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets an application name for the server's statistics.
+    /// Sets an application name for the server's statistics. The default is `causeway-client`.
     ///
     /// Servers accept at most 32 printable ASCII characters, so the name is truncated and other characters become `?`.
     #[must_use]

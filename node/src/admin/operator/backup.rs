@@ -23,6 +23,7 @@ use super::server::Caller;
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, OtherNodes};
 use crate::admin::policy::Enforcer;
+use crate::ingress::derp::config::is_read_only;
 use crate::server::certificates::self_signed;
 
 /// The keys that a node generates itself, and that its clients pin.
@@ -32,6 +33,8 @@ pub(crate) struct KeyFiles {
     pub(crate) certificate: Option<(PathBuf, Vec<String>)>,
     pub(crate) relay_key: PathBuf,
     pub(crate) server_key: Option<PathBuf>,
+    /// Takes its place if that is read-only.
+    pub(crate) server_key_stand_in: PathBuf,
     /// What seals them, on a node without a mesh key.
     pub(crate) standalone_key: Option<PathBuf>,
     /// Cancelled once one is replaced. The node then restarts.
@@ -58,6 +61,9 @@ impl KeyFiles {
         };
         match input::read(file, input::SMALL).map(Zeroizing::new) {
             Ok(old) if **old == *value => return Ok(false),
+            Ok(_) if Some(file) == self.server_key.as_ref() && is_read_only(file) => {
+                return write(&self.server_key_stand_in, value).map(|()| true);
+            }
             Ok(old) => write(&file.with_added_extension("old"), &old)?,
             Err(_) => {}
         }

@@ -170,6 +170,7 @@ impl Startup<'_> {
             },
             relay_key: self.file.tx3.identity_path(&node.data_dir),
             server_key: derp.server_key_file.clone(),
+            server_key_stand_in: crate::ingress::derp::config::stand_in(&node.data_dir, derp.server_key.as_ref()),
             standalone_key: self.standalone_key_file(),
             replaced: CancellationToken::new(),
         }

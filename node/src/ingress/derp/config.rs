@@ -1,7 +1,7 @@
 //! `[derp]` and `[own_port]`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use causeway_proto::key::NodePrivate;
 use socket2::Type;
@@ -21,7 +21,7 @@ section! {
         plain_http_serves_derp: bool = false;
         /// File that preserves the DERP server key across restarts (created if missing, mode 600). Empty: a
         /// new key for each process, which is safer because a captured login cannot be replayed after a
-        /// restart.
+        /// restart. If it is read-only, a new or restored key goes into `data_dir` instead.
         server_key_file: String;
     }
 }
@@ -45,21 +45,45 @@ impl Section for DerpSection {
     type Settings = Derp;
 
     fn settings(&self, check: &mut Check) -> Derp {
-        let server_key_file = optional_path(&self.server_key_file);
-        // A missing file is made at start.
-        let exists = server_key_file.as_ref().is_some_and(|path| check.files.exists(path));
+        let mut server_key_file = optional_path(&self.server_key_file);
+        let mut server_key = None;
+        if let Some(file) = &mut server_key_file {
+            server_key = read_server_key(file, check);
+            let stand_in = stand_in(&check.data_dir, server_key.as_ref());
+            if check.files.exists(&stand_in) || (!check.files.exists(file) && is_read_only(file)) {
+                server_key = read_server_key(&stand_in, check);
+                *file = stand_in;
+            }
+        }
         Derp {
             listen: check.listener("derp.listen", Type::STREAM, &self.listen),
             plain_http_listen: check.optional_listener("derp.plain_http_listen", Type::STREAM, &self.plain_http_listen),
             plain_http_serves_derp: self.plain_http_serves_derp,
-            server_key: if exists {
-                check.secret("derp.server_key_file", &self.server_key_file, NodePrivate::from_typed)
-            } else {
-                None
-            },
+            server_key,
             server_key_file,
         }
     }
+}
+
+/// `None` if the file is missing: it is made at the start.
+fn read_server_key(file: &Path, check: &mut Check) -> Option<NodePrivate> {
+    if !check.files.exists(file) {
+        return None;
+    }
+    check.secret("derp.server_key_file", &file.to_string_lossy(), NodePrivate::from_typed)
+}
+
+/// Where the node keeps a key that it cannot write to `derp.server_key_file`. The name depends on the `configured` key, so that the
+/// operator's next edit of that file takes effect.
+pub(crate) fn stand_in(data_dir: &Path, configured: Option<&NodePrivate>) -> PathBuf {
+    let replaces = configured.map(|key| format!("-{}", data_encoding::HEXLOWER.encode(&key.public().as_bytes()[..8])));
+    data_dir.join(format!("server-key{}", replaces.unwrap_or_default()))
+}
+
+/// As /etc/causeway is for the service.
+pub(crate) fn is_read_only(file: &Path) -> bool {
+    let existing = file.ancestors().skip(1).find(|dir| dir.exists());
+    existing.is_some_and(|dir| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS))
 }
 
 section! {

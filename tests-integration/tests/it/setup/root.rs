@@ -49,3 +49,25 @@ async fn root_follows_no_link_of_another_user() -> anyhow::Result<()> {
     init.wait().await?;
     shell.run("test -f other/file -a ! -s other/file; cat log", 0, "another user's symbolic link").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_key_in_a_read_only_directory_is_created_and_restored_in_the_data_directory() -> anyhow::Result<()> {
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let shell = Shell::on_loopback()?;
+    let etc = shell.dir.path().join("etc").display().to_string();
+    let init = format!("causeway init {} --open --set derp.server_key_file={etc}/key", loopback_options()?);
+    let read_only = format!("unshare --mount sh -c \"mount --bind -o ro etc etc && exec {init}\"");
+    shell.run("mkdir etc; echo 'correct horse battery staple' >pass", 0, "").await?;
+    let (mut node, _) = shell.start(&read_only, "foreground").await?;
+    shell.run("causeway cluster backup backup --with-key --passphrase-file pass && test -s node/data/server-key", 0, "").await?;
+    node.kill().await?;
+    shell.until("causeway node get", 4, "").await?;
+
+    // The operator's key takes the place of the created one, until the restore.
+    shell.run(&format!("umask 077; echo privkey:{} >etc/key", "48".repeat(32)), 0, "").await?;
+    let (_node, _) = shell.start(&read_only, "foreground").await?;
+    shell.run("causeway cluster restore backup --passphrase-file pass", 0, "").await?;
+    shell.run("cmp node/data/server-key node/data/server-key-*", 0, "").await.map(drop)
+}

@@ -259,7 +259,8 @@ async fn dial_back(host: &str, port: u32) -> Result<(), Status> {
     dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop).map_err(|error| {
         Status::failed_precondition(format!(
             "the fleet cannot reach this machine at {host}, port {port}/tcp ({error}): check its firewalls and any proxy, or give \
-             its public name or address after the token"
+             its public name or address after the token. If its ports are mapped, add --set for `advertise.derp_port`, \
+             `advertise.stun_port` and `advertise.mesh`"
         ))
     })
 }
