@@ -95,6 +95,9 @@ pub(crate) struct LinkArgs {
     /// Print the changes to the map and to Headscale's settings, without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Only copy this program into a directory, from which Headscale's container can run it.
+    #[arg(long, value_name = "DIR", exclusive = true)]
+    pub(crate) copy_to: Option<PathBuf>,
     /// Run Headscale's manager with these settings, as its service does.
     #[arg(long, value_name = "FILE", hide = true, conflicts_with_all = ["token", "management", "dry_run"])]
     pub(crate) run_manager: Option<PathBuf>,

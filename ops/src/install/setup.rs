@@ -16,6 +16,7 @@ mod link_token;
 pub(crate) mod options;
 pub(crate) mod own_port;
 mod ports;
+pub(crate) mod progress;
 pub(crate) mod proxy;
 mod region_id;
 mod regions;

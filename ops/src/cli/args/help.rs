@@ -104,7 +104,7 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
         ],
         "status" => &[
             (0, "A relay accepts clients, and nothing has failed; a link's findings are only warnings"),
-            (1, "Something has failed, or no node accepts clients"),
+            (1, "Something has failed, no node accepts clients, or `init` or `join` has not finished"),
             (4, "The connected node is unreachable"),
         ],
         "node leave" => &[

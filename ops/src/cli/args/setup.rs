@@ -122,10 +122,10 @@ pub(crate) struct NodeArgs {
     /// stops. Clients that may use only port 443 then prefer a relay of another region. `none` removes it.
     #[arg(long, value_name = "PORT", value_parser = parse_own_port)]
     pub(crate) own_port: Option<OwnPort>,
-    /// Get the certificate from Let's Encrypt, also in place of an installed node's other one.
+    /// Get the certificate from Let's Encrypt, also for an IP address, and in place of an installed node's other one.
     #[arg(long, group = "certificate")]
     pub(crate) acme: bool,
-    /// Use a self-signed certificate for a DNS name too.
+    /// Use a self-signed certificate for a DNS name too. Clients need Tailscale 1.84 or later, and no browser can use it.
     #[arg(long, group = "certificate")]
     pub(crate) self_signed: bool,
     /// Use this certificate chain (PEM), which the node reloads when it changes.

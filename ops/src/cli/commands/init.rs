@@ -22,7 +22,8 @@ use crate::operate::tokens::{self, JOIN_USES};
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let container = container(&args.node)?;
     let node = options(args.host(), &args.node);
-    let mut request = Request { node, admission: admission(args), wait: args.node.wait };
+    let request =
+        Request { node, admission: admission(args), wait: args.node.wait, is_in_stack: args.node.link_token_file.is_some() };
     // As a dry run, so that this mistake creates no directory.
     if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(
@@ -35,9 +36,6 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
             .await;
     }
     let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
-    if installation.existing.is_none() && !args.node.dry_run {
-        own_port::offer(&mut request.node).await?;
-    }
     let stop = interrupted()?;
     set_up(args, request, &mut installation, &stop, output).await?;
     installation.finish(&stop).await
@@ -198,7 +196,7 @@ pub(super) fn admission(args: &InitArgs) -> Admission {
 
 pub(super) fn firewall(config: &Config) -> String {
     let acme = if config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01") { "80/tcp, " } else { "" };
-    let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
+    let PublicPorts { derp, stun, mesh } = PublicPorts::dialled(config);
     let own = own_port::of(config).map(|port| format!("{port}/tcp, ")).unwrap_or_default();
     format!("In any firewall, open {acme}{own}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.")
 }

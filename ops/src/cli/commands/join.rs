@@ -17,7 +17,7 @@ use crate::install::setup::container::Role;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::join::{self, Candidate, Request};
 use crate::install::setup::options::PublicPorts;
-use crate::install::setup::{embedded_relay, own_port, proxy};
+use crate::install::setup::{embedded_relay, proxy};
 
 pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(container) = container(&args.node)? {
@@ -26,11 +26,8 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
         };
         return container.run(Role::Join { token: &args.token }, set_up).await;
     }
-    let mut request = request(args, settings)?;
+    let request = request(args, settings)?;
     let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
-    if installation.existing.is_none() && !args.node.dry_run {
-        own_port::offer(&mut request.node).await?;
-    }
     let stop = interrupted()?;
     set_up(args, request, &mut installation, &stop, output).await?;
     installation.finish(&stop).await

@@ -67,6 +67,14 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
     if proxy.is_some() && upstream.starts_with("RELAY") {
         note("below, replace RELAY with the name under which the proxy reaches the relay, such as that of its container");
     }
+    // nginx resolves a plain name once, and does not start without it.
+    let target = if upstream.starts_with("RELAY") {
+        format!(
+            "resolver 127.0.0.11 valid=5s;  # Docker's DNS\n        set $causeway {upstream};\n        proxy_pass http://$causeway;"
+        )
+    } else {
+        format!("proxy_pass http://{upstream};")
+    };
     match proxy {
         None => {}
         Some(Proxy::Caddy) => note(&format!(
@@ -82,7 +90,7 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
             "add this to the HTTPS server block for {host}, and reload nginx:
 
     location ~ {PATH_PATTERN} {{
-        proxy_pass http://{upstream};
+        {target}
         proxy_http_version 1.1;
         proxy_set_header Host $host;
         proxy_set_header Upgrade $http_upgrade;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use causeway_proto::checks::Subject;
+use causeway_proto::checks::{Code, Subject};
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use causeway_rpc::wire::v1::NodeSummary;
 use serde::Serialize;
@@ -25,6 +25,11 @@ use crate::observe::health::{State, Summary};
 const START_TIME: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+const TERRAFORM: &str = "Terraform manages this server: add, replace and remove servers with `terraform apply`";
+#[cfg(target_os = "linux")]
+const CONTAINER: &str = "this node runs in a container. To change a setting, edit its `command` (--set KEY=VALUE, or --dynamic-dns for an \
+    address that changes), and run `docker compose up -d`";
+
 #[derive(Serialize)]
 struct View {
     /// Whether the exit code is 0.
@@ -36,6 +41,9 @@ struct View {
     relays: Vec<Relay>,
     links: Vec<MapLink>,
     findings: Vec<Cause>,
+    /// The step at which `init` or `join` is on this machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfinished: Option<String>,
 }
 
 /// Connects to the node. The error has advice for a machine that runs none.
@@ -63,15 +71,21 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     if accepts_clients {
         fail_without_relay(&mut health.findings, &health.map_links);
     }
+    let (unfinished, installer) = local_setup(settings);
+    if unfinished.is_some() {
+        // `init` applies the policy.
+        health.findings.retain(|finding| Code::named(&finding.code) != Some(Code::PolicyMissing));
+    }
     let view = View {
-        ok: health.state != State::Failing && accepts_clients && !is_cut_off(&health),
+        ok: unfinished.is_none() && health.state != State::Failing && accepts_clients && !is_cut_off(&health),
         open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
         machines: health.cluster.clients,
         relays,
         links: health.map_links,
+        unfinished,
     };
-    output.one(&view, || view.text(uses_terraform(settings)))?;
+    output.one(&view, || view.text(installer))?;
     #[cfg(target_os = "linux")]
     if let Some(why) = settings.socket().and_then(crate::install::setup::container::failed_edit) {
         let why = one_line(&why);
@@ -85,6 +99,17 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
 /// Known only for the system's node on this machine.
 fn uses_terraform(settings: &Settings) -> bool {
     settings.socket() == Some(Path::new(DEFAULT_SOCKET)) && is_managed_by_terraform()
+}
+
+/// The step of an unfinished setup, and how the operator of this machine makes changes if that is not with `init` and `join`.
+fn local_setup(settings: &Settings) -> (Option<String>, Option<&'static str>) {
+    let terraform = uses_terraform(settings).then_some(TERRAFORM);
+    #[cfg(target_os = "linux")]
+    if let Some(socket) = settings.socket() {
+        use crate::install::setup::{container, progress};
+        return (progress::unfinished(socket), terraform.or(container::has_command(socket).then_some(CONTAINER)));
+    }
+    (None, terraform)
 }
 
 /// Whether some network's clients have no relay of the fleet.
@@ -107,6 +132,9 @@ async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
 
 impl View {
     fn headline(&self) -> String {
+        if let Some(step) = &self.unfinished {
+            return format!("Setup has not finished.\n\nfailure: {}", one_line(step));
+        }
         let (working, unverified): (Vec<&Relay>, Vec<&Relay>) =
             self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.is_proven);
         let mut cut_off: Vec<String> =
@@ -138,7 +166,7 @@ impl View {
         headline
     }
 
-    fn text(&self, uses_terraform: bool) -> String {
+    fn text(&self, installer: Option<&str>) -> String {
         let mut table = Table::new(["REGION", "NODE", "ADDRESS", "STATE", "CLIENTS", "ACCEPTING"]);
         for relay in &self.relays {
             let accepting = match (relay.accepts_clients, relay.is_proven) {
@@ -163,8 +191,10 @@ impl View {
             notes += &format!("\nnote: {NO_LINK}\n");
         }
         // Nodes do not know how they were installed, so their advice assumes `init` and `join`.
-        if uses_terraform && !(findings.is_empty() && notes.is_empty()) {
-            notes += "\nnote: Terraform manages this server: add, replace and remove servers with `terraform apply`\n";
+        if let Some(installer) =
+            installer.filter(|installer| !findings.is_empty() || (*installer == TERRAFORM && !notes.is_empty()))
+        {
+            notes += &format!("\nnote: {installer}\n");
         }
         format!("{}\n\n{table}{machines}{links}{}{findings}{notes}", self.headline(), latest_changes(&self.links))
     }
@@ -190,10 +220,18 @@ mod tests {
 
     #[test]
     fn advice_on_a_managed_server_points_to_terraform() {
-        let mut view = View { ok: true, open: false, machines: 0, relays: Vec::new(), links: Vec::new(), findings: Vec::new() };
-        assert!(!view.text(true).contains("terraform apply"));
+        let mut view = View {
+            ok: true,
+            open: false,
+            machines: 0,
+            relays: Vec::new(),
+            links: Vec::new(),
+            findings: Vec::new(),
+            unfinished: None,
+        };
+        assert!(!view.text(Some(TERRAFORM)).contains("terraform apply"));
         view.links.push(MapLink { no_failover_because: "there is one server".to_owned(), ..MapLink::default() });
-        assert!(view.text(true).contains("terraform apply"));
-        assert!(!view.text(false).contains("terraform apply"));
+        assert!(view.text(Some(TERRAFORM)).contains("terraform apply"));
+        assert!(!view.text(None).contains("terraform apply"));
     }
 }

@@ -28,6 +28,7 @@ pub(crate) const ADVERTISE_HOST_NAME: Key<String> = Key::new("advertise.host_nam
 pub(crate) const ADVERTISE_IPV4: Key<String> = Key::new("advertise.ipv4");
 pub(crate) const ADVERTISE_IPV6: Key<String> = Key::new("advertise.ipv6");
 pub(crate) const ADVERTISE_MESH: Key<String> = Key::new("advertise.mesh");
+pub(crate) const ADVERTISE_STUN_PORT: Key<u16> = Key::new("advertise.stun_port");
 pub(crate) const BOOTSTRAP_DNS_NAMES: Key<Vec<String>> = Key::new("bootstrap_dns.names");
 pub(crate) const BOOTSTRAP_DNS_UNPUBLISHED_NAMES: Key<Vec<String>> = Key::new("bootstrap_dns.unpublished_names");
 pub(crate) const DERP_LISTEN: Key<SocketAddr> = Key::new("derp.listen");

@@ -44,7 +44,13 @@ pub(super) async fn choose(
     }
     let mut answer = prompt::ask(QUESTION).await?;
     while !answer.is_empty() {
-        match PublicRelays::from_str(&answer, true) {
+        // Release 0.4.0 asked whether to drop them.
+        let word = match &*answer.to_lowercase() {
+            "y" | "yes" => "drop",
+            "n" | "no" => "keep",
+            _ => &answer,
+        };
+        match PublicRelays::from_str(word, true) {
             Ok(choice) => return Ok(choice),
             Err(_) => answer = prompt::ask("Type fallback, drop or keep.").await?,
         }

@@ -104,8 +104,9 @@ impl Publisher {
 
     pub(super) fn command(&self) -> anyhow::Result<Command> {
         let program = std::env::current_exe().context("failed to find this executable")?;
-        // The account may have no access to the program's directory.
-        let mut command = Command::new(if self.account.is_some() { Path::new("/proc/self/exe") } else { &program });
+        // The account may have no access to the program's directory, and an upgrade may have replaced the file.
+        let mut command =
+            Command::new(if self.account.is_some() || !program.exists() { Path::new("/proc/self/exe") } else { &program });
         if let Some(Account { uid, gid }) = self.account {
             command.arg0(program).uid(uid).gid(gid).env_clear().current_dir("/");
         }

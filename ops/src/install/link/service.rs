@@ -1,5 +1,11 @@
 //! Sets up `causeway derpmap sync --watch` as a service.
 
+use std::path::Path;
+
+use anyhow::Context;
+use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
+
 use super::account::Account;
 use super::choices::Link;
 use super::publisher::exec;
@@ -7,9 +13,15 @@ use super::{LinkArgs, managed, summary, supervisor, units};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 
+/// A debug build has a few hundred megabytes.
+const PROGRAM_LEN_MAX: usize = 1 << 30;
+
 pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(settings_file) = &args.run_manager {
         return managed::run_manager(settings_file).await;
+    }
+    if let Some(dir) = &args.copy_to {
+        return Ok(copy_program(dir)?);
     }
     if let Some((program, arguments)) = args.command.split_first() {
         return Box::pin(supervisor::run(args, program, arguments)).await;
@@ -35,4 +47,15 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     }
     summary::print(&link, &summary::keeper(&link, retried.is_some()), None, output)?;
     if link.units.is_some() { retried.map_or(Ok(()), Err) } else { Err(exec(&mut link.publisher.watch()?)) }
+}
+
+/// A link that runs from an equal copy is not disturbed.
+fn copy_program(dir: &Path) -> anyhow::Result<()> {
+    let program = input::read("/proc/self/exe", PROGRAM_LEN_MAX).context("failed to read this program")?;
+    let file = dir.join("causeway");
+    if input::read(&file, program.len()).is_ok_and(|old| old == program) {
+        return Ok(());
+    }
+    atomic_file::replace(&file, &program, Mode::Exact(0o755))
+        .with_context(|| format!("--copy-to: failed to write {}: mount a volume there, and run as root", file.display()))
 }

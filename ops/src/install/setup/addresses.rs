@@ -83,7 +83,8 @@ pub(super) async fn publish(
     }
     let is_aaaa_stale = ipv6.is_none() && !ipv6_candidates.is_empty() && !ipv6_candidates.into_iter().any(is_own_address);
     // Any other family without an address is left to DNS, which clients behind NAT64 need. They dial both families at once.
-    if is_aaaa_stale && node.certificate != Certificate::Proxy {
+    // In a container, a failed test proves nothing: Docker's default network has no IPv6.
+    if is_aaaa_stale && node.certificate != Certificate::Proxy && !node.is_bridged {
         config.explain(key::ADVERTISE_IPV6, "none", "the name's AAAA record does not lead here");
     }
     let mesh_port = PublicPorts::of(config).mesh;

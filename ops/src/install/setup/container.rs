@@ -87,6 +87,11 @@ pub(crate) fn failed_edit(socket: &Path) -> Option<String> {
     Record::read(socket.parent()?)?.failure
 }
 
+/// Whether `socket` is in the volume of a container whose command is `init` or `join`.
+pub(crate) fn has_command(socket: &Path) -> bool {
+    socket.parent().and_then(Record::read).is_some()
+}
+
 impl Container {
     /// `None` if root has mounted the configuration's usual directory. The commands then act as on a server.
     pub(crate) fn new(words: &[String], link_token_file: Option<PathBuf>) -> Option<Self> {

@@ -24,7 +24,7 @@ use crate::publish::headscale::{embedded, local};
 const ENABLED: &str = "derp.server.enabled";
 const STUN_ADDRESS: &str = "derp.server.stun_listen_addr";
 
-/// Fails if `config` puts the node at `host` behind the proxy of an embedded relay, unless the `installed` node is there already.
+/// Warns if `config` puts the node at `host` behind the proxy of an embedded relay, unless the `installed` node is there already.
 pub(crate) async fn check_site(installed: Option<&Config>, config: &Config, host: &str) -> Result<(), Failure> {
     let relay = RelayEndpoint { host_name: host.to_owned(), ..proxy::entry(config) };
     let is_there = |old: &Config| {
@@ -34,10 +34,10 @@ pub(crate) async fn check_site(installed: Option<&Config>, config: &Config, host
     if !is_proxied(config) || installed.is_some_and(is_there) {
         return Ok(());
     }
-    match conflict(&doctor::client(None)?, &relay).await {
-        Some(conflict) => Err(anyhow::anyhow!("--proxy: {conflict}").into()),
-        None => Ok(()),
+    if let Some(conflict) = conflict(&doctor::client(None)?, &relay).await {
+        note(&format!("warning: {conflict}"));
     }
+    Ok(())
 }
 
 /// Describes the conflict and its remedy, if an embedded relay has the name and port of `relay`.

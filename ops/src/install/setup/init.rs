@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use causeway_client::{parse_http_url, probe};
+use causeway_proto::checks::Code;
 use causeway_proto::key::MeshKey;
 use causeway_proto::network::DEFAULT_NETWORK;
 use serde::Serialize;
@@ -13,17 +15,25 @@ use url::Url;
 use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
+use super::progress::Step;
 use super::snapshot::Snapshot;
 use super::verify::{RETRY_PAUSE, Relay, Run, await_fleet, verify};
 use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
-use crate::base::output::News;
+use crate::base::output::{News, one_line};
 use crate::client::api::Operator;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
+use crate::observe::doctor;
 use crate::operate::policy::plan::apply_first;
 use crate::operate::policy::{Document, edit};
 use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
+
+/// Headscale orders its certificate when a handshake needs it, at most once in this time.
+const ACME_ATTEMPT_TIME: Duration = Duration::from_secs(45);
+/// Between later tests. Let's Encrypt allows five failed validations an hour.
+const ACME_PAUSES: [Duration; 4] =
+    [Duration::from_mins(3), Duration::from_mins(10), Duration::from_mins(20), Duration::from_mins(30)];
 
 /// The contents of the file `secret`, embedded in a policy.
 const EMBEDDED_SECRET: Key<String> = Key::new("files.secret");
@@ -33,6 +43,8 @@ pub(crate) struct Request {
     pub(crate) admission: Admission,
     /// Time for the relay to pass its checks.
     pub(crate) wait: Duration,
+    /// Headscale is in another container of the same stack, so an exit would only start this one again.
+    pub(crate) is_in_stack: bool,
 }
 
 /// Whom the first policy admits.
@@ -101,14 +113,17 @@ impl Request {
     }
 
     async fn complete(&self, operator: &mut Operator, installation: &Installation) -> Result<Started, Failure> {
+        let step = Step::begin(&installation.host.socket, "`init` is forming the fleet");
         await_fleet(operator, |_| true).await?;
         if operator.policy(false).await?.number > 0 {
+            drop(step);
             let relay = verify(operator, Run::Unchanged, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
         // A container starts together with Headscale.
         let wait = if installation.is_in_volume { self.wait } else { Duration::ZERO };
-        self.apply_policy(operator, wait).await?;
+        self.apply_policy(operator, wait, &step).await?;
+        step.set("`init` is checking that clients can connect: see its output");
         let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
         let relay = verify(operator, run, self.wait).await?;
         // A container's output goes to a log.
@@ -121,14 +136,32 @@ impl Request {
         Ok(Started { relay, link_token: Some(link.token), join_token: Some(join.token) })
     }
 
-    async fn apply_policy(&self, operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
+    async fn apply_policy(&self, operator: &mut Operator, wait: Duration, step: &Step) -> Result<(), Failure> {
         let (started, mut news) = (Instant::now(), News::default());
+        let (mut pauses, mut without_certificate_since) = (ACME_PAUSES.into_iter(), None);
+        step.set("`init` is testing whom the relay admits");
         while let Err(failure) = apply_first(operator, self.admission.policy()?).await {
-            if matches!(failure, Failure::Usage(_)) || started.elapsed() >= wait {
-                return Err(self.admission.explain(failure).await);
+            let is_over = matches!(failure, Failure::Usage(_)) || (!self.is_in_stack && started.elapsed() >= wait);
+            let failure = self.admission.explain(failure).await;
+            if is_over {
+                return Err(failure);
             }
-            news.tell(format!("waiting: {failure}"));
-            sleep(RETRY_PAUSE).await;
+            let (mut text, mut pause) = (one_line(&failure.to_string()), RETRY_PAUSE);
+            if self.is_in_stack && self.admission.lacks_certificate().await {
+                if without_certificate_since.get_or_insert_with(Instant::now).elapsed() >= ACME_ATTEMPT_TIME {
+                    pause = pauses.next().unwrap_or(ACME_PAUSES[ACME_PAUSES.len() - 1]);
+                    text += &format!(
+                        " Headscale has no certificate: check its log, its DNS record and port 443. Each test makes it ask Let's \
+                         Encrypt, so the next is within {} minutes; `docker compose restart relay` makes one now.",
+                        pause.as_secs() / 60
+                    );
+                }
+            } else {
+                without_certificate_since = None;
+            }
+            step.set(&text);
+            news.tell(format!("waiting: {text}"));
+            sleep(pause).await;
         }
         Ok(())
     }
@@ -143,6 +176,13 @@ impl Admission {
             return advice::with_verify_url(failure, &url).await;
         }
         failure
+    }
+
+    /// Whether Headscale accepts a connection, and then fails the TLS handshake.
+    async fn lacks_certificate(&self) -> bool {
+        let Self::Headscale { url, .. } = self else { return false };
+        let (Some((endpoint, _)), Ok(client)) = (parse_http_url(url), doctor::client(None)) else { return false };
+        !endpoint.plain && probe::check_certificate(&client, &endpoint).await.code == Some(Code::TlsFailed)
     }
 
     pub(super) fn policy(&self) -> Result<Document, Failure> {

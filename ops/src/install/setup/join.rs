@@ -16,6 +16,7 @@ use super::change::listener;
 use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
+use super::progress::Step;
 use super::snapshot::Snapshot;
 use super::verify::{self, Relay, Run, await_fleet};
 use super::{addresses, hairpin, ipv6, own_port, regions, replace};
@@ -118,7 +119,10 @@ impl<'a> Candidate<'a> {
             let text = self.render(&offer, installation)?;
             let plan = installation.plan_new_member(&text, &offer.mesh_keys);
             // An interruption from here on could remove a node that the fleet has just admitted.
-            await_fleet(&mut installation.install(&plan).await?, |id| id == offer.fleet_id).await
+            let mut operator = installation.install(&plan).await?;
+            let _step =
+                Step::begin(&installation.host.socket, "`join` is waiting for the fleet to admit this node: see its output");
+            await_fleet(&mut operator, |id| id == offer.fleet_id).await
         };
         let joined = join.await;
         snapshot.settle(installation, Some(joined)).await
@@ -153,6 +157,8 @@ impl<'a> Candidate<'a> {
 /// Starts a member unless it runs, and waits until it works for clients.
 pub(crate) async fn verify(installation: &mut Installation, is_new: bool, wait: Duration) -> Result<Relay, Failure> {
     let mut operator = installation.start().await?;
+    let _step =
+        is_new.then(|| Step::begin(&installation.host.socket, "`join` is checking that clients can connect: see its output"));
     let verified = verify::verify(&mut operator, if is_new { Run::NewOrChanged } else { Run::Unchanged }, wait).await;
     let remedy = "The node has joined. Fix this, and run the command again to check it.";
     let relay = verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?;

@@ -1,13 +1,15 @@
 //! `--link-token-file`: hands a link token to Headscale's container through a shared volume.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{Kind, secret_hash, token_id};
 use causeway_secret_file::atomic_file;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::progress::Step;
 use super::verify::{RETRY_PAUSE, await_fleet};
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
@@ -18,6 +20,10 @@ use crate::operate::tokens;
 
 /// Headscale's container has another user.
 const MODE: u32 = 0o644;
+/// A link reads a new token within seconds.
+const LINK_GRACE: Duration = Duration::from_secs(30);
+const NO_LINK: &str = "no link has fetched the map, so clients do not know this relay. Check that Headscale's container runs `causeway \
+    link` and mounts the token's volume, and see `docker compose logs headscale`";
 
 /// Fails if a new fleet would take the link, and with it the clients, away from an earlier one.
 pub(super) fn check_unused(file: &Path) -> anyhow::Result<()> {
@@ -30,15 +36,52 @@ pub(super) fn check_unused(file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Retries until `file` is current. `socket` is the node's.
+/// Returns once `file` is current and a link has fetched the map. Until then, no client has a relay. `socket` is the node's.
 pub(super) async fn share(file: &Path, socket: &Path) {
-    let mut news = News::default();
-    while let Err(failure) = update(file, socket).await {
-        news.tell(format!(
-            "warning: --link-token-file: {failure}; retrying. The link can also read a token of `causeway token link` from another file"
-        ));
+    let (mut news, mut written_at, mut step) = (News::default(), None, None);
+    loop {
+        let mut reason = None;
+        if written_at.is_none() {
+            match update(file, socket).await {
+                Ok(()) => written_at = Some(Instant::now()),
+                Err(failure) => {
+                    let text = format!("--link-token-file: {failure}; retrying. {}", remedy(file));
+                    news.tell(format!("warning: {text}"));
+                    reason = Some(text);
+                }
+            }
+        }
+        if has_link(socket).await {
+            if written_at.is_some() {
+                return;
+            }
+            reason = None;
+        } else if written_at.is_some_and(|at| at.elapsed() >= LINK_GRACE) {
+            reason = Some(NO_LINK.to_owned());
+        }
+        match reason {
+            Some(reason) => step.get_or_insert_with(|| Step::begin(socket, "")).set(&reason),
+            None => step = None,
+        }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+fn remedy(file: &Path) -> String {
+    let dir = atomic_file::parent(file);
+    if tempfile::tempfile_in(dir).is_ok() {
+        return "The link can also read a token of `causeway token link` from another file".to_owned();
+    }
+    let user = rustix::process::geteuid().as_raw();
+    format!(
+        "Mount a named volume at {}, or run `chown {user} DIR` on the host for the directory that is mounted there",
+        dir.display()
+    )
+}
+
+async fn has_link(socket: &Path) -> bool {
+    let links = async { Ok::<_, Failure>(host::connect(socket).await?.cluster_health().await?.1.map_links) };
+    links.await.is_ok_and(|links| !links.is_empty())
 }
 
 async fn update(file: &Path, socket: &Path) -> Result<(), Failure> {

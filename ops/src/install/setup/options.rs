@@ -127,7 +127,9 @@ impl Options {
             return Ok(DERP_PORT_DEFAULT);
         }
         let port = ports.claim_from(Tcp, ALTERNATIVE_DERP_PORT)?;
-        note(&format!("port {DERP_PORT_DEFAULT} is not available, so clients dial {port}"));
+        let is_mapped = overridden_keys(&self.set).any(|given| given == key::ADVERTISE_DERP_PORT.name);
+        let effect = if is_mapped { "the node listens on" } else { "clients dial" };
+        note(&format!("port {DERP_PORT_DEFAULT} is not available, so {effect} {port}"));
         Ok(port)
     }
 
@@ -156,17 +158,24 @@ impl Options {
             Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
             Certificate::Automatic | Certificate::Acme if is_name && use_acme(config, ports) => {}
             Certificate::Acme if is_name => return Err(no_acme_port()),
-            Certificate::Acme => return Err(Failure::Usage("--acme needs a DNS name as HOST".to_owned())),
+            Certificate::Acme if use_port_80(config, ports) => {
+                config.explain(key::TLS_ACME_PROFILE, "shortlived", "Let's Encrypt requires it for an IP address");
+            }
+            Certificate::Acme => return Err(Failure::Usage("--acme needs a free port 80 for an IP address".to_owned())),
             Certificate::Automatic | Certificate::SelfSigned => {
                 if is_name && self.certificate == Certificate::Automatic {
                     note("Let's Encrypt needs port 80 or 443, so the certificate is self-signed; to share port 443, use --proxy");
                 }
+                note(PIN_EXCLUDES);
                 config.explain(key::TLS_SELF_SIGNED, true, "the DERP map pins it");
             }
         }
         Ok(())
     }
 }
+
+const PIN_EXCLUDES: &str = "the DERP map will pin a self-signed certificate, which Tailscale before 1.84 and clients in a \
+    browser cannot use; they need one from a CA (--acme, --cert-file)";
 
 /// Claims the port that the operator has chosen with `flag`.
 pub(super) fn claim_port(ports: &mut Ports, flag: &str, port: u16) -> Result<u16, Failure> {
@@ -185,6 +194,10 @@ pub(super) fn use_acme(config: &mut Config, ports: &mut Ports) -> bool {
         config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
         return true;
     }
+    use_port_80(config, ports)
+}
+
+fn use_port_80(config: &mut Config, ports: &mut Ports) -> bool {
     let has_port_80 = ports.claim(Tcp, 80);
     if has_port_80 {
         note("Let's Encrypt validates on port 80, also for renewals: open 80/tcp in any firewall");
@@ -229,5 +242,16 @@ impl PublicPorts {
         let stun = config.get(key::STUN_LISTEN).map_or(STUN_PORT, |address| address.port());
         let mesh = config.get(key::MESH_LISTEN).map_or(MESH_PORT, |address| address.port());
         Self { derp, stun, mesh }
+    }
+
+    /// As [`Self::of`], but the outer port wherever one is mapped.
+    pub(crate) fn dialled(config: &Config) -> Self {
+        let Self { derp, stun, mesh } = Self::of(config);
+        let mapped_mesh = config.get(key::ADVERTISE_MESH).and_then(|address| address.rsplit_once(':')?.1.parse().ok());
+        Self {
+            derp,
+            stun: config.get(key::ADVERTISE_STUN_PORT).filter(|port| *port != 0).unwrap_or(stun),
+            mesh: mapped_mesh.unwrap_or(mesh),
+        }
     }
 }

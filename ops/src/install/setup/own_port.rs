@@ -1,11 +1,9 @@
 //! Gives a relay behind a reverse proxy a port of its own too (`behind-a-proxy.md`).
 
-use super::options::{ALTERNATIVE_DERP_PORT, ANY, LOOPBACK, Options, PublicPorts, claim_port};
+use super::options::{ANY, LOOPBACK, Options, PublicPorts, claim_port};
 use super::ports::Ports;
-use super::ports::Transport::Tcp;
 use super::proxy::is_proxied;
 use crate::base::failure::Failure;
-use crate::base::prompt;
 use crate::base::values::OwnPort;
 use crate::install::config::{Config, key};
 
@@ -20,23 +18,6 @@ pub(crate) fn of(config: &Config) -> Option<u16> {
         .filter(|is_enabled| *is_enabled)
         .and(config.get(key::DERP_LISTEN))
         .map(|listen| listen.port())
-}
-
-/// Asks at a terminal whether a new node behind a proxy should have one, unless its options say so.
-pub(crate) async fn offer(node: &mut Options) -> Result<(), Failure> {
-    if !node.is_proxied() || node.own_port.is_some() || node.is_confirmed || !prompt::is_interactive() {
-        return Ok(());
-    }
-    let mut ports = Ports::of_this_machine();
-    // The proxy may not listen yet.
-    if let Some(of_proxy) = node.port {
-        ports.claim(Tcp, of_proxy);
-    }
-    let Ok(port) = ports.claim_from(Tcp, ALTERNATIVE_DERP_PORT) else { return Ok(()) };
-    if prompt::confirm(&format!("{REASON} Also serve clients on {port}/tcp?")).await? {
-        node.own_port = Some(OwnPort::At(port));
-    }
-    Ok(())
 }
 
 /// As [`Options::new_config`], with the own port.

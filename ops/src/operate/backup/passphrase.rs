@@ -41,7 +41,13 @@ pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
         }
         passphrase
     };
-    if passphrase.expose_secret().trim().chars().count() < SHORT_LEN {
+    let text = passphrase.expose_secret();
+    if text.trim() != text {
+        note("warning: the passphrase starts or ends with a space, which a restore needs too");
+    } else if !text.is_ascii() {
+        note("warning: another keyboard may encode the passphrase's accents differently, so keep it in a file");
+    }
+    if text.trim().chars().count() < SHORT_LEN {
         note(&format!(
             "warning: the passphrase has fewer than {SHORT_LEN} characters, so anyone who gets this backup can guess it and read the \
              mesh key: use a longer one"

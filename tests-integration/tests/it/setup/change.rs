@@ -50,6 +50,8 @@ fn only_what_the_arguments_name_changes_in_a_file_of_release_0_3_0() -> anyhow::
             (acme, "a.test --port 9443", 0, "http-01|9443/tcp and 80/tcp", "-domains"),
             (acme, "a.test --dynamic-dns", 0, "-ipv4|+check_addresses", "+ipv4"),
             (acme, "10.90.1.2", 0, "+self_signed|-[tls.acme]", "+listen"),
+            (acme, "10.90.1.2 --acme", 0, "http-01|shortlived|-domains", "self_signed"),
+            (by_address, "10.90.1.2 --acme", 0, "http-01|shortlived|-self_signed", "tls-alpn"),
             (outdated, "b.test", 0, "+ipv4 = \"10.90.1.9\" # mine", "-listen"),
             (outdated, "b.test --acme", 0, "http-01", "-listen"),
             (dynamic, "b.test", 0, "+host_name|stays self-signed", "+ipv4"),

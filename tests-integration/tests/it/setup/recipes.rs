@@ -43,8 +43,9 @@ impl Proxied {
         }
         let (shell, ip) = Shell::on(network)?;
         let openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout site.key -out site.pem";
+        // Like a plain `openssl req -x509`, this makes a certificate that is its own root.
         shell
-            .run(&format!("{openssl} -subj /CN={ip} -addext basicConstraints=CA:false -addext subjectAltName=IP:{ip}"), 0, "")
+            .run(&format!("{openssl} -subj /CN={ip} -addext basicConstraints=CA:true -addext subjectAltName=IP:{ip}"), 0, "")
             .await?;
         let init = format!("{CAUSEWAY} init {ip} --open --proxy {proxy} --dir node");
         let block = shell.run(&format!("{init} --dry-run 2>&1 >/dev/null | sed -n 's/^    //p'"), 0, "3340").await?;
@@ -161,7 +162,7 @@ async fn a_failed_init_names_headscales_url_and_the_limit_of_lets_encrypt() -> a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_block_is_printed_for_the_site_of_headscales_embedded_relay() -> anyhow::Result<()> {
+async fn the_site_of_headscales_embedded_relay_gets_a_warning() -> anyhow::Result<()> {
     const HEADSCALE: &str = "location = /key { return 400; }\n";
     const EMBEDDED: &str = "location = /bootstrap-dns { return 200; }\n";
     const SETTING: &str = "`derp.server.enabled: false`";
@@ -171,23 +172,23 @@ async fn no_block_is_printed_for_the_site_of_headscales_embedded_relay() -> anyh
     let network = &mut Network::new(1)?;
     let Some(mut fra) = Proxied::new(network, "nginx").await? else { return Ok(()) };
     let (ip, init) = (fra.ip, fra.init.clone());
-    for (url, is_on, code, part) in [
-        (format!("https://{ip}"), true, 1, "`derp.server.enabled: false` in hs.yaml"),
-        (format!("https://{ip}:8443"), true, 0, "embedded relay needs 3478/udp too"),
-        (format!("https://{ip}"), false, 0, "the node takes 3478/udp"),
+    for (url, is_on, part) in [
+        (format!("https://{ip}"), true, "`derp.server.enabled: false` in hs.yaml"),
+        (format!("https://{ip}:8443"), true, "embedded relay needs 3478/udp too"),
+        (format!("https://{ip}"), false, "the node takes 3478/udp"),
     ] {
         let config = format!("server_url: {url}\nderp: {{server: {{enabled: {is_on}, stun_listen_addr: '0.0.0.0:3478'}}}}");
         fs::write(fra.shell.dir.path().join("hs.yaml"), config)?;
-        let printed = fra.shell.run(&format!("HEADSCALE_CONFIG=hs.yaml {init} --dry-run"), code, part).await?;
-        ensure!(printed.contains("proxy_pass") == (code == 0), "{printed}");
+        let printed = fra.shell.run(&format!("HEADSCALE_CONFIG=hs.yaml {init} --dry-run"), 0, part).await?;
+        ensure!(printed.contains("proxy_pass"), "{printed}");
     }
 
     // As in a container, only its answers show the relay.
     fra.block += &format!("{HEADSCALE}{EMBEDDED}");
     fra.serve_without(&[]).await?;
-    ensure!(!fra.shell.run(&init, 1, SETTING).await?.contains("proxy_pass"));
+    fra.shell.run(&format!("{init} --dry-run"), 0, SETTING).await?;
     let other_name = format!("{CAUSEWAY} init relay.test --open --proxy nginx --set advertise.ipv4={ip} --dir node --dry-run");
-    fra.shell.run(&other_name, 0, "proxy_pass").await?;
+    ensure!(!fra.shell.run(&other_name, 0, "proxy_pass").await?.contains(SETTING));
 
     fra.serve_without(&[EMBEDDED]).await?;
     let (_node, printed) = fra.shell.start(&init, "foreground").await?;
@@ -196,6 +197,6 @@ async fn no_block_is_printed_for_the_site_of_headscales_embedded_relay() -> anyh
     for options in ["", "--yes"] {
         fra.shell.run(&format!("{init} {options}"), 0, "warning: Headscale's embedded relay is on").await?;
     }
-    let join = format!("{CAUSEWAY} join {} {ip} --region nyc --proxy nginx --dir second", word(&printed, "cwj1:")?);
-    fra.shell.run(&join, 1, SETTING).await.map(drop)
+    let join = format!("{CAUSEWAY} join {} {ip} --region nyc --proxy nginx --dir second --dry-run", word(&printed, "cwj1:")?);
+    fra.shell.run(&join, 0, SETTING).await.map(drop)
 }

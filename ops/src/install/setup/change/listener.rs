@@ -74,7 +74,9 @@ fn edit_entry(config: &mut Config, old: &Config, node: &Options, origin: &str, p
             config.remove(key::ADVERTISE_DERP_PORT);
         }
     }
-    if wanted.certificate != present {
+    // An address needs another challenge and profile than a name.
+    let has_lost_name = present == Certificate::Acme && has_name(old) && !has_name(config);
+    if wanted.certificate != present || has_lost_name {
         return wanted.choose_certificate(config, ports);
     }
     let loses_challenge = present == Certificate::Acme && !uses_port_80(old) && old_port == DERP_PORT_DEFAULT && port != old_port;

@@ -7,19 +7,24 @@ use causeway_client::probe::check_port;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::v1::{ClusterStatus, NodeRecord, NodeStatus};
+use tokio::time::{Instant, sleep};
 
 use super::listener::uses_port_80;
 use super::{Change, policy, reach};
 use crate::base::failure::Failure;
-use crate::base::output::one_line;
+use crate::base::output::{News, one_line};
 use crate::base::quote;
 use crate::client::api::Operator;
 use crate::install::config::{Config, key};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
 use crate::install::setup::own_port;
+use crate::install::setup::verify::RETRY_PAUSE;
 use crate::operate::invitations::derp_ports;
 use crate::operate::tokens;
+
+/// A link polls every 30 s, and may first try an address that is silent.
+const LINK_POLL_TIME: Duration = Duration::from_secs(40);
 
 impl Change<'_> {
     /// The ports that only the new configuration needs.
@@ -60,8 +65,13 @@ impl Change<'_> {
             && self.new.has_same_value(&self.old, key::ADVERTISE_HOST_NAME.name)
             && PublicPorts::of(&self.old).derp == PublicPorts::of(&self.new).derp
             && is_new_map;
+        let has_new_host = !self.new.has_same_value(&self.old, key::ADVERTISE_HOST_NAME.name);
         for link in &health.map_links {
-            let has_lost_fleet = is_alone && (is_old_entry_gone || link.no_working_entry) && !has_fetched(link, &status);
+            let mut has_lost_fleet = is_alone && (is_old_entry_gone || link.no_working_entry) && !has_fetched(link, &status);
+            // This server cannot tell whether the old host still works from where the link is.
+            if is_alone && has_new_host && link.state == "alive" && !has_lost_fleet {
+                has_lost_fleet = !await_fetch(operator, link).await?;
+            }
             if has_lost_fleet && !is_found_by_name && link.state != "finished" {
                 steps.push(if installation.is_in_volume {
                     relink_without_token(link)
@@ -163,6 +173,23 @@ fn relink_without_token(link: &MapLink) -> String {
     ))
 }
 
+/// Returns whether the link has fetched the map by the time of its next poll.
+async fn await_fetch(operator: &mut Operator, link: &MapLink) -> Result<bool, Failure> {
+    let (deadline, mut news) = (Instant::now() + LINK_POLL_TIME, News::default());
+    loop {
+        let (_, health) = operator.cluster_health().await?;
+        let status = operator.node_status().await?;
+        if health.map_links.iter().any(|current| current.token == link.token && has_fetched(current, &status)) {
+            return Ok(true);
+        }
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        news.tell(one_line(&format!("waiting for the link of network `{}` to fetch the new map", link.network)));
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
 /// Whether the link has asked for the map since the node started.
 fn has_fetched(link: &MapLink, status: &NodeStatus) -> bool {
     link.fetched_at_us > unix_us(SystemTime::now() - Duration::from_millis(status.uptime_ms))
@@ -175,7 +202,7 @@ fn ports_only_in(config: &Config, other: &Config) -> Option<String> {
 }
 
 fn ports(config: &Config) -> Vec<String> {
-    let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
+    let PublicPorts { derp, stun, mesh } = PublicPorts::dialled(config);
     let mut ports = vec![format!("{derp}/tcp"), format!("{stun}/udp"), format!("{mesh}/tcp")];
     ports.extend(own_port::of(config).map(|port| format!("{port}/tcp")));
     if uses_port_80(config) {

@@ -173,7 +173,7 @@ async fn the_port_is_listed_only_once_it_is_open_and_then_stays() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_terminal_is_offered_the_port_and_a_restore_keeps_its_pin() -> anyhow::Result<()> {
+async fn a_restore_keeps_the_pin_of_the_own_port() -> anyhow::Result<()> {
     const PIN: &str = "grep -o 'sha256-raw:[0-9a-f]*' node/data/entries.json";
     if !netns::is_available() {
         return Ok(());
@@ -182,12 +182,11 @@ async fn a_terminal_is_offered_the_port_and_a_restore_keeps_its_pin() -> anyhow:
     let Some(mut fra) = Proxied::new(network, "nginx").await? else { return Ok(()) };
     fra.serve_without(&[]).await?;
     let shell = &fra.shell;
-    shell.run("echo y >answer; echo 'correct horse' >pass", 0, "").await?;
-    let (mut terminal, printed) = shell.start(&format!("script -qfec '{}' /dev/null <answer", fra.init), "foreground").await?;
-    ensure!(printed.contains("Also serve clients on 8443/tcp?"), "{printed}");
+    shell.run("echo 'correct horse' >pass", 0, "").await?;
+    let (mut node, _) = shell.start(&format!("{} --own-port 8443", fra.init), "foreground").await?;
     let pin = shell.until(PIN, 0, "").await?;
     shell.run("causeway cluster backup backup --with-key --passphrase-file pass", 0, "").await?;
-    terminal.kill().await?;
+    node.kill().await?;
     shell.until("ss -Hltn | grep -e :8443 -e :7443", 1, "").await?;
 
     shell.run("mv node lost", 0, "").await?;
@@ -195,4 +194,17 @@ async fn a_terminal_is_offered_the_port_and_a_restore_keeps_its_pin() -> anyhow:
     let (_node, printed) = shell.start(&restore, "foreground").await?;
     ensure!(printed.contains("is as before") && printed.contains("open 8443/tcp"), "{printed}");
     shell.until(&format!("{PUBLIC_PORT}; {PIN}"), 0, &pin).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_terminal_gets_a_hint_and_no_question() -> anyhow::Result<()> {
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let Some(mut fra) = Proxied::new(network, "nginx").await? else { return Ok(()) };
+    fra.serve_without(&[]).await?;
+    let (_terminal, printed) = fra.shell.start(&format!("script -qfec '{}' /dev/null", fra.init), "foreground").await?;
+    ensure!(printed.contains("--own-port") && !printed.contains("[y/N]"), "{printed}");
+    Ok(())
 }
