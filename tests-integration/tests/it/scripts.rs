@@ -130,6 +130,18 @@ fn install_test_of_the_volumes_of_an_earlier_compose_file() -> anyhow::Result<()
 
 #[test]
 #[ignore = "takes minutes: make install-test"]
+fn install_test_of_upgrading_the_shipped_stack() -> anyhow::Result<()> {
+    suite("package/tests/docker-upgrade", &["shipped"])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_upgrading_an_earlier_override() -> anyhow::Result<()> {
+    suite("package/tests/docker-upgrade", &["override"])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
 fn install_test_of_replacing_the_first_relay_container() -> anyhow::Result<()> {
     suite("package/tests/docker-replace", &[])
 }
