@@ -33,6 +33,8 @@ const FAILURES_WHILE_STARTING: u32 = 4;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
+/// After a silence, the fleet's verdict on a node lags for up to this many probes: its admission sources must first pass their tests again.
+const VERDICT_LAG: u32 = 20;
 
 /// What the probes of all nodes amount to.
 #[derive(Clone, Default, PartialEq)]
@@ -53,6 +55,10 @@ pub(super) struct History {
     regions: Option<BTreeSet<RegionId>>,
     /// The number of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
     number: u32,
+    /// The link's own probes in a row that were silent.
+    silences: u32,
+    /// What is left of [`VERDICT_LAG`].
+    verdict_lag: u32,
 }
 
 /// One round of probes.
@@ -68,7 +74,15 @@ pub(super) struct Round<'a> {
 impl History {
     /// A node that has not been probed yet keeps its place, like one that refuses.
     pub(super) const fn new() -> Self {
-        Self { misses: 0, failures: 0, symptom: Some(Symptom::Refusing), regions: None, number: 1 }
+        Self { misses: 0, failures: 0, symptom: Some(Symptom::Refusing), regions: None, number: 1, silences: 0, verdict_lag: 0 }
+    }
+
+    /// The reply counts as failed if the fleet calls the node broken. A verdict that lags may prolong an outage, but starts none.
+    fn with_verdict(&mut self, reply: Reply, is_broken: bool) -> Reply {
+        self.silences = if reply == Err(Symptom::Silent) { self.silences.saturating_add(1) } else { 0 };
+        self.verdict_lag = if self.silences >= MISSES_MIN { VERDICT_LAG } else { self.verdict_lag.saturating_sub(1) };
+        let is_outdated = reply.is_ok() && self.verdict_lag > 0 && self.symptom != Some(Symptom::Failing);
+        if is_broken && !is_outdated && reply != Err(Symptom::Refusing) { Err(Symptom::Failing) } else { reply }
     }
 
     /// Returns the node's fault, if it has one.
@@ -155,11 +169,10 @@ pub(super) async fn keep_probing(
         let answering =
             probed.iter().filter(|(target, _)| target.misses < MISSES_MIN).map(|(target, _)| target.entry.relay.clone());
         let mut found = Probed { answering: answering.collect(), faults: Vec::new() };
-        if let Some(fleet) = &*fleet.borrow() {
-            for ((target, _), reply) in probed.iter().zip(&mut replies) {
-                if fleet.broken.contains(&target.entry.relay) && *reply != Err(Symptom::Refusing) {
-                    *reply = Err(Symptom::Failing);
-                }
+        // No edit would help the clients of a single relay.
+        if let Some(fleet) = fleet.borrow().as_ref().filter(|_| probed.len() > 1) {
+            for ((target, history), reply) in probed.iter_mut().zip(&mut replies) {
+                *reply = history.with_verdict(*reply, fleet.broken.contains(&target.entry.relay));
             }
             let round = Round { fleet, is_fresh, published: &published.borrow(), has_answer: replies.contains(&Ok(())) };
             for ((target, history), reply) in probed.iter_mut().zip(replies) {
@@ -176,10 +189,6 @@ pub(super) async fn keep_probing(
 
 fn follow(probed: &mut Vec<(Target, History)>, fleet: &Fleet, published: &Map) {
     let mut own: Vec<&Entry> = fleet.map.own_entries().chain(fleet.unlisted(published)).collect();
-    // The clients of a single relay have no other.
-    if own.len() == 1 {
-        own.clear();
-    }
     probed.retain(|(target, _)| own.iter().any(|entry| entry.is_same_as(&target.entry)));
     own.retain(|entry| probed.iter().all(|(target, _)| !target.entry.is_same_as(entry)));
     probed.extend(own.into_iter().filter_map(Target::new).map(|target| (target, History::new())));
@@ -228,7 +237,8 @@ mod tests {
         }
     }
 
-    /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, or silent at every node (`o`).
+    /// Probes are `a`nswered, `r`efused, `s`ilent, `f`ailing, silent but `h`eard by the fleet, or silent at every node (`o`). In
+    /// capitals, the fleet calls the node broken.
     #[test]
     fn an_outage_begins_after_two_misses_and_ends_with_an_answer() {
         let map = map("a b");
@@ -244,11 +254,17 @@ mod tests {
             ("ahhff", "....F"),
             ("aooosa", "......"),
             ("ssooa", "RSSS."),
+            ("aAAa", "..F."),
+            ("asAAa", "...F."),
+            ("assAAAAa", "..S....."),
+            ("aooAAAa", "......."),
+            ("aSSSAAa", "..FFFF."),
+            ("assaaaaaaaaaaaaaaaaaaAAAa", "..S....................F."),
         ] {
             let mut history = History::new();
             let mut states = String::new();
             for probe in probes.chars() {
-                let reply = match probe {
+                let reply = match probe.to_ascii_lowercase() {
                     'a' => Ok(()),
                     'r' => Err(Symptom::Refusing),
                     'f' => Err(Symptom::Failing),
@@ -256,6 +272,7 @@ mod tests {
                 };
                 let fleet = Fleet { heard: Vec::from_iter((probe == 'h').then(|| "a".to_owned())), ..Fleet::default() };
                 let round = Round { fleet: &fleet, is_fresh: true, published: &map, has_answer: probe != 'o' };
+                let reply = history.with_verdict(reply, probe.is_uppercase());
                 states.push(match history.record(entry, reply, &round).map(|fault| fault.symptom) {
                     None => '.',
                     Some(Symptom::Refusing) => 'R',

@@ -165,9 +165,10 @@ impl Link {
             problems.extend([&self.rechecking, &self.fetching].into_iter().filter_map(Job::problem));
             let mut report = publisher.report(self.interval, problems, attempt.failure.as_deref());
             report.warnings.extend(pushing_names.problem());
-            let silent = faults.into_iter().flatten().filter(|fault| fault.symptom != Symptom::Refusing);
-            report.silent = silent.map(|fault| fault.name.clone()).collect();
+            let outages = faults.into_iter().flatten().filter(|fault| fault.symptom != Symptom::Refusing);
+            report.silent = outages.map(|fault| fault.name.clone()).collect();
             report.answering = probed.map(|probed| probed.answering).unwrap_or_default();
+            report.silent.retain(|name| !report.answering.contains(name));
             remarks.extend(report.problems.iter().chain(&report.warnings).cloned());
             for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
                 note(remark);
