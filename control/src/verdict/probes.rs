@@ -65,7 +65,7 @@ pub(super) struct Probed {
     pub(super) service: Service,
     /// Some prober has used the current process as a client would, or a client has just done what a prober could not.
     pub(super) is_verified: bool,
-    /// The node used to accept probes, and its current process has not been probed.
+    /// The node used to accept probes, and nothing shows yet that its current process does.
     pub(super) is_pending: bool,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     let outside = || evidence.probes.iter().filter(|seen| seen.by != evidence.node || evidence.is_alone);
     let proofs: BTreeSet<Proof> = outside().filter(|seen| seen.is_current).flat_map(|seen| &seen.passed).copied().collect();
     let used_to_pass = outside().any(|seen| !seen.is_current && seen.passed.contains(&Proof::Port));
-    let is_pending = used_to_pass && !proofs.contains(&Proof::Port);
+    let is_pending = used_to_pass && !proofs.contains(&Proof::Port) && !evidence.works_for_clients;
     let is_verified = if evidence.is_stun_only {
         proofs.contains(&Proof::StunIpv4) || proofs.contains(&Proof::StunIpv6)
     } else {
@@ -123,22 +123,18 @@ fn sole_witness<'a>(evidence: &Evidence, failures: &Failures<'a>) -> Option<&'a 
 }
 
 /// Whether the path between the servers explains these failures. It cannot cause a wrong answer, such as an expired certificate,
-/// which connected clients would not notice.
+/// which connected clients would not notice. A fleet of one has only the path to its own public address, which needs hairpinning.
 fn is_between_servers(evidence: &Evidence, failures: &Failures<'_>) -> bool {
-    let is_lack_of_answer = |code: Code| {
-        matches!(
-            code,
-            Code::DnsNoAddress
-                | Code::PortRefused
-                | Code::PortUnreachable
-                | Code::AddressUnreachable
-                | Code::TlsFailed
-                | Code::PacketLost
-        )
+    let is_explained = |seen: &Observation, check: &FailedCheck| {
+        let is_own = seen.by == evidence.node;
+        match Code::named(&check.code) {
+            Some(Code::PortRefused | Code::PortUnreachable | Code::AddressUnreachable) => !is_own || evidence.is_alone,
+            Some(Code::DnsNoAddress | Code::TlsFailed | Code::PacketLost) => !is_own,
+            Some(Code::StunUnanswered) => is_own && evidence.is_alone,
+            _ => false,
+        }
     };
-    let mut new = failures.iter().filter(|(_, check)| check.passed_before);
-    evidence.works_for_clients
-        && new.all(|(seen, check)| seen.by != evidence.node && Code::named(&check.code).is_some_and(is_lack_of_answer))
+    evidence.works_for_clients && failures.iter().all(|(seen, check)| !check.passed_before || is_explained(seen, check))
 }
 
 /// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
@@ -181,14 +177,19 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
         (true, true) => "has one check that has never passed from",
     };
     let remedy = code.entry().remedy;
+    let is_path_at_fault = !never_passed && is_between_servers(evidence, failures);
     let advice = match sole_witness(evidence, failures) {
+        _ if is_path_at_fault && evidence.is_alone => format!(
+            "its link and its connected clients reach it, so a router or firewall may only keep it from its own address. If clients \
+             have the same problem, {remedy}"
+        ),
         Some(seen) if seen.is_contradicted => format!(
             "new clients do log in, so check the outgoing firewall and DNS of `{0}`, and the path from \
              there (run `causeway doctor` on `{0}`)",
             seen.by_name
         ),
         _ if never_passed => format!("if clients have the same problem, {remedy}"),
-        _ if check.proof().is_essential() && is_between_servers(evidence, failures) => {
+        _ if is_path_at_fault && check.proof().is_essential() => {
             "its link and its connected clients reach it, so check the network between the servers, including its MTU".to_owned()
         }
         Some(seen) if seen.by != evidence.node && check.proof() == Proof::Port && !evidence.has_lost_clients => {

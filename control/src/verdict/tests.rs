@@ -118,6 +118,21 @@ fn a_fault_between_the_servers_is_a_warning_while_the_node_works_for_clients() {
 }
 
 #[test]
+fn a_lone_node_that_has_lost_hairpinning_only_warns_while_it_works_for_clients() {
+    let alone = |works_for_clients, proof, code: &str| {
+        let mut seen = fails(TARGET, proof, Passed::Here);
+        code.clone_into(&mut seen.failed[0].code);
+        Evidence { has_clients: true, works_for_clients, ..probed([seen]) }
+    };
+    for (proof, code) in [(Proof::Port, "port_unreachable"), (Proof::StunIpv4, "stun_unanswered")] {
+        assert_eq!(outcome(&alone(true, proof, code)), (Verified, Service::Usable, 1));
+        assert!(judge(&alone(true, proof, code)).findings[0].message.contains("its own address"));
+        assert_eq!(outcome(&alone(false, proof, code)).0, Failing);
+    }
+    assert_eq!(outcome(&alone(true, Proof::Dns, "dns_no_address")).0, Failing);
+}
+
+#[test]
 fn the_silence_of_its_clients_confirms_a_single_failed_probe() {
     let with =
         |has_lost_clients, passed| judge(&Evidence { has_lost_clients, ..probed([fails(1, Proof::Port, passed)]) }).listener;
