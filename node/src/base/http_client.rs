@@ -15,7 +15,7 @@ use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::ClientConfig;
+use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -91,7 +91,13 @@ fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
-        text = format!("{text}: {error}");
+        // rustls prints a verifier's own error in its debug form.
+        match error.downcast_ref::<io::Error>().and_then(|error| error.get_ref()?.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(CertificateError::Other(cause))) => {
+                return format!("{text}: invalid peer certificate: {cause}");
+            }
+            _ => text = format!("{text}: {error}"),
+        }
         source = error.source();
     }
     text

@@ -1,6 +1,6 @@
 //! `causeway init`.
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use tokio_util::sync::CancellationToken;
 
 use super::change::Rerun;
@@ -22,8 +22,8 @@ use crate::operate::tokens::{self, JOIN_USES};
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let container = container(&args.node)?;
     let node = options(args.host(), &args.node);
-    let request =
-        Request { node, admission: admission(args), wait: args.node.wait, is_in_stack: args.node.link_token_file.is_some() };
+    let is_in_stack = container.is_some() && args.node.link_token_file.is_some();
+    let request = Request { node, admission: admission(args), wait: args.node.wait, is_in_stack };
     // As a dry run, so that this mistake creates no directory.
     if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(
@@ -90,7 +90,7 @@ async fn set_up(
         }
     } else {
         adoption::prepare(installation, &mut request.node);
-        let config = request.configure().await?;
+        let config = stop.run_until_cancelled(request.configure(installation)).await.context("interrupted")??;
         let text = installation.render(config.clone(), &args.node.set, &origin)?;
         embedded_relay::check_site(None, &config, args.host()).await?;
         embedded_relay::note_stun_port(None, &config);

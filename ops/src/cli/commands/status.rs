@@ -48,13 +48,16 @@ struct View {
 
 /// Connects to the node. The error has advice for a machine that runs none.
 pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
-    settings.open().await.map_err(|failure| match failure {
-        Failure::Unreachable(why) => Failure::Unreachable(format!(
+    settings.open().await.map_err(|failure| match (failure, local_setup(settings).0) {
+        (Failure::Unreachable(_), Some(step)) => {
+            Failure::Unreachable(format!("setup has not finished, and the node does not run yet: {}", one_line(&step)))
+        }
+        (Failure::Unreachable(why), None) => Failure::Unreachable(format!(
             "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway` or the \
              container's log; one that is in no fleet needs {}",
             if uses_terraform(settings) { "`terraform apply`" } else { "`causeway init` or `causeway join`" }
         )),
-        other => other,
+        (other, _) => other,
     })
 }
 

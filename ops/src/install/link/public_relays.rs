@@ -44,18 +44,21 @@ pub(super) async fn choose(
     }
     let mut answer = prompt::ask(QUESTION).await?;
     while !answer.is_empty() {
-        // Release 0.4.0 asked whether to drop them.
-        let word = match &*answer.to_lowercase() {
-            "y" | "yes" => "drop",
-            "n" | "no" => "keep",
-            _ => &answer,
-        };
-        match PublicRelays::from_str(word, true) {
-            Ok(choice) => return Ok(choice),
-            Err(_) => answer = prompt::ask("Type fallback, drop or keep.").await?,
+        match parse_answer(&answer) {
+            Some(choice) => return Ok(choice),
+            None => answer = prompt::ask("Type fallback, drop or keep.").await?,
         }
     }
     Ok(PublicRelays::Keep)
+}
+
+fn parse_answer(answer: &str) -> Option<PublicRelays> {
+    match &*answer.to_lowercase() {
+        // Release 0.4.0 asked whether to drop them.
+        "y" | "yes" => Some(PublicRelays::Drop),
+        "n" | "no" => Some(PublicRelays::Keep),
+        word => PublicRelays::from_str(word, false).ok(),
+    }
 }
 
 /// Call it once `settings` has the URLs that the edit removes.
@@ -73,5 +76,18 @@ pub(super) const fn option(choice: PublicRelays) -> &'static str {
         PublicRelays::Keep => "--public-relays=keep",
         PublicRelays::Drop => "--public-relays=drop",
         PublicRelays::Fallback => "--public-relays=fallback",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answers_of_release_0_4_0_keep_their_meaning() {
+        use PublicRelays::{Drop, Fallback, Keep};
+        let answers = ["y", "YES", "n", "No", "Fallback", "drop", "keep"].map(parse_answer);
+        assert_eq!(answers, [Drop, Drop, Keep, Keep, Fallback, Drop, Keep].map(Some));
+        assert_eq!(parse_answer("maybe"), None);
     }
 }

@@ -34,7 +34,7 @@ use super::init::Admission;
 use super::installation::{Installation, with_origin};
 use super::options::Options;
 use super::proxy::is_proxied;
-use super::verify::{Relay, Run, await_fleet, verify_expecting};
+use super::verify::{Relay, Run, await_fleet, verify_with};
 use super::{advice, embedded_relay};
 use crate::base::failure::Failure;
 use crate::base::output::note;
@@ -243,7 +243,7 @@ impl<'a> Change<'a> {
         // The next steps deal with these.
         let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost, Code::PreviousEntryServed];
         let run = if self.new.has_same_values(&self.old) { Run::Unchanged } else { Run::NewOrChanged };
-        let relay = verify_expecting(operator, run, self.request.wait, &expected).await?;
+        let relay = verify_with(operator, run, self.request.wait, &expected, None).await?;
         if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
             return Err(address::unreachable(&self.new));
         }

@@ -3,18 +3,14 @@
 //! If a proxy passes that path to a node, the node serves the embedded relay's region, which has no substitutes. Headscale keeps
 //! answering STUN for that region, so clients stay in it while the node is down.
 
-use causeway_client::probe::presented_certificate;
 use causeway_client::probe::reverse_proxy::{self, Outcome};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::derp::upgrade::DERP_PATH;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
-use rustls::client::verify_server_name;
-use rustls::server::ParsedCertificate;
-use rustls_pki_types::ServerName;
 
 use super::options::{PublicPorts, STUN_PORT};
-use super::proxy::{self, is_proxied};
+use super::proxy::{self, is_proxied, is_site_of};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::config::{Config, key};
@@ -80,12 +76,6 @@ async fn answers(client: &ClientBuilder, endpoint: &Endpoint, host: &str) -> boo
         Some(404) => false,
         _ => status(DERP_PATH).await == Some(101),
     }
-}
-
-/// A proxy may answer for a name that has no site yet, with the certificate of its default site.
-async fn is_site_of(client: &ClientBuilder, endpoint: &Endpoint, host: &str) -> bool {
-    let (Some(der), Ok(name)) = (presented_certificate(client, endpoint).await, ServerName::try_from(host)) else { return false };
-    ParsedCertificate::try_from(&der).is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
 /// Reports if `config` newly takes the STUN port of the embedded relay of a Headscale on this machine.

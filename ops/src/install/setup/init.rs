@@ -17,10 +17,10 @@ use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
 use super::progress::Step;
 use super::snapshot::Snapshot;
-use super::verify::{RETRY_PAUSE, Relay, Run, await_fleet, verify};
+use super::verify::{RETRY_PAUSE, Relay, Run, await_fleet, verify, verify_with};
 use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
-use crate::base::output::{News, one_line};
+use crate::base::output::News;
 use crate::client::api::Operator;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
@@ -34,6 +34,8 @@ const ACME_ATTEMPT_TIME: Duration = Duration::from_secs(45);
 /// Between later tests. Let's Encrypt allows five failed validations an hour.
 const ACME_PAUSES: [Duration; 4] =
     [Duration::from_mins(3), Duration::from_mins(10), Duration::from_mins(20), Duration::from_mins(30)];
+
+const DNS_PAUSE: Duration = Duration::from_secs(5);
 
 /// The contents of the file `secret`, embedded in a policy.
 const EMBEDDED_SECRET: Key<String> = Key::new("files.secret");
@@ -66,7 +68,7 @@ pub(crate) struct Started {
 
 impl Request {
     /// Checks the request, and returns the node's configuration.
-    pub(crate) async fn configure(&self) -> Result<Config, Failure> {
+    pub(crate) async fn configure(&self, installation: &Installation) -> Result<Config, Failure> {
         self.admission.policy()?;
         let Options { host, set, .. } = &self.node;
         let code = self.node.region_code().unwrap_or_else(|| "home".to_owned());
@@ -79,12 +81,26 @@ impl Request {
         require_policy(&mut config, true);
         apply_overrides(&mut config, set)?;
         if config.get(key::ADVERTISE_IPV4).is_none() {
-            addresses::check_resolves(host).await?;
+            self.await_dns(installation).await?;
         }
         let leads_here = async |address, config: &Config| hairpin::leads_here(address, self.node.is_proxied(), config).await;
         addresses::publish(&mut config, &self.node, leads_here).await?;
         super::ipv6::publish(&mut config, &self.node, leads_here).await;
         Ok(config)
+    }
+
+    /// Waits only in a stack, whose `status` could not run in a container that keeps restarting.
+    async fn await_dns(&self, installation: &Installation) -> Result<(), Failure> {
+        let (mut step, mut news) = (None, News::default());
+        while let Err(failure) = addresses::check_resolves(&self.node.host).await {
+            if !self.is_in_stack {
+                return Err(failure);
+            }
+            step.get_or_insert_with(|| Step::begin(&installation.host.socket, &failure.to_string()));
+            news.tell(format!("waiting: {failure}"));
+            sleep(DNS_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Installs a new node, and restores the machine unless it passes its checks.
@@ -123,9 +139,10 @@ impl Request {
         // A container starts together with Headscale.
         let wait = if installation.is_in_volume { self.wait } else { Duration::ZERO };
         self.apply_policy(operator, wait, &step).await?;
-        step.set("`init` is checking that clients can connect: see its output");
+        step.set("`init` is checking that clients can connect");
         let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
-        let relay = verify(operator, run, self.wait).await?;
+        let wait = if self.is_in_stack { Duration::MAX } else { self.wait };
+        let relay = verify_with(operator, run, wait, &[], Some(&step)).await?;
         // A container's output goes to a log.
         if installation.is_in_volume {
             return Ok(Started { relay, link_token: None, join_token: None });
@@ -146,7 +163,7 @@ impl Request {
             if is_over {
                 return Err(failure);
             }
-            let (mut text, mut pause) = (one_line(&failure.to_string()), RETRY_PAUSE);
+            let (mut text, mut pause) = (failure.to_string().replace('\n', "; "), RETRY_PAUSE);
             if self.is_in_stack && self.admission.lacks_certificate().await {
                 if without_certificate_since.get_or_insert_with(Instant::now).elapsed() >= ACME_ATTEMPT_TIME {
                     pause = pauses.next().unwrap_or(ACME_PAUSES[ACME_PAUSES.len() - 1]);

@@ -157,9 +157,9 @@ impl<'a> Candidate<'a> {
 /// Starts a member unless it runs, and waits until it works for clients.
 pub(crate) async fn verify(installation: &mut Installation, is_new: bool, wait: Duration) -> Result<Relay, Failure> {
     let mut operator = installation.start().await?;
-    let _step =
-        is_new.then(|| Step::begin(&installation.host.socket, "`join` is checking that clients can connect: see its output"));
-    let verified = verify::verify(&mut operator, if is_new { Run::NewOrChanged } else { Run::Unchanged }, wait).await;
+    let step = is_new.then(|| Step::begin(&installation.host.socket, "`join` is checking that clients can connect"));
+    let run = if is_new { Run::NewOrChanged } else { Run::Unchanged };
+    let verified = verify::verify_with(&mut operator, run, wait, &[], step.as_ref()).await;
     let remedy = "The node has joined. Fix this, and run the command again to check it.";
     let relay = verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?;
     replace::await_eviction(&mut operator).await?;

@@ -158,6 +158,14 @@ impl Options {
             Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
             Certificate::Automatic | Certificate::Acme if is_name && use_acme(config, ports) => {}
             Certificate::Acme if is_name => return Err(no_acme_port()),
+            Certificate::Acme
+                if self.host.parse().is_ok_and(causeway_client::is_private) && !self.has_own_acme_server(config) =>
+            {
+                return Err(Failure::Usage(
+                    "--acme: Let's Encrypt issues no certificate for a private address: use --self-signed or --cert-file"
+                        .to_owned(),
+                ));
+            }
             Certificate::Acme if use_port_80(config, ports) => {
                 config.explain(key::TLS_ACME_PROFILE, "shortlived", "Let's Encrypt requires it for an IP address");
             }
@@ -171,6 +179,11 @@ impl Options {
             }
         }
         Ok(())
+    }
+
+    fn has_own_acme_server(&self, config: &Config) -> bool {
+        let name = key::TLS_ACME_DIRECTORY.name;
+        config.contains(name) || overridden_keys(&self.set).any(|given| given == name)
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use causeway_client::probe::reverse_proxy::{self, HOST, Outcome};
+use causeway_client::probe::{self, presented_certificate};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::derp::upgrade::DERP_PATH;
 use causeway_proto::enrolment::TOKEN_PATH;
@@ -13,6 +14,9 @@ use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use futures::future::join_all;
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::ServerName;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::options::PublicPorts;
@@ -41,6 +45,8 @@ const REQUIRED: [&str; 2] = [DERP_PATH, TOKEN_PATH];
 /// The headers matter only for these.
 const UPGRADED: [&str; 4] = [DERP_PATH, TOKEN_PATH, TX3_PATH, WEBSOCKET_PATH];
 
+const REMEDY: &str = "Give it the whole block of --proxy (behind-a-proxy.md), and reload it";
+
 pub(super) struct Faults {
     pub(super) text: String,
     /// They affect clients, `join` or `link`.
@@ -68,10 +74,7 @@ pub(super) async fn faults_at(client: &ClientBuilder, endpoint: &Endpoint) -> Op
         return None;
     }
     let faults: Vec<String> = paths_by_fault.iter().map(|(fault, paths)| format!("{fault} {}", paths.join(", "))).collect();
-    let text = format!(
-        "the reverse proxy {}. Give it the whole block of --proxy (behind-a-proxy.md), and reload it",
-        faults.join("; it ")
-    );
+    let text = format!("the reverse proxy {}. {REMEDY}", faults.join("; it "));
     Some(Faults { text, are_fatal })
 }
 
@@ -117,6 +120,28 @@ pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) ->
         }
     }
     None
+}
+
+/// The fault of a proxy that has the site of `relay`, and passes `/derp` to no relay at all. Unlike a probe, this works behind a NAT.
+pub(super) async fn missing_block(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<String> {
+    if !relay.cert_name.is_empty() {
+        return None;
+    }
+    for endpoint in endpoints(relay) {
+        let (client, unverified) = probe::without_verification(client, &endpoint);
+        let Ok((status, _)) = probe::get(&client, &unverified, DERP_PATH, &endpoint.name).await else { continue };
+        // A relay asks for an upgrade, or accepts one that the proxy has added.
+        let is_missing = !matches!(status, 101 | 426) && is_site_of(&client, &endpoint, &relay.host_name).await;
+        return is_missing
+            .then(|| format!("the reverse proxy answers with HTTP status {status} instead of passing {DERP_PATH}. {REMEDY}"));
+    }
+    None
+}
+
+/// A proxy may answer for a name that has no site yet, with the certificate of its default site.
+pub(super) async fn is_site_of(client: &ClientBuilder, endpoint: &Endpoint, host: &str) -> bool {
+    let (Some(der), Ok(name)) = (presented_certificate(client, endpoint).await, ServerName::try_from(host)) else { return false };
+    ParsedCertificate::try_from(&der).is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
 /// Waits for the proxy to open its port, as Caddy does only for its first HTTPS site. The checks that follow report a closed one.

@@ -11,6 +11,7 @@ use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::progress::Step;
 use super::{embedded_relay, proxy};
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
@@ -74,15 +75,16 @@ pub(super) enum Run {
 
 /// Waits until the connected node works for clients.
 pub(super) async fn verify(operator: &mut Operator, run: Run, wait: Duration) -> Result<Relay, Failure> {
-    verify_expecting(operator, run, wait, &[]).await
+    verify_with(operator, run, wait, &[], None).await
 }
 
-/// As [`verify`], without printing the `expected` warnings.
-pub(super) async fn verify_expecting(
+/// As [`verify`]. It does not print the `expected` warnings, and records in `step` what it is waiting for.
+pub(super) async fn verify_with(
     operator: &mut Operator,
     run: Run,
     wait: Duration,
     expected: &[Code],
+    step: Option<&Step>,
 ) -> Result<Relay, Failure> {
     let expects_refusal = run == Run::NewAndClosed;
     let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal, is_strict: false, speed: None };
@@ -91,7 +93,12 @@ pub(super) async fn verify_expecting(
         match attempt(operator, &doctor, run, expected).await? {
             Ok(relay) => return Ok(relay),
             Err(why) if started.elapsed() >= wait => return Err(anyhow!("the relay does not pass its checks: {why}").into()),
-            Err(why) if started.elapsed() >= QUIET_TIME => drop(news.tell(format!("waiting: {why}"))),
+            Err(why) if started.elapsed() >= QUIET_TIME => {
+                if let Some(step) = step {
+                    step.set(&why);
+                }
+                news.tell(format!("waiting: {why}"));
+            }
             Err(_) => {}
         }
         sleep(RETRY_PAUSE).await;
@@ -169,10 +176,13 @@ async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
     if !(verified || is_behind_nat && fleet.nodes.len() == 1) {
         return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));
     }
+    let (region, relay) = (own.region.unwrap_or_default(), own.relay.unwrap_or_default());
+    if !verified && let Some(fault) = proxy::missing_block(&doctor.client, &relay).await {
+        return Ok(Err(fault));
+    }
     for finding in findings().filter(|finding| expected.iter().all(|code| code.entry().name != finding.code)) {
         note(&format!("warning: {}", finding.message));
     }
-    let (region, relay) = (own.region.unwrap_or_default(), own.relay.unwrap_or_default());
     Ok(Ok(Relay {
         node: own.name,
         region: region.name,
