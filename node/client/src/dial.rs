@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::derpmap::NodeAddress;
-use futures::TryFutureExt;
 use futures::future::Either;
+use futures::{FutureExt, TryFutureExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either as Stream;
@@ -74,7 +74,8 @@ pub const fn is_private(ip: IpAddr) -> bool {
 /// A TCP connection within [`NODE_DIAL_TIMEOUT`]. Both families are tried at the same time, each with its own look-up; the first that
 /// connects wins and the other is dropped.
 async fn dial(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
-    timeout(NODE_DIAL_TIMEOUT, race_with_shortcut(endpoint)).await.unwrap_or_else(|_| {
+    // Every caller's future would contain this large one, and overflow the stack of a debug build.
+    timeout(NODE_DIAL_TIMEOUT, Box::pin(race_with_shortcut(endpoint))).await.unwrap_or_else(|_| {
         let node = endpoint.name.clone();
         Err(ConnectError::DialTimeout { node, limit: NODE_DIAL_TIMEOUT })
     })
@@ -85,7 +86,7 @@ async fn race_with_shortcut(endpoint: &Endpoint) -> Result<(TcpStream, SocketAdd
     let Some((host, port)) = causeway_dial::shortcut::to(&endpoint.host_name, endpoint.port) else { return race(endpoint).await };
     let direct =
         Endpoint { host_name: host.to_owned(), port, ipv4: NodeAddress::Dns, ipv6: NodeAddress::Dns, ..endpoint.clone() };
-    let attempts = [Either::Left(race(&direct).map_err(|_| None)), Either::Right(race(endpoint).map_err(Some))];
+    let attempts = [race(&direct).map_err(|_| None).boxed(), race(endpoint).map_err(Some).boxed()];
     let raced = causeway_dial::race(attempts, causeway_dial::HEAD_START).await;
     raced.map_err(|errors| errors.into_iter().flatten().next().expect("the public address has failed"))
 }
@@ -101,7 +102,7 @@ async fn race(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectErr
         (NodeAddress::Fixed(_), NodeAddress::Dns) => Duration::ZERO,
         _ => causeway_dial::HEAD_START,
     };
-    let attempts = [Either::Left(v6.map_err(Either::Left)), Either::Right(v4.map_err(Either::Right))];
+    let attempts = [v6.map_err(Either::Left).boxed(), v4.map_err(Either::Right).boxed()];
     causeway_dial::race(attempts, head_start).await.map_err(|mut errors| {
         errors.sort_by_key(|error| matches!(error, Either::Left(_)));
         errors.into_iter().map(Either::into_inner).reduce(more_telling).expect("both families have failed")

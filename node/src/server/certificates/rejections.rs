@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use rustls::server::ClientHello;
 
 /// A client's longest backoff is 7.5 s, so a longer pause ends a series.
@@ -19,8 +20,8 @@ tokio::task_local! {
 }
 
 /// Runs a handshake, and also returns whether its ClientHello was that of a DERP client. rustls shows that only to the resolver.
-pub(crate) async fn watch_hello<T>(handshake: impl Future<Output = T>) -> (T, bool) {
-    LACKS_ALPN.scope(Cell::new(false), async { (handshake.await, LACKS_ALPN.with(Cell::get)) }).await
+pub(crate) fn watch_hello<T>(handshake: impl Future<Output = T>) -> impl Future<Output = (T, bool)> {
+    LACKS_ALPN.scope(Cell::new(false), handshake.map(|outcome| (outcome, LACKS_ALPN.with(Cell::get))))
 }
 
 pub(super) fn note_hello(hello: &ClientHello<'_>) {
