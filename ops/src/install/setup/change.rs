@@ -33,6 +33,7 @@ use super::check::{apply_overrides, check};
 use super::init::Admission;
 use super::installation::{Installation, with_origin};
 use super::options::Options;
+use super::progress::Step;
 use super::proxy::is_proxied;
 use super::verify::{Relay, Run, await_fleet, verify_with};
 use super::{advice, embedded_relay};
@@ -228,7 +229,9 @@ impl<'a> Change<'a> {
             }
             policy.apply(&mut operator).await?;
         }
-        unless_stopped(stop, self.verify(&mut operator)).await
+        // A change that passes its checks at once is never reported as unfinished.
+        let step = Step::begin(&installation.host.socket, "");
+        unless_stopped(stop, self.verify(&mut operator, &step)).await
     }
 
     async fn await_turn(&self, installation: &Installation) -> Result<(), Failure> {
@@ -239,11 +242,11 @@ impl<'a> Change<'a> {
         }
     }
 
-    async fn verify(&self, operator: &mut Operator) -> Result<Relay, Failure> {
+    async fn verify(&self, operator: &mut Operator, step: &Step) -> Result<Relay, Failure> {
         // The next steps deal with these.
         let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost, Code::PreviousEntryServed];
         let run = if self.new.has_same_values(&self.old) { Run::Unchanged } else { Run::NewOrChanged };
-        let relay = verify_with(operator, run, self.request.wait, &expected, None).await?;
+        let relay = verify_with(operator, run, self.request.wait, &expected, Some(step)).await?;
         if self.was_reachable && !relay.verified && !address::is_vouched_for(self.request.node) {
             return Err(address::unreachable(&self.new));
         }

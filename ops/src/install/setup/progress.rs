@@ -10,7 +10,7 @@ use causeway_secret_file::input;
 
 const FILE: &str = "setup-step";
 
-/// Setup is unfinished for as long as this exists. A step that cannot be recorded is still in the command's output.
+/// Setup is unfinished for as long as this exists and has a text. A step that cannot be recorded is still in the command's output.
 pub(super) struct Step {
     path: PathBuf,
     file: Option<File>,
@@ -44,7 +44,8 @@ impl Drop for Step {
 pub(crate) fn unfinished(socket: &Path) -> Option<String> {
     let file = input::open(socket.with_file_name(FILE), input::SMALL).ok()?;
     file.try_lock_shared().err()?;
-    Some(String::from_utf8_lossy(&input::read_stream(file, input::SMALL).ok()?).into_owned())
+    let text = input::read_stream(file, input::SMALL).ok()?;
+    (!text.is_empty()).then(|| String::from_utf8_lossy(&text).into_owned())
 }
 
 #[cfg(test)]
@@ -55,7 +56,9 @@ mod tests {
     fn a_step_counts_only_while_its_command_runs() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let socket = dir.path().join("operator.sock");
-        let step = Step::begin(&socket, "the first step");
+        let step = Step::begin(&socket, "");
+        assert_eq!(unfinished(&socket), None);
+        step.set("the first step");
         step.set("the next");
         assert_eq!(unfinished(&socket).as_deref(), Some("the next"));
         drop(step);

@@ -45,7 +45,7 @@ const REQUIRED: [&str; 2] = [DERP_PATH, TOKEN_PATH];
 /// The headers matter only for these.
 const UPGRADED: [&str; 4] = [DERP_PATH, TOKEN_PATH, TX3_PATH, WEBSOCKET_PATH];
 
-const REMEDY: &str = "Give it the whole block of --proxy (behind-a-proxy.md), and reload it";
+pub(super) const REMEDY: &str = "Give it the whole block of --proxy (behind-a-proxy.md), and reload it";
 
 pub(super) struct Faults {
     pub(super) text: String,

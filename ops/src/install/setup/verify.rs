@@ -132,7 +132,9 @@ async fn attempt(
             Ok(relay)
         }
         // The checks may have reached the embedded relay, and would blame the node.
-        Err(why) if proxy.is_none() => Err(embedded.await.unwrap_or(why)),
+        Err(why) if proxy.is_none() => Err(embedded.await.map_or(why, |conflict| {
+            format!("the reverse proxy does not pass /derp to this node. {}. {conflict}", proxy::REMEDY)
+        })),
         Err(why) => Err(fatal.unwrap_or(why)),
     })
 }
