@@ -35,13 +35,16 @@ async fn a_lost_peer_and_a_lost_quorum_are_logged_when_they_begin_and_when_they_
         texts.sort_unstable();
         // A connection to a dying process may fail twice. A line in a retry loop has appeared five times by now.
         ensure!(texts.chunk_by(|a, b| a == b).all(|same| same.len() <= 2), "a line repeats: {outage:#?}");
+        // This takes 30 s for a peer that died before the leader's first check of it.
+        for other in others {
+            wait_lines(&cluster, leader, &[" WARN ", "lost a peer", &format!("peer=\"{other}\"")], round).await?;
+        }
         for other in others {
             cluster.start_node(other).await?;
         }
         wait_lines(&cluster, leader, &[" INFO ", "quorum again"], round).await?;
         for other in others {
             wait_lines(&cluster, leader, &[" INFO ", "reachable again", other], round).await?;
-            wait_lines(&cluster, leader, &[" WARN ", "lost a peer", &format!("peer=\"{other}\"")], round).await?;
         }
         cluster.wait_healthy(leader, DEADLINE).await?;
     }
