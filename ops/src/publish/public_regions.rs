@@ -38,8 +38,8 @@ pub(super) struct PublicRegions<'a> {
     times: Times,
     stored: Option<Times>,
     failures: News,
-    /// An outdated copy is replaced now, because the operator is running `causeway link`.
-    pub(super) is_due: bool,
+    /// The operator is running `causeway link`.
+    pub(super) is_attended: bool,
 }
 
 /// Where the link with this map file stores the ages of its public regions.
@@ -55,7 +55,7 @@ impl<'a> PublicRegions<'a> {
         let stored = stored.ok().filter(|times| times.version == TIMES_VERSION);
         let times = stored.unwrap_or(Times { version: TIMES_VERSION, aliased_at: now(), current_at: now() });
         let dropped = dropped.iter().copied().map(RegionId).collect();
-        Self { public_map, dropped, file, times, stored, failures: News::default(), is_due: false }
+        Self { public_map, dropped, file, times, stored, failures: News::default(), is_attended: false }
     }
 
     pub(super) fn latest(&self) -> Option<Arc<Latest>> {
@@ -73,7 +73,8 @@ impl<'a> PublicRegions<'a> {
             source,
             dropped: &self.dropped,
             alias_age: age(self.times.aliased_at),
-            copy_age: if self.is_due { COPY_AGE_MAX } else { age(self.times.current_at) },
+            copy_age: age(self.times.current_at),
+            is_attended: self.is_attended,
         }
     }
 

@@ -199,7 +199,7 @@ fn publisher<'a>(
     let mut publisher = Publisher::new(Destination::Headscale(file), server, args.failover);
     if args.manager_status.is_some() {
         let mut public_regions = PublicRegions::open(file, public_map, &args.dropped_regions);
-        public_regions.is_due = !args.watch;
+        public_regions.is_attended = !args.watch;
         publisher.public_regions = Some(public_regions);
         publisher.forbids_fault_restarts = args.no_fault_restarts;
     }

@@ -47,6 +47,8 @@ pub(in crate::publish) struct Facts<'a> {
     pub(in crate::publish) alias_age: Duration,
     /// Since the published copy was last current.
     pub(in crate::publish) copy_age: Duration,
+    /// The operator is running `causeway link`, so a copy of 0.5.0, which delays clients, is replaced at once.
+    pub(in crate::publish) is_attended: bool,
 }
 
 /// The copies and aliases that go with the regions of the `fleet`.
@@ -66,7 +68,9 @@ pub(super) fn regions(fleet: &[Region], published: &Map, others: &[OtherRegion],
         Source::Unknown => former_copies.clone(),
         Source::Fetched(latest) => {
             let latest = copies_in(latest, is_free);
-            let is_due = has_fleet_changed || facts.copy_age >= patience(&former_copies, &latest);
+            let delays_clients = published.entries().all(|entry| entry.role != Role::Placeholder);
+            let is_due =
+                has_fleet_changed || (facts.is_attended && delays_clients) || facts.copy_age >= patience(&former_copies, &latest);
             if is_due { latest } else { former_copies.clone() }
         }
     };
@@ -136,7 +140,7 @@ mod tests {
     }
 
     fn facts(source: Source<'_>, age: Duration) -> Facts<'_> {
-        Facts { source, dropped: &[], alias_age: age, copy_age: age }
+        Facts { source, dropped: &[], alias_age: age, copy_age: age, is_attended: false }
     }
 
     fn taken(ids: &[u64]) -> Vec<OtherRegion> {
@@ -216,6 +220,10 @@ mod tests {
         earlier.regions.values_mut().for_each(|region| region.entries.retain(|entry| entry.role != Role::Placeholder));
         assert_eq!(extended("a", &earlier, &[], &facts(Source::Fetched(&tailscale), 6 * DAY)), earlier);
         assert_eq!(extended("a", &earlier, &[], &facts(Source::Fetched(&tailscale), 7 * DAY)), current);
+        assert_eq!(
+            extended("a", &earlier, &[], &Facts { is_attended: true, ..facts(Source::Fetched(&tailscale), NEW) }),
+            current
+        );
     }
 
     #[test]

@@ -287,7 +287,8 @@ proptest! {
 async fn an_alias_that_lists_an_own_port_lists_its_proxy_too() {
     let mut link = Link::new("a | b");
     let (alias_age, copy_age) = (Duration::ZERO, Duration::ZERO);
-    link.public = Some(public::Facts { source: public::Source::Off, dropped: &[RegionId(1)], alias_age, copy_age });
+    link.public =
+        Some(public::Facts { source: public::Source::Off, dropped: &[RegionId(1)], alias_age, copy_age, is_attended: false });
     let cert_name = format!("sha256-raw:{}", "0".repeat(64));
     let own_port = RelayEndpoint { host_name: "a.example".to_owned(), derp_port: 8443, cert_name, ..RelayEndpoint::default() };
     link.fleet.relays.get_mut("a").expect("its facts").second_entry = Some(own_port);

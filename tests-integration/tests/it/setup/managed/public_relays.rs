@@ -32,6 +32,12 @@ impl Server {
     }
 }
 
+/// What [`Server::public_region`] returns for the copy of a public region with one relay at `host`.
+fn copy_of(host: &str) -> [String; 4] {
+    let [first, second, third] = [1, 2, 3].map(|number| format!("1-{number}@placeholder placeholder.invalid -1"));
+    [first, second, third, format!("1-1@public {host} -1")]
+}
+
 #[test]
 fn a_public_region_id_survives_every_switch() -> anyhow::Result<()> {
     with_server(async |server, hs| {
@@ -39,7 +45,8 @@ fn a_public_region_id_survives_every_switch() -> anyhow::Result<()> {
         hs.run(WATCH_REGION, 0, "").await?;
         hs.stop(hs.start(&server.link(MANAGE)?, "subnet routes").await?.0).await?;
         let alias = ["fra-1@1 127.", "nyc-1@1 127."];
-        let (copy, original) = (["1-1@public public.invalid -1"], ["1a public.invalid 0"]);
+        let (copy, original) = (copy_of("public.invalid"), ["1a public.invalid 0"]);
+        let copy = copy.each_ref().map(String::as_str);
         for (choice, expected) in [
             ("drop", &alias[..]),
             ("fallback", &copy),
@@ -112,11 +119,11 @@ fn the_copy_survives_failed_fetches_and_is_replaced_once_it_is_old() -> anyhow::
         let linked = server.relink("").await?;
         nyc.until("causeway status | tr -s ' \n' ' '", 0, "days old").await?;
         hs.stop(linked).await?;
-        ensure!(server.starts().await? == 0 && server.public_region().await? == ["1-1@public public.invalid -1"]);
+        assert_eq!((server.starts().await?, server.public_region().await?), (0, copy_of("public.invalid").into()));
 
         hs.run("mv gone public", 0, "").await?;
         let _linked = server.relink("").await?;
-        ensure!(server.starts().await? == 1 && server.public_region().await? == ["1-1@public moved.invalid -1"]);
+        ensure!(server.starts().await? == 1 && server.public_region().await? == copy_of("moved.invalid"));
         hs.run("test ! -e lost", 0, "").await.map(drop)
     })
 }
