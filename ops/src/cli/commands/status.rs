@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::checks::{Code, Subject};
+use causeway_proto::text::printable;
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use causeway_rpc::wire::v1::NodeSummary;
 use serde::Serialize;
@@ -25,10 +26,12 @@ use crate::observe::health::{State, Summary};
 const START_TIME: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+const SELF_TESTED: &str =
+    "\nNo machine is connected, and the relay's test of itself cannot see a firewall in front of its server.";
 const TERRAFORM: &str = "Terraform manages this server: add, replace and remove servers with `terraform apply`";
 #[cfg(target_os = "linux")]
-const CONTAINER: &str = "this node runs in a container. To change a setting, edit its `command` (--set KEY=VALUE, or --dynamic-dns for an \
-    address that changes), and run `docker compose up -d`";
+const CONTAINER: &str = "this node runs in a container, so edit its `command` in place of causewayd.toml (as in --set advertise.ipv4=ADDRESS, \
+    or --dynamic-dns for an address that changes), and run `docker compose up -d`";
 
 #[derive(Serialize)]
 struct View {
@@ -50,7 +53,7 @@ struct View {
 pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
     settings.open().await.map_err(|failure| match (failure, local_setup(settings).0) {
         (Failure::Unreachable(_), Some(step)) => {
-            Failure::Unreachable(format!("setup has not finished, and the node does not run yet: {}", one_line(&step)))
+            Failure::Unreachable(format!("setup has not finished, and the node does not run yet: {}", printable(&step)))
         }
         (Failure::Unreachable(why), None) => Failure::Unreachable(format!(
             "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway` or the \
@@ -110,7 +113,8 @@ fn local_setup(settings: &Settings) -> (Option<String>, Option<&'static str>) {
     #[cfg(target_os = "linux")]
     if let Some(socket) = settings.socket() {
         use crate::install::setup::{container, progress};
-        return (progress::unfinished(socket), terraform.or(container::has_command(socket).then_some(CONTAINER)));
+        let step = progress::unfinished(socket).or_else(|| container::failed_setup(socket));
+        return (step, terraform.or(container::has_command(socket).then_some(CONTAINER)));
     }
     (None, terraform)
 }
@@ -136,7 +140,7 @@ async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
 impl View {
     fn headline(&self) -> String {
         if let Some(step) = &self.unfinished {
-            return format!("Setup has not finished.\n\nfailure: {}", one_line(step));
+            return format!("Setup has not finished.\n\nfailure: {}", printable(step));
         }
         let (working, unverified): (Vec<&Relay>, Vec<&Relay>) =
             self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.is_proven);
@@ -165,6 +169,9 @@ impl View {
         }
         if self.open {
             headline += &format!(" Everybody is admitted; {RESTRICT_ADMISSION}");
+        }
+        if working.len() == 1 && self.relays.len() == 1 && self.machines == 0 {
+            headline += SELF_TESTED;
         }
         headline
     }

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::installation::{Installation, Location, VOLUME_DIR};
 use super::link_token;
 use crate::base::failure::Failure;
-use crate::base::files::write_atomically;
+use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
 use crate::base::signals;
 use crate::client::token::TokenClient;
@@ -29,6 +29,8 @@ use crate::install::paths::{CONFIG, DATA};
 
 const RECORD_FILE: &str = "command.json";
 const RECORD_VERSION: u32 = 1;
+/// Has the error with which the container has ended before it had a node to run.
+const FAILURE_FILE: &str = "failure";
 
 #[derive(Debug)]
 pub(crate) struct Container {
@@ -87,6 +89,11 @@ pub(crate) fn failed_edit(socket: &Path) -> Option<String> {
     Record::read(socket.parent()?)?.failure
 }
 
+/// Why the container in whose volume `socket` is has ended, if it could not set up a node. Its engine keeps restarting it.
+pub(crate) fn failed_setup(socket: &Path) -> Option<String> {
+    input::read_string(socket.parent()?.join(VOLUME_DIR).join(FAILURE_FILE)).ok()
+}
+
 /// Whether `socket` is in the volume of a container whose command is `init` or `join`.
 pub(crate) fn has_command(socket: &Path) -> bool {
     socket.parent().and_then(Record::read).is_some()
@@ -116,7 +123,11 @@ impl Container {
         // Kubernetes adds group access to the files of a volume.
         installation.key_files().iter().for_each(|file| causeway_secret_file::restrict(file));
         let mut outcome = self.apply(&role, &mut installation, async |installation| set_up(installation, &stop).await).await;
-        if outcome.is_ok() {
+        let failure_file = self.volume.join(VOLUME_DIR).join(FAILURE_FILE);
+        if let Err(failure) = &outcome {
+            drop(write_atomically(&failure_file, &failure.to_string(), 0o600));
+        } else {
+            drop(remove_file(&failure_file));
             outcome = stop.run_until_cancelled(self.serve(&role, &mut installation, hangups)).await.unwrap_or(Ok(()));
         }
         installation.stop().await?;

@@ -170,7 +170,8 @@ impl NetworkRules {
                 let remedy = match otherwise {
                     Decision::Deny(Denial::UrlFailing) => "check the service and any proxy in front of it",
                     Decision::Deny(Denial::UrlStatus | Denial::UrlAnswer) => {
-                        "check the path and query of `verify_url`, which must refuse a key with status 200 and `{\"Allow\":false}`"
+                        "check the path and query of `verify_url`, which must refuse a key with status 200 and `{\"Allow\":false}`. A proxy \
+                         may also answer like this while the service is stopped"
                     }
                     _ => "start the service, let this node reach it, or correct `verify_url` or `verify_url_ca_file`",
                 };
