@@ -21,10 +21,10 @@ pub(super) fn arrange(region: &Region, published: &[Entry], faults: &[Fault]) ->
     for entry in &region.entries {
         let published_at = published.iter().position(|old| old.is_version_of(entry));
         let mut outage = published_at.map_or(0, |at| published[at].outage());
+        let is_last = published_at.is_some_and(|at| at >= end_of_working);
         let mut goes_last = false;
         if let Some(fault) = fault_of(entry, faults) {
             let had_clients = fault.regions.contains(&region.id());
-            let is_last = published_at.is_some_and(|at| at >= end_of_working);
             let is_in_the_way = match fault.symptom {
                 Symptom::Refusing => false,
                 // The region's other nodes attract clients, and each of their connections would wait.
@@ -39,11 +39,12 @@ pub(super) fn arrange(region: &Region, published: &[Entry], faults: &[Fault]) ->
         is_reached &= !works(entry);
         let entry = entry.with_suffix(if outage > 0 { Suffix::Outage(outage) } else { Suffix::None });
         if goes_last {
-            back.push((published_at, entry));
+            // Ahead of substitutes that are down, a node that moves now would look as if it shared the link's server.
+            back.push(((!is_last, published_at), entry));
         } else {
             front.push(entry);
         }
     }
-    back.sort_by_key(|(published_at, _)| *published_at);
+    back.sort_by_key(|(place, _)| *place);
     front.into_iter().chain(back.into_iter().map(|(_, entry)| entry)).collect()
 }

@@ -224,6 +224,16 @@ fn the_node_on_the_links_server_comes_last_and_stays_there_while_it_is_down() {
 }
 
 #[test]
+fn a_node_that_fails_while_all_substitutes_are_down_gets_its_place_back() {
+    let mut link = Link::new("a b | c");
+    link.set("c", Some(Refusing));
+    assert_eq!((link.set("a", Some(Failing)), link.entries().as_str()), (1, "b c@901 a~1 | c b@902 a@902~1"));
+    link.set("c", None);
+    link.set("a", None);
+    assert!(link.entries().starts_with("a~1 b c@901 |"), "{}", link.entries());
+}
+
+#[test]
 fn a_link_that_moves_to_another_node_swaps_them() {
     let mut link = Link::new("a b");
     for (beside, expected) in [("a", "b a"), ("b", "a b")] {
