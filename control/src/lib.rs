@@ -1,7 +1,39 @@
-//! The control plane of a node: who is in the fleet, who holds which client, and the consensus behind both.
+//! The control plane of a Causeway node: which node holds which client, and which nodes are in the fleet.
 //!
-//! The node links this library, starts it once with [`ControlPlane::start`] and then only holds [`Handles`]. Nothing here touches
-//! packets, and nothing the node serves to clients waits for Raft.
+//! # Presence
+//!
+//! To forward a packet, a node must know which node its destination is connected to. That knowledge is called [`presence`]:
+//!
+//! ```text
+//!              +--> watch stream (one hop, no leader) --+
+//! owner log ---+                                        +--> view --> the node's router
+//!              +--> Raft table (durable, consistent) ---+
+//! ```
+//!
+//! 1. Each node is the only writer of its [`OwnerLog`]. It *claims* a client's key at login, and *releases* it at disconnect.
+//! 2. The log reaches the other nodes over two paths. `watch` streams it directly to each peer, and works without a quorum.
+//!    `raft` commits it to the [`Table`](presence::Table), which survives restarts.
+//! 3. Each node's [`PresenceView`] holds the longest prefix of every log from either path, and answers the router's lookups.
+//!
+//! # Using the crate
+//!
+//! The node calls [`ControlPlane::start`] once, and then holds only [`Handles`]: its owner log, the view, the [`NodeSet`],
+//! [`Status`] for what operators read, and [`Admin`] for what they change. Nothing here touches packets, and nothing the node
+//! serves to clients waits for Raft.
+//!
+//! # Layers
+//!
+//! Each folder is a layer, and imports only from those listed before it.
+//!
+//! | folder | job |
+//! | --- | --- |
+//! | `presence` | the owner log, the table and the view, without I/O or a clock |
+//! | `base` | configuration, durable files, node identity and mutual TLS, discovery, channels to other nodes |
+//! | `watch` | stream the owner log to each peer, and follow the peers' logs |
+//! | `raft` | the Raft group: its log, snapshots, network, and the state machine that applies commands to the table |
+//! | `fleet` | form and join a fleet, propose the owner log, fence silent nodes; the data directory, records and health verdicts |
+//! | `api` | start the control plane; operators' actions, the status, the DERP map and metrics |
+//! | `released` | the paths and signatures of earlier releases |
 //!
 //! An `async fn` is compiled again in each crate and codegen unit that awaits it. The large operations that many callers share
 //! therefore return boxed futures, and are never inlined.
@@ -10,54 +42,26 @@
 // Hidden modules are public only because release 96b31bc exported them. The test build still reports what dependencies deprecate.
 #![cfg_attr(not(test), allow(deprecated, reason = "the crate uses its own hidden modules"))]
 
-#[doc(hidden)]
-pub mod admin;
-#[doc(hidden)]
-pub mod config;
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
-pub mod data_dir;
-mod derpmap;
-mod directory;
-pub mod discovery;
-mod durable;
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
-pub mod epoch;
-#[doc(hidden)]
-pub mod error;
-mod fleet;
-mod followers;
-pub mod identity;
-mod level;
-pub mod mesh_server;
-#[doc(hidden)]
-pub mod metrics;
-mod newcomer;
-#[doc(hidden)]
-pub mod peers;
-mod platform;
+// The layers, lowest first.
 pub mod presence;
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
-pub mod raft;
-mod records;
-mod refusals;
-mod released;
-mod reports;
-mod restart_marker;
-mod start;
-#[doc(hidden)]
-pub mod status;
-mod task;
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
-mod ticker;
-mod usability;
-mod verdict;
+
+mod base;
+
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod watch;
+
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod raft;
+
+mod fleet;
+
+mod api;
+
+mod released;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::sync::Arc;
 
@@ -67,36 +71,38 @@ use tokio::sync;
 use tonic::service::Routes;
 
 #[doc(hidden)]
-pub use admin::policy::{PolicyStore, policy_file};
-pub use admin::secrets::{Secret, Secrets};
+pub use api::admin::policy::{PolicyStore, policy_file};
+pub use api::admin::secrets::{Secret, Secrets};
 #[doc(hidden)]
-pub use admin::succession::MemberState;
-pub use admin::{Admin, CommittedClaim, EvictionCost};
-pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
+pub use api::admin::succession::MemberState;
+pub use api::admin::{Admin, CommittedClaim, EvictionCost};
 #[doc(hidden)]
-pub use derpmap::build::set_entry as set_derp_map_entry;
-pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
-pub use discovery::{NodeEntry, NodeSet, Seeds};
-pub use error::{AdminError, Fatal, StartError};
+pub use api::derpmap::build::set_entry as set_derp_map_entry;
+pub use api::derpmap::build::{balancer_entry, entry as derp_map_entry};
+pub use api::metrics::ControlMetrics;
+pub use api::newcomer::{Newcomer, incarnation, mesh_key_file};
+pub use api::start::{ControlPlane, check_data_dir, check_raft_files};
+pub use api::status::Status;
+pub use base::config::{Config, Deps, RaftProfile, Tracing, WallClock};
+pub use base::discovery::{NodeEntry, NodeSet, Seeds};
+#[doc(hidden)]
+pub use base::identity::standalone_key::{standalone_key, standalone_key_file};
+pub use base::identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
+pub use base::level::Feature;
+pub use base::peers::{ChannelUse, PeerChannel, PeerChannels};
+#[doc(hidden)]
+pub use base::platform::on_disk;
+pub use base::usability::{Published, Usability, UsabilityBoard};
+pub use base::{discovery, identity, mesh_server};
 pub use fleet::MeshKeys;
 #[doc(hidden)]
 pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;
+pub use fleet::error::{AdminError, Fatal, StartError};
 #[doc(hidden)]
-pub use identity::standalone_key::{standalone_key, standalone_key_file};
-pub use identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
-pub use level::Feature;
-pub use metrics::ControlMetrics;
-pub use newcomer::{Newcomer, incarnation, mesh_key_file};
-pub use peers::{ChannelUse, PeerChannel, PeerChannels};
+pub use fleet::records::tunnels::{Invited, TunnelSettings, TunnelWatch};
 #[doc(hidden)]
-pub use platform::on_disk;
-#[doc(hidden)]
-pub use records::tunnels::{Invited, TunnelSettings, TunnelWatch};
-pub use start::{ControlPlane, check_data_dir, check_raft_files};
-pub use status::Status;
-pub use usability::{Published, Usability, UsabilityBoard};
-#[doc(hidden)]
-pub use verdict::readdress_step;
+pub use fleet::verdict::readdress_step;
+pub use released::paths::*;
 
 use presence::{OwnerLog, PresenceView};
 

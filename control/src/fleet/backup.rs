@@ -12,8 +12,8 @@ use zeroize::Zeroizing;
 
 use super::Fleet;
 use super::change::{Proposed, interrupted};
-use crate::error::AdminError;
-use crate::identity::SealingKey;
+use crate::base::identity::SealingKey;
+use crate::fleet::error::AdminError;
 
 impl Fleet {
     pub(crate) fn seal_item(&self, kind: &str, node: &str, value: &[u8]) -> Item {

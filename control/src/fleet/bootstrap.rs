@@ -20,14 +20,14 @@ use tonic::Status;
 use super::join::remember;
 use super::votes::{VOTERS_MAX, count_for};
 use super::{CALL_TIMEOUT, Fleet, conflicts, within};
-use crate::discovery::{NodeEntry, NodeSet};
-use crate::error::AdminError;
-use crate::level::{LEVEL_FIRST, LEVEL_KNOWN, level_told};
+use crate::base::discovery::{NodeEntry, NodeSet};
+use crate::base::level::{LEVEL_FIRST, LEVEL_KNOWN, level_told};
+use crate::fleet::error::AdminError;
+use crate::fleet::verdict::Reach;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 use crate::raft::{Consensus, Happenings, NotDone};
-use crate::verdict::Reach;
 
 /// A node that forms a fleet gets so long: an election and a commit over the slowest links.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);

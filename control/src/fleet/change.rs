@@ -21,12 +21,12 @@ use tonic::Code;
 use super::checked::Objection;
 use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
-use crate::error::{AdminError, Fatal};
-use crate::level::Feature;
-use crate::peers::ChannelUse;
+use crate::base::level::Feature;
+use crate::base::peers::ChannelUse;
+use crate::fleet::error::{AdminError, Fatal};
+use crate::fleet::records::{record, tokens, tunnels};
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
-use crate::records::{record, tokens, tunnels};
 
 const UNKNOWN_OUTCOME: &str = "may still take effect; check `causeway cluster status` before you try again";
 

@@ -9,11 +9,11 @@ use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use futures::future::BoxFuture;
 
 use super::{Fleet, PROPOSE_TIMEOUT};
-use crate::level::{Feature, LEVEL_KNOWN, level_of, level_told};
+use crate::base::level::{Feature, LEVEL_KNOWN, level_of, level_told};
+use crate::fleet::records::record;
 use crate::raft::NotDone;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
-use crate::records::record;
 
 /// Says why a change must not be made now, if there is a reason.
 pub(super) type Objection<'a> = dyn Fn() -> Option<String> + Sync + 'a;

@@ -4,7 +4,7 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::History;
 
 use super::Fleet;
-use crate::error::Fatal;
+use crate::fleet::error::Fatal;
 use crate::raft::history::{Branch, HistoryId};
 
 /// The node that decides.

@@ -1,4 +1,4 @@
-//! Collects what this node knows about each node, for the [verdict](crate::verdict).
+//! Collects what this node knows about each node, for the [verdict](crate::fleet::verdict).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,12 +12,12 @@ use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
 use causeway_rpc::wire::tokens::RelayFacts;
 
 use super::{Fleet, now};
-use crate::discovery::{NodeEntry, NodeSet};
+use crate::base::discovery::{NodeEntry, NodeSet};
+use crate::base::reports::{Contact, DialError};
+use crate::fleet::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge, readdress_step};
 use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
-use crate::reports::{Contact, DialError};
-use crate::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge, readdress_step};
 
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::data_dir::DataDir;
-use crate::error::Fatal;
+use crate::fleet::data_dir::DataDir;
+use crate::fleet::error::Fatal;
 
 /// Holds the reason why this process must stop, once there is one.
 #[derive(Debug, Clone)]

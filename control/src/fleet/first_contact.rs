@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use super::encounter::{Action, Presented};
 use super::join::{INTRODUCTIONS_MAX, Met, introduce, remember, wrong_mesh_key};
 use super::{CALL_TIMEOUT, Fleet, Incarnation, Own, clocks, peer_client, within};
-use crate::config::WallClock;
-use crate::directory::Directory;
-use crate::error::StartError;
-use crate::peers::{PeerChannel, PeerChannels};
+use crate::base::config::WallClock;
+use crate::base::peers::{PeerChannel, PeerChannels};
+use crate::base::reports::DialError;
+use crate::fleet::directory::Directory;
+use crate::fleet::error::StartError;
 use crate::presence::clock::PeerClocks;
-use crate::reports::DialError;
 use crate::watch::WATCH_SILENCE_MAX;
 
 /// Seeds get this long to answer. One that is starting too accepts connections, but does not answer yet.

@@ -18,11 +18,11 @@ use tonic::Code;
 
 use super::health::{RaftFault, SelfCheck};
 use super::{CALL_TIMEOUT, Fleet, Presented, clocks, now, peer_client, relay, within};
-use crate::discovery::NodeEntry;
-use crate::peers::ChannelUse;
-use crate::reports::routes::{Links, distant_nodes};
-use crate::reports::{Contact, DialError, Known};
-use crate::verdict::{Log, Reach};
+use crate::base::discovery::NodeEntry;
+use crate::base::peers::ChannelUse;
+use crate::base::reports::routes::{Links, distant_nodes};
+use crate::base::reports::{Contact, DialError, Known};
+use crate::fleet::verdict::{Log, Reach};
 use crate::watch::WATCH_LATE_AFTER;
 
 /// Between updates of this node's report and routes.

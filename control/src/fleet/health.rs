@@ -8,13 +8,13 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::Progress;
 
 use super::{Fleet, clocks, now};
-use crate::discovery::NodeEntry;
+use crate::base::discovery::NodeEntry;
+use crate::base::reports::{Contact, DialError, Known, have_diverged};
+use crate::base::usability::SelfReport;
+use crate::fleet::verdict::{Liveness, Log, Reach};
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::raft::Group;
 use crate::raft::history::{Branch, HistoryId, log_id_message};
-use crate::reports::{Contact, DialError, Known, have_diverged};
-use crate::usability::SelfReport;
-use crate::verdict::{Liveness, Log, Reach};
 
 /// A node lags if it has not applied an entry this long after it learned that the entry is committed.
 const LAG_MAX: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{CALL_TIMEOUT, Fleet, within};
-use crate::error::Fatal;
+use crate::fleet::error::Fatal;
 use crate::presence::fence::{FenceMonitor, HEARTBEAT_INTERVAL, Member};
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;

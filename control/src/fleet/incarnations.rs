@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::fatal::FatalSignal;
-use crate::error::Fatal;
+use crate::fleet::error::Fatal;
 use crate::presence::OWNERS_MAX;
 use crate::raft::Consensus;
 

@@ -14,13 +14,13 @@ use tonic::{Code, Status};
 
 use super::encounter::Standing;
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
-use crate::config::WallClock;
-use crate::directory::Directory;
-use crate::discovery::{Discovery, NodeEntry};
-use crate::error::StartError;
-use crate::peers::{ChannelUse, PeerChannels};
-use crate::reports::{Contact, DialError};
-use crate::verdict::Reach;
+use crate::base::config::WallClock;
+use crate::base::discovery::{Discovery, NodeEntry};
+use crate::base::peers::{ChannelUse, PeerChannels};
+use crate::base::reports::{Contact, DialError};
+use crate::fleet::directory::Directory;
+use crate::fleet::error::StartError;
+use crate::fleet::verdict::Reach;
 use crate::watch::micros;
 
 /// A node that cannot join for this long logs why. Seeds that were merely starting have answered by then.
@@ -73,7 +73,7 @@ pub(crate) struct Met {
 
 /// Introduces this node over `channel` and checks the shape of the answer.
 pub(super) async fn introduce(
-    channel: crate::peers::PeerChannel,
+    channel: crate::base::peers::PeerChannel,
     ourselves: v1::Introduction,
     clock: &WallClock,
 ) -> Result<Met, Status> {

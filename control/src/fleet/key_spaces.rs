@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
-use crate::level::Feature;
-use crate::verdict::Reach;
+use crate::base::level::Feature;
+use crate::fleet::verdict::Reach;
 
 /// Between looks at the fleet's level, and at what keeps it from rising.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,9 +9,9 @@ use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::v1;
 
 use super::{CALL_TIMEOUT, Fleet, PROPOSE_TIMEOUT, within};
-use crate::error::AdminError;
-use crate::peers::ChannelUse;
-use crate::verdict::Reach;
+use crate::base::peers::ChannelUse;
+use crate::fleet::error::AdminError;
+use crate::fleet::verdict::Reach;
 
 /// How long a change waits for the next leader, and how often it looks.
 const ELECTION_MAX: Duration = Duration::from_secs(5);

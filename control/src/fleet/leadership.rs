@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::votes::Since;
 use super::{Fleet, now};
-use crate::reports::routes::connected_with;
+use crate::base::reports::routes::connected_with;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Another voter must be better connected for this long, so that a restart or a flapping link causes no election.

@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::change::Proposed;
 use super::votes::{Member, Since, is_namesake};
 use super::{Fleet, now};
-use crate::error::AdminError;
-use crate::level::Feature;
-use crate::verdict::Reach;
+use crate::base::level::Feature;
+use crate::fleet::error::AdminError;
+use crate::fleet::verdict::Reach;
 
 /// Between looks at who holds a lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

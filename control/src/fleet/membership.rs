@@ -15,9 +15,9 @@ use super::change::interrupted;
 use super::conflicts::other_region;
 use super::votes::{Member, Steadiness, next_voters};
 use super::{Fleet, now};
-use crate::error::AdminError;
+use crate::fleet::error::AdminError;
+use crate::fleet::verdict::{Liveness, Log, Reach};
 use crate::raft::{Group, NotDone};
-use crate::verdict::{Liveness, Log, Reach};
 
 /// Between looks at who is a member but should not be, or the reverse.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

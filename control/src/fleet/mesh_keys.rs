@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
 use super::bootstrap::describe_all;
-use crate::data_dir::DataDir;
-use crate::identity::{FleetCa, FleetTrust, MeshTls};
-use crate::reports::DialError;
-use crate::verdict::Reach;
+use crate::base::identity::{FleetCa, FleetTrust, MeshTls};
+use crate::base::reports::DialError;
+use crate::fleet::data_dir::DataDir;
+use crate::fleet::verdict::Reach;
 
 /// Between looks at how far the other nodes are.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);

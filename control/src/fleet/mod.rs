@@ -7,7 +7,13 @@ pub(crate) mod change;
 mod checked;
 pub(crate) mod clocks;
 pub(crate) mod conflicts;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod data_dir;
+pub(crate) mod directory;
 mod encounter;
+#[doc(hidden)]
+pub mod error;
 mod evidence;
 mod fatal;
 mod first_contact;
@@ -28,12 +34,14 @@ mod policy;
 mod proposal_rates;
 mod proposer;
 mod record_changes;
+pub(crate) mod records;
 mod recovery;
 pub(crate) mod rejoin;
 mod relay;
 mod replacement;
 mod service;
 mod splits;
+pub(crate) mod verdict;
 mod votes;
 
 use std::sync::Arc;
@@ -63,22 +71,21 @@ pub(crate) use proposer::propose_own_log;
 pub(crate) use record_changes::keep_records_readable;
 pub(crate) use service::FleetService;
 
-use crate::config::{Config, Deps, WallClock};
-use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
-use crate::directory::Directory;
-use crate::identity::{Keyring, PeerIdentity, standalone_key};
-use crate::level::{HeardLevels, LEVEL_KNOWN};
-use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
+use crate::base::config::{Config, Deps, WallClock};
+use crate::base::identity::{Keyring, PeerIdentity, standalone_key};
+use crate::base::level::{HeardLevels, LEVEL_KNOWN};
+use crate::base::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
+use crate::base::reports::Reports;
+use crate::base::ticker::Ticker;
+use crate::base::usability::UsabilityBoard;
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
 use crate::raft::history::Branch;
-use crate::records::RecordStore;
-use crate::reports::Reports;
-use crate::ticker::Ticker;
-use crate::usability::UsabilityBoard;
 use crate::watch::micros;
 use bootstrap::Formation;
 use checked::ChangeLock;
+use data_dir::{DataDir, SEALING_KEYS_FILE};
+use directory::Directory;
 use fatal::FatalSignal;
 use heartbeat::Fences;
 use incarnations::Incarnations;
@@ -86,6 +93,7 @@ use join::Joining;
 use key_spaces::KeySpaceRequests;
 use membership::Membership;
 use mesh_keys::KeyRotation;
+use records::RecordStore;
 use splits::Sightings;
 
 /// One question to a peer takes at most this.

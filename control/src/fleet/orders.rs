@@ -21,12 +21,12 @@ use sha2::{Digest, Sha256};
 
 use super::Fleet;
 use super::bootstrap::{access_wanted, named_voters};
-use crate::error::AdminError;
-use crate::identity::signer;
-use crate::level::Feature;
+use crate::base::identity::signer;
+use crate::base::level::Feature;
+use crate::fleet::error::AdminError;
+use crate::fleet::records::{record, tokens, tunnels};
+use crate::fleet::verdict::Reach;
 use crate::raft::fleet_state::FleetState;
-use crate::records::{record, tokens, tunnels};
-use crate::verdict::Reach;
 
 /// How far the clock of the machine that signs may be off, and how long an order may be on its way. Laptops are worse at it than nodes.
 const AGE_MAX: Duration = Duration::from_secs(300);

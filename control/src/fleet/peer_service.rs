@@ -8,9 +8,9 @@ use causeway_rpc::wire::peer::{FindPredecessorRequest, Predecessor, PullClaimsRe
 use tonic::{Request, Response, Status};
 
 use super::{Fleet, now, relay};
-use crate::identity::PeerIdentity;
-use crate::peers::MESSAGE_SIZE_MAX;
-use crate::verdict::Reach;
+use crate::base::identity::PeerIdentity;
+use crate::base::peers::MESSAGE_SIZE_MAX;
+use crate::fleet::verdict::Reach;
 
 /// Reports of all nodes of the largest fleet, each with a failure for every other node, fit in this.
 const REQUEST_SIZE_MAX: usize = 2 << 20;

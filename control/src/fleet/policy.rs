@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 
 use super::Fleet;
 use super::change::Proposed;
-use crate::error::AdminError;
-use crate::identity::SealingKey;
-use crate::level::Feature;
+use crate::base::identity::SealingKey;
+use crate::base::level::Feature;
+use crate::fleet::error::AdminError;
+use crate::fleet::records::record;
 use crate::raft::policy_state::{KEY_KIND, key_secret};
 use crate::raft::types::Command;
-use crate::records::record;
 
 const PART_LEN: usize = 256 << 10;
 /// Parts that are replicated at a time.

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{Fleet, Incarnation, PROPOSE_TIMEOUT, within};
-use crate::config::Tracing;
-use crate::peers::transfer_time;
+use crate::base::config::Tracing;
+use crate::base::peers::transfer_time;
 use crate::presence::Command as PresenceCommand;
 use crate::raft::NotDone;
 use crate::raft::state_machine::FleetView;

@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
 use super::change::Proposed;
-use crate::error::AdminError;
-use crate::identity::SealingKey;
-use crate::records::{record, tokens};
+use crate::base::identity::SealingKey;
+use crate::fleet::error::AdminError;
+use crate::fleet::records::{record, tokens};
 
 /// How often a redemption starts over because another one was committed first.
 const REDEEM_ATTEMPTS: u32 = tokens::USES_MAX;

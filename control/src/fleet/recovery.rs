@@ -8,11 +8,11 @@ use causeway_rpc::wire::v1;
 
 use super::leases::SILENCE_MAX;
 use super::{Fleet, now};
-use crate::error::AdminError;
+use crate::base::reports::DialError;
+use crate::fleet::error::AdminError;
+use crate::fleet::verdict::Reach;
 use crate::raft::Group;
 use crate::raft::history::log_id;
-use crate::reports::DialError;
-use crate::verdict::Reach;
 
 /// A recovery reads the log once, and commits a few entries alone.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);

@@ -12,13 +12,13 @@ use prost::Message;
 
 use super::splits::Rift;
 use super::{Fleet, now};
-use crate::data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, EVICTED_FILE, REJOIN_FILE, VOTER_FILE};
-use crate::durable::{remove_durably, write_durably};
-use crate::error::{AdminError, Fatal};
+use crate::base::durable::{remove_durably, write_durably};
+use crate::base::reports::Known;
+use crate::fleet::data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, EVICTED_FILE, REJOIN_FILE, VOTER_FILE};
+use crate::fleet::error::{AdminError, Fatal};
+use crate::fleet::verdict::Reach;
 use crate::raft::history::Branch;
 use crate::raft::types::GROUP_ID;
-use crate::reports::Known;
-use crate::verdict::Reach;
 
 const FORMAT_VERSION: u32 = 1;
 

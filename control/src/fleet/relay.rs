@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::proposer::{Next, next_command};
 use super::{Fleet, peer_client, within};
-use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, transfer_time};
+use crate::base::peers::{ChannelUse, MESSAGE_SIZE_MAX, transfer_time};
 use crate::presence::Command;
 
 /// The owner answers after this long at the latest, so that a silent route is told from an idle log.

@@ -9,8 +9,8 @@ use causeway_rpc::wire::v1::raft_command::Command;
 
 use super::Fleet;
 use super::change::Proposed;
-use crate::reports::DialError;
-use crate::verdict::Reach;
+use crate::base::reports::DialError;
+use crate::fleet::verdict::Reach;
 
 impl Fleet {
     /// Whether `node` is fenced, and no member has any contact with it.

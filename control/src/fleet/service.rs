@@ -16,17 +16,17 @@ use super::proposal_rates::ProposalRates;
 use super::proposer::BATCH_BYTES_MAX;
 use super::{CALL_TIMEOUT, Fleet, Incarnation, clocks, now, within};
 use crate::AUDIT_TARGET;
-use crate::directory::Directory;
-use crate::identity::PeerIdentity;
-use crate::level::Feature;
-use crate::peers::MESSAGE_SIZE_MAX;
+use crate::base::identity::PeerIdentity;
+use crate::base::level::Feature;
+use crate::base::peers::MESSAGE_SIZE_MAX;
+use crate::base::refusals::{CallRefused, CallsRefused};
+use crate::fleet::directory::Directory;
+use crate::fleet::verdict::Reach;
 use crate::presence::Command as PresenceCommand;
 use crate::raft::NotDone;
 use crate::raft::committed_claim;
 use crate::raft::fleet_state::check_record;
 use crate::raft::types::{Command, Reply};
-use crate::refusals::{CallRefused, CallsRefused};
-use crate::verdict::Reach;
 
 /// Nodes named in an answer to an introduction.
 const NAMED_NODES_MAX: usize = 256;

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 
 use super::encounter::{Action, Presented, Standing};
 use super::{Fleet, now};
+use crate::base::reports::DialError;
+use crate::fleet::records::record::TX3;
+use crate::fleet::verdict::Reach;
 use crate::presence::OWNERS_MAX;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::history::Branch;
-use crate::records::record::TX3;
-use crate::reports::DialError;
-use crate::verdict::Reach;
 
 /// A sighting outlasts two rounds of introductions.
 const SIGHTING_AGE_MAX: Duration = Duration::from_secs(15);

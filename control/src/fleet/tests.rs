@@ -40,7 +40,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::identity::FleetCa;
+use crate::base::identity::FleetCa;
 use crate::raft::fleet_state::sample_record;
 use crate::{Alpn, Config, ControlPlane, Deps, Fatal, Handles, RaftProfile, Seeds, StartError, mesh_server};
 

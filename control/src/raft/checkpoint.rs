@@ -13,7 +13,7 @@ use super::history::HistoryFile;
 use super::snapshot;
 use super::state_machine::Replicated;
 use super::types::SnapshotMeta;
-use crate::durable::make_dir;
+use crate::base::durable::make_dir;
 
 /// The replicated state without the claims.
 #[derive(Debug, Clone, Default)]

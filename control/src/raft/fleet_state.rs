@@ -10,7 +10,7 @@ use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use super::map_state::MapState;
 use super::policy_state::PolicyState;
 use super::types::Reply;
-use crate::level::{Feature, level_told};
+use crate::base::level::{Feature, level_told};
 use crate::presence::OWNERS_MAX;
 
 /// Longest name of a node.
@@ -266,7 +266,7 @@ impl FleetState {
 #[cfg(test)]
 pub(crate) fn sample_record(name: &str, region_id: u64) -> v1::NodeRecord {
     let public_key =
-        crate::identity::NodeKey::from_seed(&<sha2::Sha256 as sha2::Digest>::digest(name).into()).identity().public_key;
+        crate::base::identity::NodeKey::from_seed(&<sha2::Sha256 as sha2::Digest>::digest(name).into()).identity().public_key;
     v1::NodeRecord {
         node_id: NodeId::of_public_key(&public_key).0,
         public_key: public_key.to_vec().into(),

@@ -16,7 +16,7 @@ use openraft::EntryPayload;
 use prost::Message;
 
 use super::types::{Command, Entry, LeaderId, LogId, Membership};
-use crate::durable::write_durably;
+use crate::base::durable::write_durably;
 
 /// Generation and origin. The greater history wins.
 pub(crate) type HistoryId = (u64, u64);

@@ -27,9 +27,9 @@ use super::state_machine::{Replica, StateMachine};
 use super::storage::{LastState, Opened, Storage};
 use super::types::{self, TypeConfig};
 use super::{LogError, NotDone, OpenError, Raft};
-use crate::config::RaftProfile;
-use crate::epoch::EpochCounter;
-use crate::level::TooNew;
+use crate::base::config::RaftProfile;
+use crate::base::epoch::EpochCounter;
+use crate::base::level::TooNew;
 use crate::presence::Table;
 
 /// Between attempts to reopen the log after a failure.
@@ -309,7 +309,7 @@ impl Supervisor {
                 continue;
             }
             let dir = self.launcher.storage.checkpoint_dir();
-            match crate::platform::blocking(move || dir.write(&current).map(|()| current)).await.flatten() {
+            match crate::base::platform::blocking(move || dir.write(&current).map(|()| current)).await.flatten() {
                 Ok(current) => written = current,
                 Err(error) => {
                     tracing::debug!(%error, "failed to store the checkpoint; retrying");

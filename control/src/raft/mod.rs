@@ -46,12 +46,12 @@ pub(crate) use outage::IF_NO_LOG_IS_LEFT;
 pub use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
 
-use crate::config::RaftProfile;
-use crate::epoch::EpochCounter;
-use crate::peers::PeerChannels;
+use crate::base::config::RaftProfile;
+use crate::base::epoch::EpochCounter;
+use crate::base::peers::PeerChannels;
+use crate::base::refusals::CallsRefused;
+use crate::base::task::spawn;
 use crate::presence::PresenceView;
-use crate::refusals::CallsRefused;
-use crate::task::spawn;
 use history::Branch;
 use instance::{Instance, Launcher, Supervisor};
 use network::Network;

@@ -20,9 +20,9 @@ use super::instance::Instance;
 use super::network::HISTORY_METADATA;
 use super::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
 use super::{Consensus, NotDone, Raft};
-use crate::identity::PeerIdentity;
-use crate::peers::MESSAGE_SIZE_MAX;
-use crate::refusals::{CallRefused, CallsRefused};
+use crate::base::identity::PeerIdentity;
+use crate::base::peers::MESSAGE_SIZE_MAX;
+use crate::base::refusals::{CallRefused, CallsRefused};
 
 /// Whether a process is the newest one seen of its node; takes note of it if so.
 pub(crate) type IsNewest = Arc<dyn Fn(NodeId, Epoch, BootId) -> bool + Send + Sync>;

@@ -16,8 +16,8 @@ use tonic::Status;
 
 use super::fleet_state::FleetState;
 use super::types::SnapshotMeta;
-use crate::durable::{make_dir, sync_dir, write_durably};
-use crate::level::{LEVEL_FIRST, TooNew};
+use crate::base::durable::{make_dir, sync_dir, write_durably};
+use crate::base::level::{LEVEL_FIRST, TooNew};
 use crate::presence::{Table, TableSnapshot};
 
 /// Largest snapshot that is received: 10^7 claims are half of it.
@@ -77,7 +77,7 @@ impl Drop for Aside {
 
 impl Aside {
     fn create(&self) -> io::Result<File> {
-        crate::platform::before_write()?;
+        crate::base::platform::before_write()?;
         File::options().read(true).write(true).create(true).truncate(true).open(&self.0)
     }
 
@@ -98,7 +98,7 @@ impl SnapshotFile {
     /// Any I/O error.
     pub(crate) async fn piece(&self, at: u64, bytes_max: u64) -> io::Result<Bytes> {
         let file = Arc::clone(&self.file);
-        crate::platform::blocking(move || {
+        crate::base::platform::blocking(move || {
             let mut piece = Vec::new();
             input::read_part(format::ReadFrom { file: &file, at }, bytes_max, &mut piece)?;
             Ok(piece.into())
@@ -268,16 +268,17 @@ impl SnapshotStore {
             if total > length {
                 return Err(Status::invalid_argument("the snapshot is longer than announced"));
             }
-            file = crate::platform::blocking(move || file.write_all(&piece).map(|()| file)).await.flatten().map_err(disk)?;
+            file =
+                crate::base::platform::blocking(move || file.write_all(&piece).map(|()| file)).await.flatten().map_err(disk)?;
         }
         if total != length {
             return Err(Status::invalid_argument("the snapshot is shorter than announced"));
         }
-        let file = crate::platform::blocking(move || file.sync_all().map(|()| file)).await.flatten().map_err(disk)?;
+        let file = crate::base::platform::blocking(move || file.sync_all().map(|()| file)).await.flatten().map_err(disk)?;
         // Reads all of it once, so that openraft is only ever given a whole one.
         let received = aside.complete(file, length);
         let check = received.clone();
-        let checked = crate::platform::blocking(move || check.read()).await;
+        let checked = crate::base::platform::blocking(move || check.read()).await;
         match checked {
             Ok(Ok(_)) => Ok(received),
             Ok(Err(error)) => Err(Status::invalid_argument(error.to_string())),

@@ -17,7 +17,7 @@ use super::log::{DiskLog, LogError};
 use super::snapshot::{SnapshotError, SnapshotStore};
 use super::state_machine::Replicated;
 use super::types::{LeaderId, Vote};
-use crate::durable::{check_space, make_dir, remove_durably, write_durably};
+use crate::base::durable::{check_space, make_dir, remove_durably, write_durably};
 
 /// Where a node keeps its part of the group.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use causeway_rpc::wire::v1;
 use openraft::{Config, ConfigError, EmptyNode, SnapshotPolicy, StepDownPolicy};
 use prost::Message;
 
-use crate::config::RaftProfile;
+use crate::base::config::RaftProfile;
 
 openraft::declare_raft_types!(
     /// One Raft group: commands in our own encoding, members known by their node ids only.

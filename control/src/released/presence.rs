@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};
 
-use crate::level::HeardLevels;
+use crate::base::level::HeardLevels;
 use crate::presence::PresenceView;
 use crate::watch::Follower;
 

@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::identity::PeerStream;
-pub use crate::platform::{ByteStream, Simulator};
+use crate::base::identity::PeerStream;
+pub use crate::base::platform::{ByteStream, Simulator};
 use crate::{Alpn, Handles, MeshTls, mesh_server};
 
 /// Installs the process's simulator, before any node starts.
@@ -17,7 +17,7 @@ use crate::{Alpn, Handles, MeshTls, mesh_server};
 /// # Panics
 /// If there is one already.
 pub fn install(simulator: impl Simulator + 'static) {
-    assert!(crate::platform::SIMULATOR.set(Box::new(simulator)).is_ok(), "one simulation per process");
+    assert!(crate::base::platform::SIMULATOR.set(Box::new(simulator)).is_ok(), "one simulation per process");
 }
 
 /// Completes the TLS handshake on an accepted connection.

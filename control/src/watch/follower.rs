@@ -24,11 +24,11 @@ use super::heartbeat::Received;
 use super::{
     RefusedReason, WATCH_LATE_AFTER, WATCH_MESSAGE_SIZE_MAX, WATCH_OPS_BYTES_MAX, WATCH_SILENCE_MAX, WatchMetrics, micros,
 };
-use crate::config::WallClock;
-use crate::level::HeardLevels;
-use crate::peers::{ChannelError, ChannelUse, PeerChannel, PeerChannels};
+use crate::base::config::WallClock;
+use crate::base::level::HeardLevels;
+use crate::base::peers::{ChannelError, ChannelUse, PeerChannel, PeerChannels};
+use crate::base::usability::{SelfReport, UsabilityBoard};
 use crate::presence::{CLAIMS_PER_OWNER_MAX, IngestError, PeerClocks, PresenceView, WatchInput, unpack_claims, unpack_log};
-use crate::usability::{SelfReport, UsabilityBoard};
 
 /// Timeout until the stream's hello arrives. Covers TCP, TLS and one round trip.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

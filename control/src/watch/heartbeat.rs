@@ -8,8 +8,8 @@ use causeway_rpc::wire::v1::WatchHeartbeat;
 use prost::{DecodeError, Message};
 use tokio::time::Instant;
 
-use crate::reports::Known;
-use crate::usability::SelfReport;
+use crate::base::reports::Known;
+use crate::base::usability::SelfReport;
 
 /// What a node says in a heartbeat.
 pub(super) struct State {

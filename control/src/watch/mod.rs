@@ -3,6 +3,7 @@
 //! [`WatchService`] serves this node's log; one [`Follower`] task per peer feeds the [`PresenceView`](crate::presence::PresenceView).
 
 mod follower;
+pub(crate) mod followers;
 mod heartbeat;
 mod metrics;
 mod publisher;

@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::heartbeat::State;
 use super::{WATCH_HEARTBEAT_INTERVAL, WATCH_OPS_BYTES_MAX, WatchMetrics, micros};
-use crate::config::WallClock;
-use crate::level::LEVEL_KNOWN;
+use crate::base::config::WallClock;
+use crate::base::level::LEVEL_KNOWN;
+use crate::base::reports::Known;
+use crate::base::ticker::Ticker;
+use crate::base::usability::{SelfReport, UsabilityBoard};
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, OwnerSnapshot};
-use crate::reports::Known;
-use crate::ticker::Ticker;
-use crate::usability::{SelfReport, UsabilityBoard};
 
 /// Maximum size of a delta's operations. Small enough not to delay a heartbeat for long on a slow path.
 const DELTA_BYTES_MAX: usize = 256 << 10;

@@ -16,12 +16,12 @@ use tonic::{Request, Response, Status};
 
 use super::publisher::Publisher;
 use super::{RefusedReason, WATCH_MESSAGE_SIZE_MAX, WatchMetrics};
-use crate::config::WallClock;
-use crate::identity::PeerIdentity;
+use crate::base::config::WallClock;
+use crate::base::identity::PeerIdentity;
+use crate::base::ticker::Ticker;
+use crate::base::usability::UsabilityBoard;
 use crate::presence::view::Cursor;
 use crate::presence::{OWNERS_MAX, OwnerLog, PresenceView};
-use crate::ticker::Ticker;
-use crate::usability::UsabilityBoard;
 
 /// Serves this node's owner log to its peers.
 #[derive(Clone)]

@@ -20,15 +20,15 @@ use tokio_util::task::TaskTracker;
 use tonic::Code;
 
 use super::*;
-use crate::config::WallClock;
-use crate::discovery::{NodeEntry, NodeSet};
-use crate::identity::{Alpn, FleetTrust, MeshTls, NodeKey};
-use crate::peers::{ChannelUse, PeerChannels};
+use crate::base::config::WallClock;
+use crate::base::discovery::{NodeEntry, NodeSet};
+use crate::base::identity::{Alpn, FleetTrust, MeshTls, NodeKey};
+use crate::base::peers::{ChannelUse, PeerChannels};
+use crate::base::usability::{SelfReport, Usability, UsabilityBoard};
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::presence::owner_log::RING_OPS_MAX;
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, PresenceEvent, PresenceView, Validity, unpack_claims};
-use crate::usability::{SelfReport, Usability, UsabilityBoard};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -135,7 +135,7 @@ impl Node {
             }
         }));
         let routes = tonic::service::Routes::new(service);
-        tracker.spawn(crate::mesh_server::serve(ReceiverStream::new(incoming), routes, Arc::clone(&tls), cancel.clone()));
+        tracker.spawn(crate::base::mesh_server::serve(ReceiverStream::new(incoming), routes, Arc::clone(&tls), cancel.clone()));
         let (nodes, nodes_receiver) = watch::channel(Arc::new(NodeSet::new(id, [])));
         let peers = PeerChannels::new(tls, nodes_receiver, crate::Tracing::OFF);
         let stop = cancel.clone().drop_guard();
@@ -461,7 +461,7 @@ fn publisher_of(log: &OwnerLog, view: &PresenceView, cursor: Cursor) -> publishe
         view.live_nodes(),
         &USABILITY,
         clock,
-        crate::ticker::Ticker::new(),
+        crate::base::ticker::Ticker::new(),
         WatchMetrics::default(),
         CancellationToken::new(),
         cursor,

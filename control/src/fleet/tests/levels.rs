@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::Feature;
-use crate::level::LEVEL_KNOWN;
+use crate::base::level::LEVEL_KNOWN;
 use crate::raft::types::Command;
 
 fn raise_to(feature_level: u32) -> Command {

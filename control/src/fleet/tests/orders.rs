@@ -5,7 +5,7 @@ use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::order::Wish;
 
 use super::*;
-use crate::identity::{Operator, Operators};
+use crate::base::identity::{Operator, Operators};
 use crate::{AdminError, Usability};
 
 fn settings(grace_s: u32) -> v1::DerpMapSettings {

@@ -3,8 +3,8 @@
 use causeway_proto::id::BootId;
 
 use super::*;
+use crate::api::status::ProbeTarget;
 use crate::presence::WatchInput;
-use crate::status::ProbeTarget;
 
 fn target(prober: &TestNode, node: NodeId) -> ProbeTarget {
     prober.handles.status.probe_targets().into_iter().find(|target| target.node == node).unwrap()

@@ -88,7 +88,7 @@ async fn one_seed_of_another_mesh_key_stops_nobody() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_node_speaks_only_for_itself() {
-    use crate::refusals::CallRefused;
+    use crate::base::refusals::CallRefused;
     use causeway_proto::id::BootId;
     use causeway_proto::presence::LogOp;
     use causeway_rpc::wire::v1::raft_client::RaftClient;

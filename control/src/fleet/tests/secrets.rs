@@ -88,7 +88,7 @@ async fn secrets_outlive_the_mesh_key_that_sealed_them() {
     let node = start(&old, Some(&new)).await;
     assert_eq!(known(&node), ["it"]);
     let sealed = || node.handles.status.fleet.consensus.machine().read(|state| state.fleet.secrets[0].sealed.clone());
-    let key = crate::identity::SealingKey::derive(&new);
+    let key = crate::base::identity::SealingKey::derive(&new);
     eventually("the new seal", async || key.open("tx3/it", &sealed()).is_some()).await;
     node.kill();
     let node = start(&new, None).await;

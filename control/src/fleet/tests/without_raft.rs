@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::EvictionCost;
+use crate::base::refusals::CallRefused;
 use crate::raft::fleet_state::FleetState;
-use crate::refusals::CallRefused;
 
 impl TestFleet {
     /// Kills a node once its checkpoint is current, and inverts a byte in its log. Returns the file too.
     async fn damage(&self, node: TestNode) -> (Killed, PathBuf) {
         let dir = self.data_dir(&node.name);
-        let stored = || crate::data_dir::raft_storage(&dir).checkpoint(node.id()).map(|checkpoint| checkpoint.fleet);
+        let stored = || crate::fleet::data_dir::raft_storage(&dir).checkpoint(node.id()).map(|checkpoint| checkpoint.fleet);
         eventually("a current checkpoint", async || stored() == Some(state(&node))).await;
         let killed = node.kill();
         let mut files = fs::read_dir(dir.join("raft/0/log")).unwrap().map(|entry| entry.unwrap().path());

@@ -22,8 +22,8 @@ use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
 
 use super::syncs::{PendingSync, Syncs};
-use crate::durable::{make_dir, sync_dir};
-use crate::platform;
+use crate::base::durable::{make_dir, sync_dir};
+use crate::base::platform;
 use crate::raft::codec::{payload_from, payload_to};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 

@@ -30,11 +30,11 @@ use tonic::metadata::{Binary, MetadataValue};
 use tonic::{Request, Status};
 
 use super::HISTORY_METADATA;
-use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels, transfer_time};
+use crate::base::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels, transfer_time};
+use crate::base::task::spawn;
 use crate::raft::codec::{entry_to, log_id_from, log_id_to, stored_membership_to, vote_from, vote_to};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::types::{GROUP_ID, TypeConfig, Vote};
-use crate::task::spawn;
 
 /// Between attempts to reach a peer that fails.
 const BACKOFF: Duration = Duration::from_millis(200);

@@ -19,7 +19,7 @@ use causeway_secret_file::input;
 use prost::Message;
 
 use super::{SnapshotContent, SnapshotError};
-use crate::level::{LEVEL_FIRST, TooNew};
+use crate::base::level::{LEVEL_FIRST, TooNew};
 use crate::presence::table::BLOCK_SIZE_MAX;
 use crate::presence::{Table, TableSnapshot};
 use crate::raft::codec::{log_id_from, log_id_to, stored_membership_from, stored_membership_to};
@@ -44,7 +44,7 @@ pub(super) fn write(file: File, meta: &SnapshotMeta, fleet: &FleetState, table: 
     let mut out = BufWriter::new(file);
     encode(&mut out, meta, fleet, table)?;
     let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-    crate::platform::on_disk(|| file.sync_all())?;
+    crate::base::platform::on_disk(|| file.sync_all())?;
     Ok(file)
 }
 

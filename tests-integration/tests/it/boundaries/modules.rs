@@ -7,6 +7,7 @@ use causeway_tests_integration::programs::repository;
 use super::files;
 
 // Lowest first.
+const CONTROL_LAYERS: &[&str] = &["presence", "base", "watch", "raft", "fleet", "api"];
 const NODE_LAYERS: &[&str] = &["base", "dataplane", "server", "ingress", "admin", "app", "embed"];
 const OPS_LAYERS: &[&str] = &["base", "client", "tunnels", "observe", "publish", "operate", "install", "sandbox", "cli", "fuzz"];
 
@@ -120,6 +121,7 @@ fn layers_import_only_downwards() {
     for (file, code) in working_code(&files) {
         let module = module_of(file);
         let layers = match module[0] {
+            "control" => CONTROL_LAYERS,
             "node" => NODE_LAYERS,
             "ops" => OPS_LAYERS,
             _ => continue,
@@ -145,6 +147,7 @@ fn layers_import_only_downwards() {
 fn the_modules_of_every_folder_import_in_no_cycle() {
     let Some(files) = files() else { return };
     let graph = sibling_imports(&working_code(&files));
+    assert!(graph["control::watch"].contains("control::presence"), "the imports were found: {graph:?}");
     assert!(graph["node::app"].contains("node::dataplane"), "the imports were found: {graph:?}");
     assert!(graph["ops::cli"].contains("ops::client"), "the imports were found: {graph:?}");
     let cycles = cycles(&graph);
@@ -179,11 +182,12 @@ fn working_code_only_re_exports_released_types() {
 
 /// The other paths are released ones, which would also evade the check of the layers.
 #[test]
-fn ops_names_its_modules_by_their_layer() {
+fn control_and_ops_name_their_modules_by_layer() {
     let Some(files) = files() else { return };
     for (file, code) in working_code(&files) {
         for import in imports(file, &code) {
             let is_allowed = match import[..] {
+                ["control", name, ..] => CONTROL_LAYERS.contains(&name) || ["AUDIT_TARGET", "Handles"].contains(&name),
                 ["ops", "cli", name, ..] => ["args", "commands"].contains(&name),
                 ["ops", name, ..] => OPS_LAYERS.contains(&name) || ["VERSION", "released"].contains(&name),
                 _ => true,
@@ -191,4 +195,33 @@ fn ops_names_its_modules_by_their_layer() {
             assert!(is_allowed, "{file} uses the released path {}", import.join("::"));
         }
     }
+}
+
+/// Operators' log filters and queries name these modules by the path that they had before they moved into a layer.
+#[test]
+fn the_modules_that_moved_in_control_keep_their_log_targets() {
+    let Some(files) = files() else { return };
+    let sources = working_code(&files);
+    let (_, targets) = sources.iter().find(|(file, _)| *file == "control/src/base/log_target.rs").expect("the targets");
+    let mut events = 0;
+    for (file, code) in &sources {
+        let module = module_of(file);
+        let former = match module[..] {
+            ["control", "base" | "api", ..]
+            | ["control", "watch", "followers"]
+            | ["control", "fleet", "data_dir" | "directory" | "error" | "records" | "verdict", ..] => &module[2..],
+            _ => continue,
+        };
+        let name = former.join("_").to_uppercase();
+        let definition = format!("const {name}: &str = \"causeway_control::{}\";", former.join("::"));
+        let argument = format!("target: log_target::{name},");
+        for level in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
+            for arguments in code.split(level).skip(1) {
+                assert!(arguments.trim_start().starts_with(&argument), "{file} logs without `{argument}`");
+                assert!(targets.contains(&definition), "log_target.rs lacks `{definition}`");
+                events += 1;
+            }
+        }
+    }
+    assert!(events > 0, "the log events were found");
 }

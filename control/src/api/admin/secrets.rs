@@ -1,0 +1,99 @@
+//! Reads and changes the sealed records of one kind.
+
+use std::sync::Arc;
+
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
+use zeroize::Zeroizing;
+
+use crate::fleet::Fleet;
+use crate::fleet::error::AdminError;
+use crate::fleet::records::{RecordWatch, record};
+
+/// Something that only the fleet's nodes can read.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret {
+    /// Tells it from others of its kind. Everybody may know it.
+    pub name: String,
+    /// What is kept.
+    pub value: Zeroizing<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secret").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The fleet's secrets of one kind.
+#[derive(Debug, Clone)]
+pub struct Secrets {
+    fleet: Arc<Fleet>,
+    kind: &'static str,
+    changes: RecordWatch,
+}
+
+impl Secrets {
+    pub(crate) fn new(fleet: Arc<Fleet>, kind: &'static str) -> Self {
+        let changes = fleet.records.watch();
+        Self { fleet, kind, changes }
+    }
+
+    /// Those that this node's mesh keys open, in the order in which they came; `None` before the node is in a fleet.
+    #[must_use]
+    pub fn known(&self) -> Option<Vec<Secret>> {
+        let state = self.changes.current()?;
+        let mut known = Vec::new();
+        for record in record::of_kind(&state, self.kind) {
+            if let Some(value) = self.fleet.records.unseal(record) {
+                known.push(Secret { name: record.name.clone(), value });
+            }
+        }
+        Some(known)
+    }
+
+    /// The names of all of them, in that order.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        record::of_kind(&self.fleet.records.state(), self.kind).map(|record| record.name.clone()).collect()
+    }
+
+    /// Waits until they may have changed. Cancel safe.
+    pub async fn changed(&mut self) {
+        self.changes.changed().await;
+    }
+
+    /// Keeps one, unless there is one of this kind. Any node may ask for that.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] if there is one; others as [`Self::put`].
+    pub async fn put_first(&self, secret: &Secret) -> Result<(), AdminError> {
+        self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await.map_err(AdminError::without_retry)
+    }
+
+    /// Stores one, in place of any with its name, and waits briefly for this node to apply that.
+    ///
+    /// # Errors
+    /// [`AdminError`], as for any change of the fleet.
+    #[doc(hidden)]
+    pub async fn store(&self, secret: &Secret, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+        self.fleet.change(Change::Secret(self.sealed(secret)), signed).await?;
+        self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, &secret.name).is_some()).await;
+        Ok(())
+    }
+
+    /// Deletes the one with this name.
+    ///
+    /// # Errors
+    /// As [`Self::store`].
+    #[doc(hidden)]
+    pub async fn delete(&self, name: &str, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+        self.fleet.change(Change::DropSecret(record::removal(self.kind, name)), signed).await?;
+        self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, name).is_none()).await;
+        Ok(())
+    }
+
+    fn sealed(&self, Secret { name, value }: &Secret) -> v1::Secret {
+        self.fleet.records.seal(self.kind, name, value)
+    }
+}

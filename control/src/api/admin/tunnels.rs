@@ -1,0 +1,56 @@
+//! Reads and changes the fleet's tunnel settings for operators.
+
+use causeway_rpc::wire::tunnels::Invitation;
+use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_rpc::wire::v1::change_request::Change;
+
+use super::Admin;
+use crate::fleet::error::AdminError;
+use crate::fleet::records::tunnels::{TunnelWatch, change_for, objection_to_expiry, record_of};
+
+#[doc(hidden)]
+impl Admin {
+    /// The tunnel settings, as applied on this node.
+    #[must_use]
+    pub fn tunnels(&self) -> TunnelWatch {
+        TunnelWatch(self.fleet.records.watch())
+    }
+
+    /// Commits a change of the tunnel settings, and waits briefly for this node to apply it.
+    ///
+    /// # Errors
+    /// [`AdminError`], as for any change of the fleet.
+    pub async fn change_tunnels(&self, action: &Action) -> Result<(), AdminError> {
+        self.change(change_for(action)).await?;
+        self.tunnels().wait_until_applied(action).await;
+        Ok(())
+    }
+
+    /// Sets the expiry of the invitation with this name and hash. Its record keeps its position, and so its relay key.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] if it has been revoked; otherwise as for any change of the fleet.
+    pub async fn set_expiry(&self, invitation: &Invitation) -> Result<(), AdminError> {
+        let record = record_of(invitation);
+        match self.change(Change::InvitationExpiry(record.clone())).await {
+            // A leader of release 0.3.0 knows only the unconditional change.
+            Err(AdminError::Invalid(_)) => {
+                if let Some(why) = objection_to_expiry(&self.fleet.records.state(), &record) {
+                    return Err(AdminError::Refused(why));
+                }
+                self.change(Change::Secret(record)).await?;
+            }
+            changed => changed?,
+        }
+        self.tunnels().wait_until_applied(&Action::Invite(invitation.clone())).await;
+        Ok(())
+    }
+
+    /// As [`Self::set_expiry`], without an operator. Changes nothing, and returns false, unless this node leads.
+    ///
+    /// # Errors
+    /// Those of [`Self::set_expiry`].
+    pub async fn set_expiry_as_leader(&self, invitation: &Invitation) -> Result<bool, AdminError> {
+        self.fleet.change_as_leader(Change::InvitationExpiry(record_of(invitation))).await
+    }
+}

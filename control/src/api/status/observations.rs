@@ -1,0 +1,201 @@
+//! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links and admission sources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::derpmap::Node;
+use causeway_proto::id::{NodeId, RegionId};
+use causeway_rpc::wire::peer::{Admission, Admits, Probe};
+use causeway_rpc::wire::tokens::{Host, RelayFacts};
+
+use super::Status;
+use crate::api::derpmap::build::{endpoint, new_node, published_entry};
+use crate::base::discovery::NodeEntry;
+use crate::base::reports::Contact;
+use crate::fleet::now;
+use crate::fleet::verdict::{Reach, is_closed};
+use crate::raft::map_state::region_id;
+
+/// A node as the prober needs to know it.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct ProbeTarget {
+    pub node: NodeId,
+    pub epoch: u64,
+    pub region: RegionId,
+    /// How clients reach it. It has an entry even while it is not listed, so that its repair is noticed.
+    pub entry: Node,
+    /// Its earlier entries that still work.
+    pub previous_entries: Vec<Node>,
+    /// This node is directly connected with it.
+    pub is_connected: bool,
+    /// Its health reports arrive, by any path.
+    pub is_running: bool,
+    /// The mesh link with it works in both directions.
+    pub is_linked: bool,
+    /// It is running, its release is known, and it claims to accept clients.
+    pub is_open: bool,
+    /// A release before 0.2.0 would refuse a prober's login, or take it for a client's.
+    pub recognises_probers: bool,
+}
+
+#[doc(hidden)]
+impl Status {
+    /// Every node that clients may be sent to, including this one.
+    #[must_use]
+    pub fn probe_targets(&self) -> Vec<ProbeTarget> {
+        let fleet = &self.fleet;
+        let state = Arc::clone(&fleet.consensus.machine().subscribe().borrow().fleet);
+        let target = |known: &NodeEntry| {
+            let node = known.id();
+            let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
+            let reach = fleet.reach(node);
+            let is_running = reach > Reach::Down;
+            let is_legacy = fleet.reports.contact(node) == Some(Contact::Legacy);
+            let is_release_known = node == fleet.own.id() || is_legacy || fleet.has_current_report(node);
+            let previous = if node == fleet.own.id() {
+                fleet.reports.previous_entries.lock().clone()
+            } else {
+                fleet.report_of(node).map(|known| known.condition.previous_entries.clone()).unwrap_or_default()
+            };
+            Some(ProbeTarget {
+                node,
+                epoch: fleet.epoch_of(node),
+                region: region_id(record),
+                entry: published_entry(&state.derp_map, record)?,
+                previous_entries: previous.iter().map(|relay| new_node(record.name.clone(), region_id(record), relay)).collect(),
+                is_connected: reach == Reach::Direct,
+                is_running,
+                is_linked: fleet.are_linked(self.own(), node),
+                is_open: is_running && is_release_known && !is_closed(&report.faults, &report.warnings),
+                recognises_probers: !is_legacy,
+            })
+        };
+        fleet.directory.nodes().iter().filter_map(target).collect()
+    }
+
+    /// Waits for the next multiple of `period` on the control plane's timer, which saves an idle node a wakeup.
+    pub fn tick(&self, period: Duration) -> tokio::time::Sleep {
+        self.fleet.ticker.tick(period)
+    }
+
+    /// Replaces this node's probes in its health reports.
+    pub fn set_probes(&self, probes: Vec<Probe>) {
+        *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Records whether `node` accepts logins although its reports do not arrive. That changes the remedy, but not the verdict:
+    /// the fleet can neither see that node's clients nor reach them.
+    #[doc(hidden)]
+    pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
+        let mut isolated = self.fleet.reports.isolated.lock();
+        if is_isolated {
+            isolated.insert(node);
+        } else {
+            isolated.remove(&node);
+        }
+    }
+
+    /// The nodes that run although this one cannot reach them: the isolated ones, and those that only a link reaches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cut_off(&self) -> BTreeSet<NodeId> {
+        let nodes = self.fleet.directory.nodes();
+        let reached = nodes.others().filter(|node| self.fleet.is_still_reached_by_link(node));
+        reached.map(NodeEntry::id).chain(self.isolated()).collect()
+    }
+
+    /// The nodes that [`Self::set_isolated`] has marked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn isolated(&self) -> BTreeSet<NodeId> {
+        self.fleet.reports.isolated.lock().clone()
+    }
+
+    /// Reports this node's earlier entries that still work, and whether its machine has the address that other nodes dial.
+    pub fn set_addresses(&self, previous_entries: &[Node], has_mesh_address: bool) {
+        *self.fleet.reports.previous_entries.lock() = previous_entries.iter().map(endpoint).collect();
+        *self.fleet.reports.has_mesh_address.lock() = has_mesh_address;
+    }
+
+    /// Reports where this node runs.
+    pub fn set_host(&self, host: Option<Host>) {
+        *self.fleet.reports.host.lock() = host;
+    }
+
+    /// Where a node runs. `None` if it is down, or its release does not report that.
+    #[must_use]
+    pub fn host_of(&self, node: NodeId) -> Option<Host> {
+        if node == self.own() { *self.fleet.reports.host.lock() } else { self.fleet.report_of(node)?.condition.host }
+    }
+
+    /// Changes what this node reports for links.
+    pub fn update_relay_facts(&self, update: impl FnOnce(&mut RelayFacts)) {
+        update(&mut self.fleet.reports.relay.lock());
+    }
+
+    /// What a node last reported for links, even if it is down. `None` if this process has no such report of it.
+    #[must_use]
+    pub fn relay_facts_of(&self, node: NodeId) -> Option<RelayFacts> {
+        if node == self.own() { Some(self.fleet.reports.relay.lock().clone()) } else { self.fleet.reports.last_relay_facts(node) }
+    }
+
+    /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.
+    #[must_use]
+    pub fn has_failing_prober(&self) -> bool {
+        !self.fleet.reports.failing_probers.lock().is_empty()
+    }
+
+    /// Whether a prober that used to log in at this node no longer can.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_doubted(&self) -> bool {
+        self.fleet.reports.failing_probers.lock().has_new_failure()
+    }
+
+    /// Sets the names of the relays that answer a link's probes, each with the age of that report.
+    #[doc(hidden)]
+    pub fn set_reached_by_links(&self, relays: BTreeMap<String, Duration>) {
+        let reported = relays.into_iter().filter_map(|(name, age)| Some((name, now().checked_sub(age)?)));
+        *self.fleet.reports.reached_by_links.lock() = reported.collect();
+    }
+
+    /// Records that a real client has logged in from outside.
+    pub fn record_login(&self) {
+        self.fleet.reports.failing_probers.lock().record_login(now());
+    }
+
+    /// Whether clients log in at `target` although this node's probes cannot.
+    #[must_use]
+    pub fn is_contradicted_at(&self, target: NodeId) -> bool {
+        self.fleet.is_contradicted(self.own(), target)
+    }
+
+    /// Sets the state of this node's worst admission source.
+    pub fn set_admission(&self, admission: Admission) {
+        *self.fleet.reports.admission.lock() = admission;
+    }
+
+    /// Sets the state of this node's best network.
+    #[doc(hidden)]
+    pub fn set_admits(&self, admits: Admits) {
+        *self.fleet.reports.admits.lock() = admits;
+    }
+
+    /// Publishes the sequence number of this node's admission state. Returns the epoch and the number of each connected member
+    /// that has published one.
+    #[must_use]
+    pub fn exchange_admission_sequences(&self, own: u64) -> BTreeMap<NodeId, (u64, u64)> {
+        let (fleet, nodes) = (&self.fleet, self.fleet.directory.nodes());
+        *fleet.reports.admission_sequence.lock() = own;
+        let members = nodes.others().filter(|node| node.admitted && fleet.reach(node.id()) == Reach::Direct);
+        let reports = members.filter_map(|node| fleet.report_of(node.id())).filter(|known| known.progress.admission_sequence > 0);
+        reports.map(|known| (known.node, (known.epoch, known.progress.admission_sequence))).collect()
+    }
+
+    /// Replaces the packet links that this node reports as down, each with its last error.
+    pub fn set_dead_links(&self, links: BTreeMap<NodeId, String>) {
+        *self.fleet.reports.dead_links.lock() = links;
+    }
+}

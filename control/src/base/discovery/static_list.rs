@@ -1,0 +1,32 @@
+//! Seeds from the configuration.
+
+use super::{Discovery, SEEDS_MAX, is_address};
+use crate::base::log_target;
+
+/// A fixed list.
+#[derive(Debug, Clone)]
+pub struct StaticList {
+    seeds: Vec<String>,
+}
+
+impl StaticList {
+    /// Keeps what is an address; the rest is logged.
+    #[must_use]
+    pub fn new(mut seeds: Vec<String>) -> Self {
+        seeds.retain(|seed| {
+            let good = is_address(seed);
+            if !good {
+                tracing::warn!(target: log_target::DISCOVERY_STATIC_LIST, seed, "a seed must be HOST:PORT");
+            }
+            good
+        });
+        seeds.truncate(SEEDS_MAX);
+        Self { seeds }
+    }
+}
+
+impl Discovery for StaticList {
+    fn seeds(&mut self) -> Vec<String> {
+        self.seeds.clone()
+    }
+}

@@ -1,0 +1,144 @@
+//! The epoch counter: raised and synced at each start, so that peers can tell this process's claims from its predecessor's.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use causeway_proto::id::Epoch;
+use causeway_secret_file::input;
+
+use crate::base::durable::write_durably;
+use crate::base::log_target;
+
+/// Starts that a restored backup of the counter may have missed.
+pub const EPOCH_AHEAD_MAX: u64 = 1 << 20;
+
+/// Why the epoch counter cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum EpochError {
+    /// The file cannot be read or written.
+    #[error("epoch file {path}: {source}")]
+    Io {
+        /// The counter's file.
+        path: PathBuf,
+        /// What went wrong.
+        source: io::Error,
+    },
+    /// The file holds no positive decimal number.
+    #[error(
+        "epoch file {path} is damaged: it must hold one positive decimal number; write the highest epoch that `causeway node get` shows at a peer into it"
+    )]
+    Damaged {
+        /// The counter's file.
+        path: PathBuf,
+    },
+}
+
+/// The counter on disk. Only the process that holds the data directory's lock may use it.
+#[derive(Debug)]
+pub struct EpochCounter {
+    path: PathBuf,
+    epoch: Epoch,
+    is_stored: bool,
+}
+
+impl EpochCounter {
+    /// Raises the counter by one and syncs it; the first epoch ever is 1.
+    ///
+    /// # Errors
+    /// [`EpochError`], naming the file.
+    pub fn raise(path: PathBuf) -> Result<Self, EpochError> {
+        let mut counter = Self::next(path)?;
+        counter.store(counter.epoch)?;
+        Ok(counter)
+    }
+
+    /// Raises the counter in memory only.
+    pub(crate) fn next(path: PathBuf) -> Result<Self, EpochError> {
+        Ok(Self { epoch: Epoch(Self::last(&path)?.0 + 1), path, is_stored: false })
+    }
+
+    /// Stores this process's epoch, unless that is done.
+    pub(crate) fn ensure_stored(&mut self) -> io::Result<()> {
+        if self.is_stored {
+            return Ok(());
+        }
+        let text = format!("{}\n", self.epoch);
+        let stored = write_durably(&self.path, text.as_bytes());
+        // Most full file systems still overwrite a block in place, which keeps the next process from reusing this epoch.
+        if stored.as_ref().is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) {
+            let mut file = fs::File::options().write(true).open(&self.path)?;
+            file.write_all(text.as_bytes())?;
+            crate::base::platform::on_disk(|| file.sync_data())?;
+        }
+        self.is_stored = stored.is_ok();
+        stored
+    }
+
+    /// The epoch of the last start; 0 if there was none.
+    ///
+    /// # Errors
+    /// [`EpochError`], naming the file.
+    pub fn last(path: &Path) -> Result<Epoch, EpochError> {
+        match input::read_string(path) {
+            Ok(text) => match text.trim().parse::<u64>() {
+                Ok(last) if last > 0 && last < u64::MAX / 2 => Ok(Epoch(last)),
+                _ => Err(EpochError::Damaged { path: path.to_owned() }),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Epoch(0)),
+            Err(source) => Err(EpochError::Io { path: path.to_owned(), source }),
+        }
+    }
+
+    /// This process's epoch.
+    #[must_use]
+    pub const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Takes the epoch after the highest one that peers have seen under this node's id; does nothing if ours is higher already, or if
+    /// theirs is further ahead than [`EPOCH_AHEAD_MAX`], because no backup is so old.
+    ///
+    /// # Errors
+    /// [`EpochError::Io`], naming the file. The epoch is then raised in memory only.
+    pub fn pass(&mut self, highest_seen: Epoch) -> Result<(), EpochError> {
+        if highest_seen < self.epoch {
+            return Ok(());
+        }
+        if highest_seen.0 - self.epoch.0 > EPOCH_AHEAD_MAX {
+            tracing::warn!(
+                target: log_target::EPOCH,
+                seen = %highest_seen, own = %self.epoch, "ignoring an implausible epoch that a peer reports for this node"
+            );
+            return Ok(());
+        }
+        self.store(Epoch(highest_seen.0 + 1))
+    }
+
+    fn store(&mut self, epoch: Epoch) -> Result<(), EpochError> {
+        (self.epoch, self.is_stored) = (epoch, false);
+        self.ensure_stored().map_err(|source| EpochError::Io { path: self.path.clone(), source })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_start_raises_the_counter_and_peers_may_push_it_further() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("epoch");
+        assert_eq!(EpochCounter::raise(path.clone()).expect("first").epoch(), Epoch(1));
+        let mut second = EpochCounter::raise(path.clone()).expect("second");
+        second.pass(Epoch(1)).expect("lower changes nothing");
+        assert_eq!(second.epoch(), Epoch(2));
+        second.pass(Epoch(9)).expect("restored disk");
+        assert_eq!(EpochCounter::raise(path.clone()).expect("third").epoch(), Epoch(11));
+        let mut counter = EpochCounter::raise(path.clone()).expect("fourth");
+        counter.pass(Epoch(u64::MAX)).expect("a lie changes nothing");
+        assert_eq!(counter.epoch(), Epoch(12));
+        fs::write(&path, "nonsense").expect("damage");
+        assert!(matches!(EpochCounter::raise(path), Err(EpochError::Damaged { .. })));
+    }
+}

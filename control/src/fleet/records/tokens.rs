@@ -1,0 +1,153 @@
+//! Join and link tokens. A record holds the hash and the uses of each, sealed.
+//!
+//! A revoked token leaves a record without a hash, so that a backup cannot restore it. The record is dropped when the list is full.
+
+use std::time::Duration;
+
+use causeway_proto::time::whole_us;
+use causeway_proto::tunnel::ticket::{secret_hash, token_id};
+use causeway_rpc::wire::tokens::token_change::Action;
+use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::raft_command::Command;
+use prost::Message;
+
+use super::placement::{Past, assign, place_of};
+use super::record::{self, Record, TOKEN, TOKENS_MAX};
+use super::store::RecordStore;
+use crate::fleet::error::AdminError;
+
+/// So many uses fit in one record.
+pub(crate) const USES_MAX: u32 = 32;
+/// How long a use reserves its name and region ID for a node that has not joined yet.
+const RESERVATION: Duration = Duration::from_secs(600);
+const CLOSED: &str = "joining is closed: run `causeway cluster access --join open` on the fleet";
+
+/// Whether the change is authorised by a token's secret rather than by an operator.
+pub(crate) const fn is_redemption(change: &TokenChange) -> bool {
+    matches!(change.action, Some(Action::Redeem(_)))
+}
+
+/// A token whose expiry is 0 never expires.
+pub(crate) const fn has_expired(token: &Token, now_us: u64) -> bool {
+    token.expires_at_us != 0 && token.expires_at_us <= now_us
+}
+
+/// A link token names its network.
+pub(super) const fn is_join_token(token: &Token) -> bool {
+    token.network.is_empty()
+}
+
+impl RecordStore {
+    /// Includes those of revoked tokens.
+    pub(crate) fn token_records(&self) -> Vec<Record> {
+        record::of_kind(&self.state(), TOKEN).cloned().collect()
+    }
+
+    /// Returns `None` if the token is unreadable or revoked.
+    fn open_token(&self, record: &Record) -> Option<Token> {
+        let value = self.unseal(record)?;
+        let token = Token::decode(value.as_slice()).ok()?;
+        if token.secret_hash.is_empty() { None } else { Some(token) }
+    }
+
+    /// Includes those that have expired.
+    pub(crate) fn tokens(&self) -> Vec<Token> {
+        record::of_kind(&self.state(), TOKEN).filter_map(|record| self.open_token(record)).collect()
+    }
+
+    pub(crate) fn token(&self, id: &str) -> Option<Token> {
+        self.open_token(record::find(&self.state(), TOKEN, id)?)
+    }
+
+    pub(crate) fn token_uses(&self) -> impl Iterator<Item = Use> {
+        self.tokens().into_iter().flat_map(|token| token.uses)
+    }
+
+    /// The place that a committed redemption got.
+    pub(crate) fn recorded_use(&self, redemption: &Redemption) -> Option<Use> {
+        let attempt = redemption.wanted.as_ref()?.attempt;
+        self.token_uses().find(|place| place.attempt == attempt)
+    }
+
+    /// The token, and the place that the redemption would get now.
+    pub(crate) fn plan_redemption(&self, redemption: &Redemption, now_us: u64) -> Result<(Token, Use), AdminError> {
+        let token = self.usable_join_token(redemption, now_us)?;
+        let state = self.state();
+        if state.join_closed {
+            return Err(AdminError::Refused(CLOSED.to_owned()));
+        }
+        let wanted = Use { at_us: now_us, ..redemption.wanted.clone().unwrap_or_default() };
+        let mut taken = Vec::new();
+        for member in state.nodes.values() {
+            let mut place = place_of(member);
+            if wanted.replaces.contains(&member.node_id) {
+                place.node.clear();
+            }
+            taken.push(place);
+        }
+        for other in self.token_uses() {
+            let has_joined = state.nodes.values().chain(state.evicted.values()).any(|record| record.name == other.node);
+            // A machine that tries again gets the same place.
+            if !has_joined && other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
+                taken.push(other);
+            }
+        }
+        Ok((token, assign(wanted, &taken, &redemption.avoided_region_ids, &Past::of(&state))?))
+    }
+
+    fn usable_join_token(&self, redemption: &Redemption, now_us: u64) -> Result<Token, AdminError> {
+        let refuse = |why: &str| AdminError::Refused(format!("{why}: create another with `causeway token join` on the fleet"));
+        let hash = secret_hash(&redemption.secret);
+        let token = match self.token(&token_id(&hash)) {
+            Some(token) if token.secret_hash == hash[..] && is_join_token(&token) => token,
+            _ => return Err(refuse("this is not one of the fleet's join tokens")),
+        };
+        if has_expired(&token, now_us) {
+            return Err(refuse("the token has expired"));
+        }
+        if token.uses.len() >= token.uses_max as usize {
+            return Err(refuse("the token is used up"));
+        }
+        Ok(token)
+    }
+
+    pub(crate) fn commands_to_create(&self, token: &Token, now_us: u64) -> Result<Vec<Command>, AdminError> {
+        if token.secret_hash.len() != 32 || token.id != token_id(&token.secret_hash) || token.uses_max > USES_MAX {
+            return Err(AdminError::Invalid(format!("expected a hash of 32 bytes, its ID, and at most {USES_MAX} uses")));
+        }
+        let state = self.state();
+        let mut commands = Vec::new();
+        // Expired tokens stay while there is room, so that their holders learn why they are refused.
+        if record::of_kind(&state, TOKEN).count() >= TOKENS_MAX {
+            let is_useless = |record: &&Record| self.open_token(record).is_none_or(|token| has_expired(&token, now_us));
+            if let Some(useless) = record::of_kind(&state, TOKEN).find(is_useless) {
+                commands.push(Command::DropSecret(record::removal(TOKEN, &useless.name)));
+            }
+        }
+        commands.push(self.put_token(token));
+        if is_join_token(token) && state.join_closed {
+            if state.nodes.len() != 1 {
+                return Err(AdminError::Refused(CLOSED.to_owned()));
+            }
+            // A standalone node forms its fleet closed, and a join token opens it.
+            commands.push(Command::GrowFleet(v1::GrowFleet::default()));
+        }
+        Ok(commands)
+    }
+
+    /// The command is valid only while [`Self::token_records`] stay as they are.
+    pub(crate) fn command_to_redeem(&self, redemption: &Redemption, now_us: u64) -> Result<Command, AdminError> {
+        let (mut token, place) = self.plan_redemption(redemption, now_us)?;
+        token.uses.push(place);
+        Ok(self.put_token(&token))
+    }
+
+    pub(crate) fn command_to_revoke(&self, id: String) -> Command {
+        self.put_token(&Token { id, ..Token::default() })
+    }
+
+    fn put_token(&self, token: &Token) -> Command {
+        record::put(self.seal(TOKEN, &token.id, &token.encode_to_vec()))
+    }
+}
