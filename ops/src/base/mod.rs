@@ -7,6 +7,7 @@ pub(crate) mod layout;
 pub(crate) mod map_file;
 pub mod output;
 pub(crate) mod platform;
+pub(crate) mod poll;
 pub mod progress;
 pub(crate) mod prompt;
 pub(crate) mod quote;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::detached::Detached;
 use self::foreground::Foreground;
@@ -25,6 +25,7 @@ use self::process::POLL_INTERVAL;
 use self::service::Service;
 use super::plan::Plan;
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
 use crate::operate::{drain, restart};
@@ -161,15 +162,10 @@ where
     F: Future<Output = Result<Option<T>, StartError>>,
 {
     let started = Instant::now();
-    loop {
-        if let Some(ready) = probe().await? {
-            return Ok(ready);
-        }
-        if started.elapsed() >= wait {
-            return Err(StartError::TimedOut);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    poll_send(POLL_INTERVAL, || async {
+        Ok(probe().await?.map_or_else(|| Polled::pending_for(started, wait, Err(StartError::TimedOut)), Polled::Done))
+    })
+    .await
 }
 
 /// Makes a node read its files again. It compares values, so a change of formatting never needs a restart.

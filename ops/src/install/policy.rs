@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
+use crate::base::poll::{Polled, poll};
 use crate::base::signals::interrupted;
 use crate::base::values::parse_duration;
 use crate::client::connection::{Asked, Settings, Target};
@@ -59,18 +60,19 @@ pub(crate) async fn apply(
 
 /// Repeats a request to the fleet for up to `wait`, unless it is refused.
 pub(super) async fn retry<T>(wait: Duration, mut attempt: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-    let (deadline, mut news) = (Instant::now() + wait, News::default());
-    loop {
+    let deadline = Instant::now() + wait;
+    poll(POLL_INTERVAL, async || {
         let failure = match attempt().await {
-            Ok(value) => return Ok(value),
+            Ok(value) => return Ok(Polled::Done(value)),
             Err(failure) => failure,
         };
-        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() || Instant::now() >= deadline {
+        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() {
             return Err(failure);
         }
-        news.tell(format!("{failure}; retrying"));
-        sleep(POLL_INTERVAL).await;
-    }
+        let notice = format!("{failure}; retrying");
+        Ok(Polled::pending_until(deadline, Err(failure)).noting(notice))
+    })
+    .await
 }
 
 /// Calls `submit` once for each version of the policy, so that a pod whose copy lags does not keep reverting the others.

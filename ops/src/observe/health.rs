@@ -10,9 +10,10 @@ use anyhow::anyhow;
 use causeway_rpc::wire::monitor::{Finding, MapLink};
 use causeway_rpc::wire::v1;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, QUESTION_TIMEOUT};
 
@@ -82,13 +83,11 @@ impl Summary {
         F: Future<Output = Result<Self, Failure>>,
     {
         let deadline = Instant::now() + wait;
-        loop {
+        poll_send(interval, || async {
             let summary = look().await?;
-            if summary.is_healthy() || Instant::now() >= deadline {
-                return Ok(summary);
-            }
-            sleep(interval).await;
-        }
+            Ok(if summary.is_healthy() { Polled::Done(summary) } else { Polled::pending_until(deadline, Ok(summary)) })
+        })
+        .await
     }
 
     pub(crate) fn is_healthy(&self) -> bool {

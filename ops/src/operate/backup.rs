@@ -19,12 +19,13 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sealed::{Export, Outcome, Restorer, Sealed};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::base::ca::certificate_pem;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
 use crate::base::output::{Output, note, timestamp};
+use crate::base::poll::{Polled, poll};
 use crate::base::{quote, text};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
@@ -305,15 +306,13 @@ async fn catch_up(operator: &mut Operator) -> bool {
         return false;
     }
     let mut target = None;
-    while let Ok(raft) = operator.get_raft_status(v1::GetRaftStatusRequest {}).await.map(tonic::Response::into_inner) {
+    let caught_up = poll::<_, tonic::Status>(POLL_INTERVAL, async || {
+        let raft = operator.get_raft_status(v1::GetRaftStatusRequest {}).await?.into_inner();
         let longest_log = raft.members.iter().map(|member| member.matched_index).max();
         target = target.or(longest_log.filter(|_| raft.leader_told));
-        if target.is_some_and(|target| raft.applied_index >= target) {
-            return true;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    false
+        Ok(if target.is_some_and(|target| raft.applied_index >= target) { Polled::Done(()) } else { Polled::pending() })
+    });
+    caught_up.await.is_ok()
 }
 
 pub(crate) fn read(file: &Path) -> Result<Backup, Failure> {

@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::anyhow;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::drain::{FORCE_HINT, TURN_INTERVAL, undone};
 use crate::base::failure::Failure;
-use crate::base::output::{News, note, one_line};
+use crate::base::output::{note, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 
 /// A link polls every 30 s, and its manager may wait 15 s before it restarts Headscale.
@@ -28,8 +29,7 @@ pub(super) struct Patience {
 pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeRecord, patience: Patience) -> Result<(), Failure> {
     let name = &node.name;
     let started = Instant::now();
-    let mut news = News::default();
-    loop {
+    poll(TURN_INTERVAL, async || {
         let status = operator.dependents(NodeId(node.node_id)).await?;
         // A drained node has none, and one before 0.4.0 does not say.
         let v1::Dependents { clients, links, .. } = status.dependents.unwrap_or_default();
@@ -39,12 +39,12 @@ pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeReco
         }
         let waits_for_links = started.elapsed() < patience.for_links;
         let worst = clients.iter().filter(|clients| clients.is_certain).min_by_key(|clients| clients.is_being_delivered);
-        if let Some(worst) = worst {
+        let notice = if let Some(worst) = worst {
             let problem = one_line(&worst.problem);
             if worst.is_being_delivered && waits_for_links {
-                news.tell(format!("{name} is waiting until its clients have the new DERP map"));
+                format!("{name} is waiting until its clients have the new DERP map")
             } else if started.elapsed() < patience.for_nodes && is_another_away(operator, node).await? {
-                news.tell(format!("{name} is waiting: {problem}"));
+                format!("{name} is waiting: {problem}")
             } else {
                 return Err(anyhow!("{name} keeps serving, because {problem}; {FORCE_HINT}").into());
             }
@@ -52,14 +52,15 @@ pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeReco
             let problem = format!("the link of network {} knows no other node", one_line(network));
             if !waits_for_links {
                 note(&format!("warning: {problem}: give it a new token from `causeway token link`"));
-                return Ok(());
+                return Ok(Polled::Done(()));
             }
-            news.tell(format!("{name} is waiting: {problem} yet"));
+            format!("{name} is waiting: {problem} yet")
         } else {
-            return Ok(());
-        }
-        sleep(TURN_INTERVAL).await;
-    }
+            return Ok(Polled::Done(()));
+        };
+        Ok(Polled::pending().noting(notice))
+    })
+    .await
 }
 
 /// Warns of the clients that the eviction of a running node may cut off. Returns whether it certainly would.

@@ -11,11 +11,12 @@ use causeway_proto::enrolment::{Incarnation, Message, Nonce, Prover, Refusal};
 use causeway_proto::key::MeshKey;
 use clap::Args;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::mesh_key;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::base::poll::{Polled, poll};
 use crate::base::text;
 use crate::base::values::parse_duration;
 
@@ -106,10 +107,10 @@ pub(crate) async fn enrol(name: &str, place: &str, secrets: &Secrets, wait: Dura
     let wanted = secrets.nonce.incarnation();
     let end = |code, text| Err(Failure::Other { code, text });
     let deadline = Instant::now() + wait;
-    loop {
+    poll(RETRY, async || {
         let why = match timeout_at(deadline, attempt(name, place, secrets)).await.unwrap_or_else(|_| late()) {
-            Outcome::Now => return Ok(false),
-            Outcome::Since(incarnation) if incarnation == wanted => return Ok(true),
+            Outcome::Now => return Ok(Polled::Done(false)),
+            Outcome::Since(incarnation) if incarnation == wanted => return Ok(Polled::Done(true)),
             Outcome::Since(Incarnation([0, 0, 0, 0, 0, 0, 0, 0])) => {
                 return end(
                     OTHER_INCARNATION,
@@ -136,8 +137,9 @@ pub(crate) async fn enrol(name: &str, place: &str, secrets: &Secrets, wait: Dura
             let text = format!("failed to enrol {name} at {place} within {} s: {why}", wait.as_secs());
             return Err(Failure::Late(text));
         }
-        sleep(RETRY).await;
-    }
+        Ok(Polled::pending())
+    })
+    .await
 }
 
 fn late() -> Outcome {

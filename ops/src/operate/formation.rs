@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::base::ca;
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, QUESTION_TIMEOUT, Target, open};
 use crate::observe::health::Summary;
@@ -75,21 +76,20 @@ pub struct MapEdited {
 /// The settings are refused, or nobody took them within `wait`.
 pub(crate) async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: Duration) -> anyhow::Result<MapEdited> {
     let deadline = Instant::now() + wait;
-    loop {
+    poll_send(ASK_INTERVAL, || async {
         let mut problems = Vec::new();
         for node in nodes {
             match set_derp_map_at(node, settings.clone()).await {
-                Ok(edited) => return Ok(edited),
+                Ok(edited) => return Ok(Polled::Done(edited)),
                 Err(refused @ Failure::Usage(_)) => return Err(refused.into()),
                 Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                 Err(other) => problems.push(format!("{}: {other}", node.name)),
             }
         }
-        if Instant::now() >= deadline {
-            bail!("no node accepted the DERP map settings within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
-        }
-        tokio::time::sleep(ASK_INTERVAL).await;
-    }
+        let late = anyhow!("no node accepted the DERP map settings within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
+        Ok(Polled::pending_until(deadline, Err(late)))
+    })
+    .await
 }
 
 async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<MapEdited, Failure> {

@@ -10,9 +10,10 @@ use causeway_rpc::relays;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::tunnels::{Invitation, TunnelStatus};
 use causeway_rpc::wire::v1;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -97,20 +98,15 @@ pub(crate) async fn invite(
 
 /// Waits for the relays' certificate, which the fleet creates when tunnels are first enabled.
 pub(crate) async fn relay_digest(operator: &Operator, limit: Duration) -> Result<CertDigest, Failure> {
-    let poll = async {
-        loop {
-            let status = operator.tunnels(false).await?;
-            if !status.enabled {
-                return Err(Failure::Failed(anyhow::anyhow!("tunnels are disabled: run `causeway tunnel enable` first")));
-            }
-            match status.relay_digest.parse() {
-                Ok(digest) => return Ok(digest),
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
+    let digest = poll(POLL_INTERVAL, async || {
+        let status = operator.tunnels(false).await?;
+        if !status.enabled {
+            return Err(Failure::Failed(anyhow::anyhow!("tunnels are disabled: run `causeway tunnel enable` first")));
         }
-    };
+        Ok(status.relay_digest.parse().map_or(Polled::pending(), Polled::Done))
+    });
     let late = |_| Failure::Unreachable("the relays have no certificate yet: `causeway cluster status` shows why".to_owned());
-    timeout(limit, poll).await.map_err(late)?
+    timeout(limit, digest).await.map_err(late)?
 }
 
 /// The DERP ports of the reachable nodes, and then those of the others.

@@ -14,13 +14,14 @@ use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
 use causeway_rpc::wire::v1;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::dependents::{self, LINK_WAIT, Patience};
 use super::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
 use super::members;
 use crate::base::failure::Failure;
-use crate::base::output::{News, note};
+use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::base::values::parse_duration;
 use crate::client::api::{Operator, receive};
 use crate::client::connection::{DEFAULT_TIMEOUT, QUESTION_TIMEOUT, Settings, Target};
@@ -170,17 +171,13 @@ pub(crate) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, setti
     let how = DrainArgs { wait: how.wait.max(settings.limit.unwrap_or_default()), ..how };
     let leaving = async {
         let mut answered = Instant::now();
-        loop {
-            match try_to_leave(node, &how, machine, &each, &mut answered).await {
-                Err(Failure::Unreachable(_)) if machine.unreachable.is_some() => {
-                    if answered.elapsed() >= machine.after {
-                        return Ok(Left::NoFleet);
-                    }
-                    sleep(TURN_INTERVAL.min(machine.after)).await;
-                }
-                done => return done,
+        poll(TURN_INTERVAL.min(machine.after), async || match try_to_leave(node, &how, machine, &each, &mut answered).await {
+            Err(Failure::Unreachable(_)) if machine.unreachable.is_some() => {
+                Ok(Polled::pending_for(answered, machine.after, Ok(Left::NoFleet)))
             }
-        }
+            done => done.map(Polled::Done),
+        })
+        .await
     };
     let Some(limit) = settings.limit else { return leaving.await };
     if let Ok(done) = tokio::time::timeout(limit, leaving).await {
@@ -286,13 +283,15 @@ async fn try_to_leave(
 async fn remove(operator: &mut Operator, record: &v1::NodeRecord, is_running: bool) -> Result<(), Failure> {
     let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: is_running, ..Default::default() };
     let deadline = Instant::now() + ELECTION_WAIT;
-    loop {
+    poll(ASK_INTERVAL, async || {
         let attempt = async {
             votes::hand_over(operator, record).await?;
             // The connected node may learn of the new voters after the leader.
-            while is_needed(&operator.cluster_status().await?, record.node_id) && Instant::now() < deadline {
-                sleep(ASK_INTERVAL).await;
-            }
+            poll::<_, Failure>(ASK_INTERVAL, async || {
+                let is_needed = is_needed(&operator.cluster_status().await?, record.node_id);
+                Ok(if is_needed { Polled::pending_until(deadline, Ok(())) } else { Polled::Done(()) })
+            })
+            .await?;
             match operator.evict_node(evict.clone()).await {
                 // An attempt that timed out has taken effect.
                 Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
@@ -300,10 +299,11 @@ async fn remove(operator: &mut Operator, record: &v1::NodeRecord, is_running: bo
             }
         };
         match attempt.await {
-            Err(Failure::Unreachable(_)) if is_running && Instant::now() < deadline => sleep(ASK_INTERVAL).await,
-            done => return done,
+            Err(failure @ Failure::Unreachable(_)) if is_running => Ok(Polled::pending_until(deadline, Err(failure))),
+            done => done.map(Polled::Done),
         }
-    }
+    })
+    .await
 }
 
 async fn drain_to_leave(
@@ -326,17 +326,16 @@ async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
 
 /// Returns when the node may end without taking the fleet's majority with it.
 async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait: Duration) -> Result<(), Failure> {
-    let (deadline, mut news) = (Instant::now() + wait, News::default());
+    let deadline = Instant::now() + wait;
     let needed =
         format!("{} is waiting: the fleet needs its vote for a quorum, and no other node has taken it over yet", record.name);
-    while is_needed(&operator.cluster_status().await?, record.node_id) {
-        if Instant::now() >= deadline {
-            return Err(Failure::Late(needed));
+    poll(ASK_INTERVAL, async || {
+        if !is_needed(&operator.cluster_status().await?, record.node_id) {
+            return Ok(Polled::Done(()));
         }
-        news.tell(needed.clone());
-        sleep(ASK_INTERVAL).await;
-    }
-    Ok(())
+        Ok(Polled::pending_until(deadline, Err(Failure::Late(needed.clone()))).noting(needed.clone()))
+    })
+    .await
 }
 
 /// Whether the others need this node to decide anything. The last one that may vote is needed by nobody.

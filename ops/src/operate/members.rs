@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use super::formation::{self, ASK_INTERVAL, Init};
 use super::roster::{Roster, Store};
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
 pub use crate::released::operator::change_voters;
@@ -192,20 +193,20 @@ impl Members {
 
     async fn settle_with(&self, nodes: &[Asked], evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
-        loop {
+        poll_send(ASK_INTERVAL, || async {
             let mut problems = Vec::new();
             for node in nodes {
                 match self.settle_at(node, evictable, began.elapsed() < SILENCE_WAIT).await {
-                    Ok(()) => return Ok(()),
+                    Ok(()) => return Ok(Polled::Done(())),
                     Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                     Err(problem) => problems.push(format!("{}: {problem}", node.name)),
                 }
             }
-            if began.elapsed() >= wait {
-                bail!("failed to update the fleet's membership within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
-            }
-            tokio::time::sleep(ASK_INTERVAL).await;
-        }
+            let late =
+                anyhow!("failed to update the fleet's membership within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
+            Ok(Polled::pending_for(began, wait, Err(late)))
+        })
+        .await
     }
 
     async fn settle_at(&self, node: &Asked, evictable: Evictable<'_>, may_fall_silent: bool) -> Result<(), Failure> {

@@ -27,7 +27,8 @@ use super::release::Release;
 use super::{members, restart};
 use crate::VERSION;
 use crate::base::failure::Failure;
-use crate::base::output::{News, Output, Table, note};
+use crate::base::output::{Output, Table, note};
+use crate::base::poll::{Polled, poll};
 use crate::base::values::parse_duration;
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, Settings, Target};
@@ -246,8 +247,8 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
 
     /// The next node, once it may be taken out of service.
     async fn next(&mut self) -> Result<Option<(Next, Turn)>, Failure> {
-        let (deadline, mut news) = (Instant::now() + self.args.wait, News::default());
-        loop {
+        let deadline = Instant::now() + self.args.wait;
+        poll(LOOK_INTERVAL, async || {
             let mut status = self.status().await?;
             self.rollout.check_names(&status)?;
             self.is_rollback |= gate::is_rollback(&status, &self.rollout.to);
@@ -264,20 +265,18 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
                     match gate::turn(&status, &next, &self.rollout.to, tolerates_faults) {
                         Ok(turn) => match downgrade::obstacle(&status, &next.name, &self.rollout.to) {
                             Some(obstacle) if !self.args.even_if_crowded => obstacle,
-                            _ => return Ok(Some((next, turn))),
+                            _ => return Ok(Polled::Done(Some((next, turn)))),
                         },
                         Err(obstacle) => obstacle,
                     }
                 }
-                None if status.healthy || tolerates_faults || !self.rollout.only.is_empty() => return Ok(None),
+                None if status.healthy || tolerates_faults || !self.rollout.only.is_empty() => return Ok(Polled::Done(None)),
                 _ => gate::unhealthy(&status.problems),
             };
-            if Instant::now() >= deadline {
-                return Err(Failure::Failed(anyhow!("the rollout cannot continue while {obstacle}")));
-            }
-            news.tell(format!("waiting while {obstacle}"));
-            sleep(LOOK_INTERVAL).await;
-        }
+            let late = Failure::Failed(anyhow!("the rollout cannot continue while {obstacle}"));
+            Ok(Polled::pending_until(deadline, Err(late)).noting(format!("waiting while {obstacle}")))
+        })
+        .await
     }
 
     /// The node that an earlier rollout, to any version, has left drained.
@@ -304,17 +303,12 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
 
     async fn before(&mut self, node: &Next) -> Result<Before, Failure> {
         let deadline = Instant::now() + FIRST_PROBE_WAIT;
-        loop {
+        poll(LOOK_INTERVAL, async || {
             let before = Before::new(&self.status().await?, node, &self.rollout.to);
-            if before.proofs.contains(&v1::Proof::Dns)
-                || node.is_away
-                || node.verdict == v1::Verdict::Unspecified
-                || Instant::now() >= deadline
-            {
-                return Ok(before);
-            }
-            sleep(LOOK_INTERVAL).await;
-        }
+            let is_known = before.proofs.contains(&v1::Proof::Dns) || node.is_away || node.verdict == v1::Verdict::Unspecified;
+            Ok(if is_known { Polled::Done(before) } else { Polled::pending_until(deadline, Ok(before)) })
+        })
+        .await
     }
 
     /// Takes the node's lease, and drains it if that is better for its clients.
@@ -334,25 +328,23 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         note(&format!("{}: checking the new process", node.name));
         let began = Instant::now();
         let deadline = began + self.args.wait + self.args.watch;
-        let (mut restored_since, mut news) = (None, News::default());
-        loop {
+        let mut restored_since = None;
+        poll(LOOK_INTERVAL, async || {
             // The node asked may be the one that restarts.
             let status = self.status().await.map_err(|failure| failure.to_string());
             match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
                 Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
                     notes.iter().for_each(|line| note(line));
-                    return Ok(());
+                    Ok(Polled::Done(()))
                 }
-                Ok(_) => {}
-                Err(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
+                Ok(_) => Ok(Polled::pending()),
                 Err(why) => {
                     restored_since = None;
-                    if began.elapsed() >= START_TIME {
-                        news.tell(format!("{} is waiting: {why}", node.name));
-                    }
+                    let notice = (began.elapsed() >= START_TIME).then(|| format!("{} is waiting: {why}", node.name));
+                    Ok(Polled::pending_until(deadline, Err(Failure::Failed(anyhow!("{why}")))).noting(notice))
                 }
             }
-            sleep(LOOK_INTERVAL).await;
-        }
+        })
+        .await
     }
 }

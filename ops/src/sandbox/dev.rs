@@ -4,6 +4,7 @@
 //! that holds this value; a sweeper process removes what is left if that process is killed.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use super::{program, sweeper};
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
+use crate::base::poll::{Polled, poll_send};
 use crate::base::progress::Progress;
 use crate::base::quote;
 use crate::client::connection::{Asked, Target, open};
@@ -349,13 +351,13 @@ impl NodeWatch {
 /// address of the tx3 relay is added only once the fleet has formed.
 async fn await_addresses(node: &NodeDir) -> Option<NodeReady> {
     let deadline = tokio::time::Instant::now() + ADDRESSES_WAIT;
-    loop {
+    let Ok(ready) = poll_send::<_, Infallible, _>(RESTART_LOOK_INTERVAL, || async {
         let ready = NodeReady::read(&node.ready()).ok().flatten();
-        if ready.as_ref().is_some_and(NodeReady::is_complete) || tokio::time::Instant::now() >= deadline {
-            return ready;
-        }
-        tokio::time::sleep(RESTART_LOOK_INTERVAL).await;
-    }
+        let is_complete = ready.as_ref().is_some_and(NodeReady::is_complete);
+        Ok(if is_complete { Polled::Done(ready) } else { Polled::pending_until(deadline, Ok(ready)) })
+    })
+    .await;
+    ready
 }
 
 fn describe(dir: &FleetDir, nodes: &[(NodeDir, NodeSpec)], derp_mesh_key_file: PathBuf) -> anyhow::Result<FleetReady> {

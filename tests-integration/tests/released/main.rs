@@ -9,6 +9,7 @@ mod config;
 mod library;
 mod operator;
 mod paths;
+mod send;
 mod status;
 
 use std::process::Stdio;

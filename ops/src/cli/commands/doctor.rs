@@ -7,10 +7,11 @@ use causeway_client::Trust;
 use causeway_client::probe::{self, Check, Status, Step};
 use causeway_rpc::wire::v1::GetDerpMapRequest;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
-use crate::base::output::{News, Output, Table};
+use crate::base::output::{Output, Table};
+use crate::base::poll::{Polled, poll};
 use crate::cli::args::DoctorArgs;
 use crate::client::connection::Settings;
 use crate::observe::doctor::{self, Doctor, Fleet, Target};
@@ -88,21 +89,18 @@ pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Out
     let doctor =
         Doctor { client, key, expects_refusal: args.expect_refusal, is_strict: args.strict, speed: args.speed.then_some(fleet) };
 
-    let (started, mut news) = (Instant::now(), News::default());
-    loop {
+    let (started, wait) = (Instant::now(), args.wait.unwrap_or_default());
+    let (checks, failure) = poll::<_, Failure>(RETRY_PAUSE, async || {
         let checks = doctor.examine(&target).await;
         let diagnosis = Diagnosis::of(&checks);
         let failed = diagnosis.finding.as_ref().filter(|_| !diagnosis.ok);
         let failure = failed.map(|Finding { check, cause, .. }| format!("{}: {cause}", check.place()));
-        match failure {
-            Some(failure) if started.elapsed() < args.wait.unwrap_or_default() => {
-                news.tell(format!("{failure}; retrying"));
-                sleep(RETRY_PAUSE).await;
-            }
-            failure => {
-                output.one(&diagnosis, || diagnosis.text())?;
-                return failure.map_or(Ok(()), |failure| Err(anyhow!(failure).into()));
-            }
-        }
-    }
+        let Some(failure) = failure else { return Ok(Polled::Done((checks, None))) };
+        let notice = format!("{failure}; retrying");
+        Ok(Polled::pending_for(started, wait, Ok((checks, Some(failure)))).noting(notice))
+    })
+    .await?;
+    let diagnosis = Diagnosis::of(&checks);
+    output.one(&diagnosis, || diagnosis.text())?;
+    failure.map_or(Ok(()), |failure| Err(anyhow!(failure).into()))
 }

@@ -7,7 +7,8 @@ use causeway_rpc::wire::monitor::{Event, EventPage, ListEventsRequest};
 use tokio::time::sleep;
 
 use crate::base::failure::Failure;
-use crate::base::output::{News, Output, Table, count, note, one_line, timestamp};
+use crate::base::output::{Output, Table, count, note, one_line, timestamp};
+use crate::base::poll::{Polled, poll};
 use crate::base::signals::interrupted;
 use crate::cli::args::EventsArgs;
 use crate::client::connection::Settings;
@@ -69,22 +70,23 @@ async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut O
 }
 
 async fn next_page(client: &FleetClient, mut request: ListEventsRequest) -> Result<EventPage, Failure> {
-    let (mut news, mut has_failed) = (News::default(), false);
-    loop {
-        match client.events(request.clone()).await {
+    let mut has_failed = false;
+    poll(RETRY_PAUSE, async || {
+        let failure = match client.events(request.clone()).await {
             Ok(page) => {
                 if has_failed {
                     note("reconnected");
                 }
-                return Ok(page);
+                return Ok(Polled::Done(page));
             }
             Err(failure) if failure.is_unauthorised() => return Err(failure),
-            Err(failure) => news.tell(format!("{}; retrying", one_line(&failure.to_string()))),
+            Err(failure) => failure,
         };
         // Without waiting for an event, so that the recovery is reported at once.
         (has_failed, request.wait_ms) = (true, 0);
-        sleep(RETRY_PAUSE).await;
-    }
+        Ok(Polled::pending().noting(format!("{}; retrying", one_line(&failure.to_string()))))
+    })
+    .await
 }
 
 fn cells(event: &Event) -> [String; 5] {

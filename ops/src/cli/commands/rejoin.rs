@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::base::poll::{Polled, poll};
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
 
@@ -27,15 +28,15 @@ pub(super) async fn run(accept_loss: bool, settings: &Settings, output: &mut Out
     let before = operator.node_status().await?;
     operator.rejoin_node(v1::RejoinNodeRequest { accept_loss }).await?;
     drop(operator);
-    loop {
-        match rejoined(settings, before.epoch).await {
-            Ok(node) => return Ok(output.one(&node, || format!("joined the fleet {} as node {}", node.fleet_id, node.node_id))?),
-            Err(cause) if Instant::now() >= deadline => {
-                return Err(Failure::Late(format!("the node has not joined yet, and keeps trying: {cause}")));
-            }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+    let node = poll(POLL_INTERVAL, async || match rejoined(settings, before.epoch).await {
+        Ok(node) => Ok(Polled::Done(node)),
+        Err(cause) => {
+            let late = Failure::Late(format!("the node has not joined yet, and keeps trying: {cause}"));
+            Ok(Polled::pending_until(deadline, Err(late)))
         }
-    }
+    })
+    .await?;
+    Ok(output.one(&node, || format!("joined the fleet {} as node {}", node.fleet_id, node.node_id))?)
 }
 
 /// Succeeds once the node has restarted since `old_epoch` and is a member.

@@ -8,10 +8,11 @@ use causeway_proto::text::printable;
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use causeway_rpc::wire::v1::NodeSummary;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, Settings};
 use crate::client::names::node_id_text;
@@ -128,13 +129,12 @@ fn is_cut_off(health: &Summary) -> bool {
 async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
     let uptime = Duration::from_millis(operator.node_status().await?.uptime_ms);
     let deadline = Instant::now() + START_TIME.saturating_sub(uptime);
-    loop {
+    poll(RETRY_PAUSE, async || {
         let health = Summary::of_node(operator).await?;
-        if (health.state != State::Failing && !is_cut_off(&health)) || Instant::now() >= deadline {
-            return Ok(health);
-        }
-        sleep(RETRY_PAUSE).await;
-    }
+        let is_settled = health.state != State::Failing && !is_cut_off(&health);
+        Ok(if is_settled { Polled::Done(health) } else { Polled::pending_until(deadline, Ok(health)) })
+    })
+    .await
 }
 
 impl View {

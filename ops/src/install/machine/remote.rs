@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_proto::enrolment::Nonce;
 use causeway_proto::time::whole_ms;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::spec::{Machine, NodeWanted, Wanted};
 use super::ssh::Ssh;
 use super::staging;
 use crate::base::failure::Failure;
-use crate::base::output::{News, note};
+use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::operate::enrol::{Secrets, enrol};
 use crate::operate::release::Release;
 use crate::operate::{mesh_key, rollout};
@@ -111,8 +112,8 @@ pub(crate) async fn stage(machines: &[Machine], release: &Release) -> Result<(),
 
 /// The way to a new machine of a cloud, once its first boot is over.
 async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, release: Option<&Release>, wait: Duration) -> Result<Ssh<'a>, Failure> {
-    let (deadline, mut news) = (Instant::now() + wait, News::default());
-    loop {
+    let deadline = Instant::now() + wait;
+    poll(REACH_INTERVAL, async || {
         let attempt = async {
             Ssh::complete_first_boot(machine, release).await?;
             Ssh::to_newborn(machine, nonce).await
@@ -124,11 +125,12 @@ async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, release: Option<&Releas
             ))
         };
         match timeout_at(deadline + ATTEMPT_GRACE, attempt).await.unwrap_or_else(|_| Err(late())) {
-            Err(Failure::Unreachable(why)) if Instant::now() < deadline => {
-                news.tell(format!("waiting for {why}"));
-                sleep(REACH_INTERVAL).await;
+            Err(Failure::Unreachable(why)) => {
+                let notice = format!("waiting for {why}");
+                Ok(Polled::pending_until(deadline, Err(Failure::Unreachable(why))).noting(notice))
             }
-            done => return done,
+            done => done.map(Polled::Done),
         }
-    }
+    })
+    .await
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::remote::birth_owner;
 use super::spec::{Access, Machine};
 use super::ssh::Ssh;
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::base::reported::SshFailure;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::install::paths::{BIRTH, CONFIG, INVENTORY};
@@ -52,7 +53,7 @@ pub(crate) async fn remove(
     let mut leave = vec!["machine", "here", "leave", name, "--wait", &wait, "--after", &patience];
     leave.extend(successor.then_some("--successor"));
     let mut failing_since = None;
-    loop {
+    poll(RETRY_PAUSE, async || {
         let attempt = async {
             let ssh = match Ssh::to(machine).await {
                 // An operator who has lost the mesh key cannot verify a cloud machine, but must be able to delete it.
@@ -74,7 +75,7 @@ pub(crate) async fn remove(
         };
         let why = match attempt.await {
             Err(Failure::Unreachable(why)) => why,
-            done => return done,
+            done => return done.map(Polled::Done),
         };
         let cause = SshFailure::of(&why);
         let reason = if is_declared_gone {
@@ -86,15 +87,15 @@ pub(crate) async fn remove(
             return Err(refusal(machine, &why, cause));
         } else if !teardown && failing_since.get_or_insert_with(Instant::now).elapsed() < after {
             // Counted from the first failure, because a connection may break after a long wait for the lease.
-            sleep(RETRY_PAUSE).await;
-            continue;
+            return Ok(Polled::pending());
         } else {
             check_gone(machine, &why, None, ports).await?;
             "assuming that the machine no longer exists".to_owned()
         };
         note(&format!("{why}; {reason}"));
-        return Ok(Removal::Skipped);
-    }
+        Ok(Polled::Done(Removal::Skipped))
+    })
+    .await
 }
 
 /// Stops the node at once, and removes it with its programs. A server that never got the programs may still have been marked.
@@ -143,14 +144,12 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
         // A machine whose own node is down knows nothing.
         let Ok(tunnel) = ssh.operator().await else { continue };
         let node = Asked { name: witness.name.clone(), socket: tunnel.socket.clone() };
-        loop {
+        poll(RETRY_PAUSE, async || {
             let heard = heard_by(&node).await;
-            let Some((name, why)) = skipped.iter().find(|(name, _)| heard.contains(name)) else { break };
-            if Instant::now() >= deadline {
-                return Err(still_reached(name, why, &witness.name));
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+            let Some((name, why)) = skipped.iter().find(|(name, _)| heard.contains(name)) else { return Ok(Polled::Done(())) };
+            Ok(Polled::pending_until(deadline, Err(still_reached(name, why, &witness.name))))
+        })
+        .await?;
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use super::verify::{RETRY_PAUSE, Relay, Run, await_fleet, verify, verify_with};
 use super::{addresses, advice, hairpin, own_port, region_id, regions};
 use crate::base::failure::Failure;
 use crate::base::output::News;
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
@@ -91,16 +92,16 @@ impl Request {
 
     /// Waits only in a stack, whose `status` could not run in a container that keeps restarting.
     async fn await_dns(&self, installation: &Installation) -> Result<(), Failure> {
-        let (mut step, mut news) = (None, News::default());
-        while let Err(failure) = addresses::check_resolves(&self.node.host).await {
+        let mut step = None;
+        poll(DNS_PAUSE, async || {
+            let Err(failure) = addresses::check_resolves(&self.node.host).await else { return Ok(Polled::Done(())) };
             if !self.is_in_stack {
                 return Err(failure);
             }
             step.get_or_insert_with(|| Step::begin(&installation.host.socket, &failure.to_string()));
-            news.tell(format!("waiting: {failure}"));
-            sleep(DNS_PAUSE).await;
-        }
-        Ok(())
+            Ok(Polled::pending().noting(format!("waiting: {failure}")))
+        })
+        .await
     }
 
     /// Installs a new node, and restores the machine unless it passes its checks.

@@ -9,13 +9,14 @@ use causeway_rpc::relays::pins_conflict;
 use causeway_rpc::wire::tokens::{Offer, Use, request};
 use causeway_rpc::wire::v1::NodeRecord;
 use causeway_secret_file::input;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
 
 use super::installation::Installation;
 use super::options::Options;
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::base::prompt;
 use crate::client::api::Operator;
 use crate::client::token::TokenClient;
@@ -34,20 +35,19 @@ pub(super) async fn await_fence<F>(check: impl Fn() -> F) -> Result<Offer, Failu
 where
     F: Future<Output = Result<Offer, Failure>>,
 {
-    let deadline = Instant::now() + FENCE_TIMEOUT;
-    let mut offer = check().await?;
-    if !offer.not_fenced.is_empty() {
-        let name = offer.place.clone().unwrap_or_default().node;
-        note(&format!("node {} has this address; waiting until the fleet is sure that it is down", one_line(&name)));
-    }
-    while !offer.not_fenced.is_empty() {
-        if Instant::now() >= deadline {
-            return Err(anyhow!("{}", one_line(&offer.not_fenced)).into());
+    let (deadline, mut is_first) = (Instant::now() + FENCE_TIMEOUT, true);
+    poll(POLL_INTERVAL, async || {
+        let offer = check().await?;
+        if offer.not_fenced.is_empty() {
+            return Ok(Polled::Done(offer));
         }
-        sleep(POLL_INTERVAL).await;
-        offer = check().await?;
-    }
-    Ok(offer)
+        if std::mem::take(&mut is_first) {
+            let name = offer.place.unwrap_or_default().node;
+            note(&format!("node {} has this address; waiting until the fleet is sure that it is down", one_line(&name)));
+        }
+        Ok(Polled::pending_until(deadline, Err(anyhow!("{}", one_line(&offer.not_fenced)).into())))
+    })
+    .await
 }
 
 /// Fails unless the operator wants this server to take a member's `place`.
@@ -92,25 +92,24 @@ fn contradiction(node: &Options, installation: &Installation, place: &Use) -> Op
 /// Waits for the eviction of the connected node's predecessors, and warns of those that stay.
 pub(super) async fn await_eviction(operator: &mut Operator) -> Result<(), Failure> {
     let deadline = Instant::now() + EVICTION_TIMEOUT;
-    loop {
+    let left = poll::<_, Failure>(POLL_INTERVAL, async || {
         let (fleet, health) = operator.cluster_health().await?;
         let records = |heard| fleet.nodes.iter().filter(move |node| node.heard == heard).filter_map(|node| node.node.as_ref());
-        let Some(own) = records(true).find(|record| record.name == health.view_of) else { return Ok(()) };
+        let Some(own) = records(true).find(|record| record.name == health.view_of) else { return Ok(Polled::Done(Vec::new())) };
         let is_predecessor = |old: &&NodeRecord| old.name == own.name || pins_conflict(old, own);
-        let left: Vec<_> = records(false).filter(is_predecessor).collect();
+        let left: Vec<_> = records(false).filter(is_predecessor).cloned().collect();
         // A node of release 0.3.0 assigns a new name, and replaces nobody.
-        if left.iter().all(|old| old.name != own.name) || Instant::now() >= deadline {
-            for old in left {
-                note(&format!(
-                    "warning: the fleet still has an earlier node of this server, {}: run `causeway node evict {}` on a voter",
-                    one_line(&old.name),
-                    NodeId(old.node_id)
-                ));
-            }
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
+        let is_over = left.iter().all(|old| old.name != own.name);
+        Ok(if is_over { Polled::Done(left) } else { Polled::pending_until(deadline, Ok(left)) })
+    });
+    for old in left.await? {
+        note(&format!(
+            "warning: the fleet still has an earlier node of this server, {}: run `causeway node evict {}` on a voter",
+            one_line(&old.name),
+            NodeId(old.node_id)
+        ));
     }
+    Ok(())
 }
 
 /// Whether the fleet has evicted the installed node while that was stopped.

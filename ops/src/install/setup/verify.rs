@@ -9,12 +9,13 @@ use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::progress::Step;
 use super::{embedded_relay, proxy};
 use crate::base::failure::Failure;
-use crate::base::output::{News, note};
+use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::observe::doctor::{self, Doctor, Target, explain, is_unreachable};
 
@@ -51,16 +52,15 @@ impl fmt::Display for Relay {
 /// Waits until the connected node follows a leader, in a fleet whose ID `is_wanted`.
 pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str) -> bool) -> Result<(), Failure> {
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
-    loop {
+    poll(POLL_INTERVAL, async || {
         let status = operator.cluster_status().await?;
         if !status.fleet_id.is_empty() && is_wanted(&status.fleet_id) && status.leader != 0 {
-            return Ok(());
+            return Ok(Polled::Done(()));
         }
-        if Instant::now() >= deadline {
-            return Err(anyhow!("the node is not in a working fleet: {}", status.problems.join("; ")).into());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        let late = anyhow!("the node is not in a working fleet: {}", status.problems.join("; "));
+        Ok(Polled::pending_until(deadline, Err(late.into())))
+    })
+    .await
 }
 
 /// What the command has done to the node.
@@ -88,21 +88,20 @@ pub(super) async fn verify_with(
 ) -> Result<Relay, Failure> {
     let expects_refusal = run == Run::NewAndClosed;
     let doctor = Doctor { client: doctor::client(None)?, key: None, expects_refusal, is_strict: false, speed: None };
-    let (started, mut news) = (Instant::now(), News::default());
-    loop {
-        match attempt(operator, &doctor, run, expected).await? {
-            Ok(relay) => return Ok(relay),
-            Err(why) if started.elapsed() >= wait => return Err(anyhow!("the relay does not pass its checks: {why}").into()),
-            Err(why) if started.elapsed() >= QUIET_TIME => {
-                if let Some(step) = step {
-                    step.set(&why);
-                }
-                news.tell(format!("waiting: {why}"));
-            }
-            Err(_) => {}
+    let started = Instant::now();
+    poll(RETRY_PAUSE, async || {
+        let why = match attempt(operator, &doctor, run, expected).await? {
+            Ok(relay) => return Ok(Polled::Done(relay)),
+            Err(why) => why,
+        };
+        let is_reported = (QUIET_TIME..wait).contains(&started.elapsed());
+        if is_reported && let Some(step) = step {
+            step.set(&why);
         }
-        sleep(RETRY_PAUSE).await;
-    }
+        let late = anyhow!("the relay does not pass its checks: {why}");
+        Ok(Polled::pending_for(started, wait, Err(late.into())).noting(is_reported.then(|| format!("waiting: {why}"))))
+    })
+    .await
 }
 
 /// The inner error says what the node is waiting for.

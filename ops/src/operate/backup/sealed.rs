@@ -9,13 +9,14 @@ use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration};
 use causeway_rpc::wire::policy::Missing;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::keys::Keys;
 use super::{KeyArgs, POLL_INTERVAL};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 
@@ -198,12 +199,12 @@ impl<'a> Restorer<'a> {
                 operator.restore(restoration(items)).await.ok()?;
                 operator.cluster_status().await.ok().filter(|status| status.quorum)
             };
-            while is_back().await.is_none() {
-                if Instant::now() >= deadline {
-                    outcome.failed.push(format!("{replaced}, and any later node: it has not returned from its restart"));
-                    return Ok(());
-                }
-                sleep(POLL_INTERVAL).await;
+            let returned = poll(POLL_INTERVAL, async || {
+                Ok(if is_back().await.is_some() { Polled::Done(()) } else { Polled::pending_until(deadline, Err(())) })
+            });
+            if returned.await.is_err() {
+                outcome.failed.push(format!("{replaced}, and any later node: it has not returned from its restart"));
+                return Ok(());
             }
             outcome.changed.push(replaced);
         }

@@ -8,10 +8,11 @@ use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use semver::Version;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::base::quote;
 use crate::client::api::Operator;
 use crate::client::names::Names;
@@ -72,24 +73,22 @@ pub(super) async fn check(
 /// [`hand_over`] has taken their votes away too.
 pub(super) async fn may_skip_lease(operator: &mut Operator, node: &v1::NodeRecord) -> Result<bool, Failure> {
     let deadline = Instant::now() + FENCE_WAIT;
-    loop {
+    poll(ASK_INTERVAL, async || {
         let fleet = operator.cluster_status().await?;
         let lacks_signature = fleet.signed_changes && operator.signer(false).await?.is_none();
         let is_another_away = fleet.leases.iter().any(|lease| lease.node_id != node.node_id);
         if fleet.voters_unreachable.is_empty() || !fleet.needs_vote_of(NodeId(node.node_id)) || is_another_away || lacks_signature
         {
-            return Ok(false);
+            return Ok(Polled::Done(false));
         }
         // Behind a broken link, a voter is unreachable too, and may depend on `node`.
         let mut unreachable = members(&fleet).filter(|(other, _)| fleet.voters_unreachable.contains(&other.node_id));
         if fleet.quorum && unreachable.all(|(_, summary)| summary.fenced && !summary.heard) {
-            return Ok(true);
+            return Ok(Polled::Done(true));
         }
-        if Instant::now() >= deadline {
-            return Ok(false);
-        }
-        sleep(ASK_INTERVAL).await;
-    }
+        Ok(Polled::pending_until(deadline, Ok(false)))
+    })
+    .await
 }
 
 /// Takes the vote of `node` away, unless the other voters are a quorum.

@@ -12,6 +12,7 @@ use super::mesh_proxy::MeshProxy;
 use super::traffic::{EXAMPLES, Traffic};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, microseconds};
+use crate::base::poll::{Polled, poll};
 use crate::base::quote;
 use crate::base::values::KeyArg;
 use crate::client::api::Operator;
@@ -244,13 +245,15 @@ impl Tour<'_, '_> {
         let alive = alive.ok_or_else(|| anyhow::anyhow!("the fleet has only one region"))?;
         let mut operator = operator(&alive).await?;
         let began = Instant::now();
-        let status = loop {
+        let status = poll::<_, Failure>(LOOK_INTERVAL, async || {
             let status = operator.cluster_status().await?;
-            if !status.problems.is_empty() || began.elapsed() > NOTICED_WAIT {
-                break status;
-            }
-            tokio::time::sleep(LOOK_INTERVAL).await;
-        };
+            Ok(if status.problems.is_empty() {
+                Polled::pending_for(began, NOTICED_WAIT, Ok(status))
+            } else {
+                Polled::Done(status)
+            })
+        })
+        .await?;
         self.say(&format!("   $ {} cluster status", causeway_at(&alive)))?;
         for problem in &status.problems {
             self.say(&format!("   problem: {problem}"))?;
@@ -319,22 +322,20 @@ async fn operator(node: &FleetNode) -> Result<Operator, Failure> {
 /// Waits until a node knows a valid place of the client.
 async fn until_known(operator: &mut Operator, guest: &Guest, node: &FleetNode) -> anyhow::Result<()> {
     let began = Instant::now();
-    loop {
-        match Entry::fetch(operator, KeyArg(guest.key), Space::Derp, false).await {
-            Ok(entry) if entry.claims.iter().any(|claim| claim.valid) => return Ok(()),
-            Ok(_) | Err(Failure::NotFound(_)) if began.elapsed() < KNOWN_WAIT => {}
-            Ok(_) | Err(Failure::NotFound(_)) => {
-                anyhow::bail!(
-                    "{} has not located the client in region {} after {} s",
-                    node.name,
-                    guest.region,
-                    KNOWN_WAIT.as_secs()
-                )
-            }
-            Err(error) => return Err(error.into()),
+    poll(LOOK_INTERVAL, async || match Entry::fetch(operator, KeyArg(guest.key), Space::Derp, false).await {
+        Ok(entry) if entry.claims.iter().any(|claim| claim.valid) => Ok(Polled::Done(())),
+        Ok(_) | Err(Failure::NotFound(_)) => {
+            let late = anyhow::anyhow!(
+                "{} has not located the client in region {} after {} s",
+                node.name,
+                guest.region,
+                KNOWN_WAIT.as_secs()
+            );
+            Ok(Polled::pending_for(began, KNOWN_WAIT, Err(late)))
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
-    }
+        Err(error) => Err(error.into()),
+    })
+    .await
 }
 
 /// Sends packets at a steady pace; returns how many arrived.

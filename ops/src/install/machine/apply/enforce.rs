@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::desired::Desired;
 use super::server::Server;
 use super::{revocations, settings};
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Settings, Target};
 use crate::install::machine::fleet::Fleet;
@@ -61,16 +62,15 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
             return "Nothing was changed, and no policy was applied.".to_owned();
         }
         let deadline = Instant::now() + ELECTION_WAIT;
-        loop {
-            match self.try_apply(servers).await {
-                Ok(true) => return "The policy is in force, but no node was changed.".to_owned(),
-                Ok(false) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                Ok(false) => {
-                    return "The policy was NOT applied, because no voter with a quorum was reached. No node was changed."
-                        .to_owned();
-                }
-                Err(failure) => return not_applied(&failure),
+        let applied = poll(POLL_INTERVAL, async || {
+            Ok(if self.try_apply(servers).await? { Polled::Done(true) } else { Polled::pending_until(deadline, Ok(false)) })
+        });
+        match applied.await {
+            Ok(true) => "The policy is in force, but no node was changed.".to_owned(),
+            Ok(false) => {
+                "The policy was NOT applied, because no voter with a quorum was reached. No node was changed.".to_owned()
             }
+            Err(failure) => not_applied(&failure),
         }
     }
 

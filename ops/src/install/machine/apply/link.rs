@@ -17,7 +17,8 @@ use super::programs::{self, Programs, Staged};
 use super::scope::{Owner, Scope};
 use super::survey::Survey;
 use crate::base::failure::Failure;
-use crate::base::output::{News, note, one_line};
+use crate::base::output::{note, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::client::token::LINK_TOKEN_VARIABLE;
@@ -283,8 +284,8 @@ pub(super) async fn install(
 }
 
 async fn wait_served(operator: &mut Operator, token_id: &str, needs_names: bool, wait: Duration) -> Result<(), Failure> {
-    let (deadline, mut news, mut served_since) = (Instant::now() + wait, News::default(), None);
-    loop {
+    let (deadline, mut served_since) = (Instant::now() + wait, None);
+    poll(POLL_INTERVAL, async || {
         let (_, health) = operator.cluster_health().await?;
         let stale_names = names_problem(&health).map(|problem| format!("the link to update the names: {problem}"));
         let link: MapLink = health.map_links.into_iter().find(|link| link.token == token_id).unwrap_or_default();
@@ -297,20 +298,17 @@ async fn wait_served(operator: &mut Operator, token_id: &str, needs_names: bool,
             stale_names
         } else if link.failover {
             note("Headscale serves the fleet's map, with failover");
-            return Ok(());
+            return Ok(Polled::Done(()));
         } else if served_since.get_or_insert_with(Instant::now).elapsed() >= FAILOVER_WAIT {
             note(&format!("Headscale serves the fleet's map, without failover: {}", one_line(&link.no_failover_because)));
-            return Ok(());
+            return Ok(Polled::Done(()));
         } else {
-            sleep(POLL_INTERVAL).await;
-            continue;
+            return Ok(Polled::pending());
         };
-        if Instant::now() >= deadline {
-            return Err(anyhow!("waited {} s for {awaited}. `causeway status` on a node shows why", wait.as_secs()).into());
-        }
-        news.tell(format!("waiting for {awaited}"));
-        sleep(POLL_INTERVAL).await;
-    }
+        let late = anyhow!("waited {} s for {awaited}. `causeway status` on a node shows why", wait.as_secs());
+        Ok(Polled::pending_until(deadline, Err(late.into())).noting(format!("waiting for {awaited}")))
+    })
+    .await
 }
 
 /// Gives Headscale its own settings back, and removes the link, if `owner` has installed it. Returns whether it had.

@@ -1,16 +1,18 @@
 //! Finds the servers of a fleet, without changing anything: the declared ones, and those that only their inventory still lists.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_rpc::wire::v1;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::inventory::Inventory;
 use super::ownership;
 use super::scope::Scope;
 use super::server::{Server, Unreached, read_all};
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll};
 use crate::install::machine::removal;
 use crate::install::machine::spec::Machine;
 use crate::operate::members::SILENCE_WAIT;
@@ -68,7 +70,7 @@ impl Survey {
     /// With `removes_all`, the declared servers are to be removed too.
     pub(super) async fn take_settled(scope: &Scope, removes_all: bool) -> Self {
         let began = Instant::now();
-        loop {
+        let Ok(survey) = poll::<_, Infallible>(RETRY_PAUSE, async || {
             let survey = Self::take(scope).await;
             let declared = survey.unreached.iter().filter(|server| removes_all && !server.machine.is_in_cloud());
             let outgoing = survey.former_unreached.iter().chain(declared).map(|server| {
@@ -76,11 +78,11 @@ impl Survey {
                 silence.max(removal::patience(&server.machine, &server.failure))
             });
             let is_doubtful = !survey.foreign.is_empty() || !survey.unaccounted(scope).is_empty();
-            if began.elapsed() >= outgoing.chain(is_doubtful.then_some(SILENCE_WAIT)).max().unwrap_or_default() {
-                return survey;
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+            let wait = outgoing.chain(is_doubtful.then_some(SILENCE_WAIT)).max().unwrap_or_default();
+            Ok(Polled::pending_for(began, wait, Ok(survey)))
+        })
+        .await;
+        survey
     }
 
     /// This fleet's servers, declared or not, and the empty ones.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::anyhow;
 use causeway_proto::checks::Code;
 use causeway_rpc::wire::v1;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::plan::{Plan, Task};
 use crate::base::failure::Failure;
-use crate::base::output::{News, note, one_line};
+use crate::base::output::{note, one_line};
+use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::install::config::key;
@@ -24,21 +25,18 @@ const PROBE_WAIT: Duration = Duration::from_secs(25);
 
 /// Calls `missing` until it returns nothing. Each of its sentences names one thing that is not as declared yet.
 async fn wait_for(goal: &str, wait: Duration, mut missing: impl AsyncFnMut() -> Vec<String>) -> Result<(), Failure> {
-    let (began, mut news) = (Instant::now(), News::default());
-    loop {
+    let began = Instant::now();
+    poll(POLL_INTERVAL, async || {
         let missing = missing().await;
         if missing.is_empty() {
-            return Ok(());
+            return Ok(Polled::Done(()));
         }
         let missing = missing.join("\n  ");
-        if began.elapsed() >= wait {
-            return Err(anyhow!("waited {} s for {goal}:\n  {missing}", wait.as_secs()).into());
-        }
-        if began.elapsed() >= QUIET_WAIT {
-            news.tell(format!("waiting up to {} s for {goal}:\n  {missing}", wait.as_secs()));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        let late = anyhow!("waited {} s for {goal}:\n  {missing}", wait.as_secs());
+        let notice = format!("waiting up to {} s for {goal}:\n  {missing}", wait.as_secs());
+        Ok(Polled::pending_for(began, wait, Err(late.into())).noting((began.elapsed() >= QUIET_WAIT).then_some(notice)))
+    })
+    .await
 }
 
 pub(super) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> Result<Summary, Failure> {
@@ -112,18 +110,18 @@ pub(super) async fn wait_probed(plan: &Plan<'_>, operator: &mut Operator) -> Res
     let is_probed = |task: &&Task<'_>| task.desired.node.config["prober"]["enabled"] != false;
     let names: Vec<&str> = plan.tasks.iter().filter(is_probed).map(Task::name).collect();
     let deadline = Instant::now() + PROBE_WAIT;
-    loop {
+    let unprobed = poll::<_, Failure>(POLL_INTERVAL, async || {
         let mut waiting = operator.cluster_status().await?.nodes;
         // Releases before 0.3.0 have no verdict.
         waiting.retain(|node| node.verdict() >= v1::Verdict::Unverified && !node.proofs().any(|proof| proof == v1::Proof::Dns));
         let waiting: Vec<String> = waiting.into_iter().filter_map(|node| node.node).map(|record| record.name).collect();
-        let Some(name) = waiting.iter().find(|name| names.contains(&name.as_str())) else { return Ok(()) };
-        if Instant::now() >= deadline {
-            note(&format!("warning: {name} has not been probed yet: check it with `causeway status`"));
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
+        let name = waiting.into_iter().find(|name| names.contains(&name.as_str()));
+        Ok(if name.is_none() { Polled::Done(None) } else { Polled::pending_until(deadline, Ok(name)) })
+    });
+    if let Some(name) = unprobed.await? {
+        note(&format!("warning: {name} has not been probed yet: check it with `causeway status`"));
     }
+    Ok(())
 }
 
 /// The warnings and notes of `causeway status`, one paragraph each.

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_rpc::wire::v1::DrainStage;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
-use crate::base::output::{News, one_line};
+use crate::base::output::one_line;
+use crate::base::poll::{Polled, poll};
 use crate::base::quote;
 use crate::client::api::Operator;
 
@@ -18,17 +19,16 @@ const TURN_WAIT: Duration = Duration::from_secs(15);
 /// Waits until a restart disturbs nobody's maintenance.
 pub(super) async fn await_turn(operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
     let deadline = Instant::now() + wait.min(TURN_WAIT);
-    let mut news = News::default();
-    while let Some((node, why)) = maintenance(operator).await? {
+    poll(POLL_INTERVAL, async || {
+        let Some((node, why)) = maintenance(operator).await? else { return Ok(Polled::Done(())) };
         let obstacle = one_line(&format!("{node} is in maintenance ({why})"));
-        if Instant::now() >= deadline {
-            let node = quote::operand(&node);
-            return Err(anyhow!("{obstacle}: wait until that has ended, or end it with `causeway node undrain {node}`; if that node is gone, evict it").into());
-        }
-        news.tell(format!("waiting: {obstacle}"));
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+        let node = quote::operand(&node);
+        let late = anyhow!(
+            "{obstacle}: wait until that has ended, or end it with `causeway node undrain {node}`; if that node is gone, evict it"
+        );
+        Ok(Polled::pending_until(deadline, Err(late.into())).noting(format!("waiting: {obstacle}")))
+    })
+    .await
 }
 
 /// The name of a node in maintenance, and the reason.

@@ -7,12 +7,13 @@ use causeway_client::probe::check_port;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::monitor::MapLink;
 use causeway_rpc::wire::v1::{ClusterStatus, NodeRecord, NodeStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::listener::uses_port_80;
 use super::{Change, policy, reach};
 use crate::base::failure::Failure;
-use crate::base::output::{News, one_line};
+use crate::base::output::one_line;
+use crate::base::poll::{Polled, poll};
 use crate::base::quote;
 use crate::client::api::Operator;
 use crate::install::config::{Config, key};
@@ -175,19 +176,17 @@ fn relink_without_token(link: &MapLink) -> String {
 
 /// Returns whether the link has fetched the map by the time of its next poll.
 async fn await_fetch(operator: &mut Operator, link: &MapLink) -> Result<bool, Failure> {
-    let (deadline, mut news) = (Instant::now() + LINK_POLL_TIME, News::default());
-    loop {
+    let deadline = Instant::now() + LINK_POLL_TIME;
+    poll(RETRY_PAUSE, async || {
         let (_, health) = operator.cluster_health().await?;
         let status = operator.node_status().await?;
         if health.map_links.iter().any(|current| current.token == link.token && has_fetched(current, &status)) {
-            return Ok(true);
+            return Ok(Polled::Done(true));
         }
-        if Instant::now() >= deadline {
-            return Ok(false);
-        }
-        news.tell(one_line(&format!("waiting for the link of network `{}` to fetch the new map", link.network)));
-        sleep(RETRY_PAUSE).await;
-    }
+        let notice = one_line(&format!("waiting for the link of network `{}` to fetch the new map", link.network));
+        Ok(Polled::pending_until(deadline, Ok(false)).noting(notice))
+    })
+    .await
 }
 
 /// Whether the link has asked for the map since the node started.

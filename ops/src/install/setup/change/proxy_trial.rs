@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::base::failure::Failure;
-use crate::base::output::News;
+use crate::base::poll::{Polled, poll};
 use crate::install::config::Config;
 use crate::install::setup::proxy;
 use crate::observe::doctor;
@@ -17,12 +17,11 @@ pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), F
     let relay = proxy::entry(config);
     let client = doctor::client(None)?;
     let deadline = Instant::now() + wait;
-    let mut news = News::default();
-    loop {
+    poll(proxy::RETRY_PAUSE, async || {
         let why = if let Some(endpoint) = proxy::find_proxy(&client, &relay).await {
             match proxy::faults_at(&client, &endpoint).await {
                 Some(faults) if faults.are_fatal => faults.text,
-                _ => return Ok(()),
+                _ => return Ok(Polled::Done(())),
             }
         } else {
             format!(
@@ -30,10 +29,8 @@ pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), F
                 relay.host_name, relay.derp_port
             )
         };
-        if Instant::now() >= deadline {
-            return Err(anyhow!(why).into());
-        }
-        news.tell(format!("waiting: {why}"));
-        sleep(proxy::RETRY_PAUSE).await;
-    }
+        let notice = format!("waiting: {why}");
+        Ok(Polled::pending_until(deadline, Err(anyhow!(why).into())).noting(notice))
+    })
+    .await
 }

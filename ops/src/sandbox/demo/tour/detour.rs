@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use causeway_client::Trust;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, LOOK_INTERVAL, Tour, indented, micros, two};
 use crate::base::failure::Failure;
+use crate::base::poll::{Polled, poll};
 use crate::base::values::KeyArg;
 use crate::base::web;
 use crate::client::api::Operator;
@@ -83,14 +84,14 @@ impl Tour<'_, '_> {
 /// Waits until a packet from `src` would reach `dst` through exactly this many nodes.
 async fn await_route(operator: &mut Operator, src: &Guest, dst: &Guest, nodes: usize) -> anyhow::Result<Trace> {
     let began = Instant::now();
-    loop {
+    poll(LOOK_INTERVAL, async || {
         let trace = Trace::fetch(operator, KeyArg(src.key), KeyArg(dst.key)).await?;
         if trace.delivered && trace.hops.len() == nodes {
-            return Ok(trace);
+            return Ok(Polled::Done(trace));
         }
-        if began.elapsed() > REROUTE_WAIT {
-            bail!("there is no path through {nodes} nodes after {} s:\n{}", REROUTE_WAIT.as_secs(), indented(&trace.text("")));
-        }
-        sleep(LOOK_INTERVAL).await;
-    }
+        let late =
+            anyhow!("there is no path through {nodes} nodes after {} s:\n{}", REROUTE_WAIT.as_secs(), indented(&trace.text("")));
+        Ok(Polled::pending_for(began, REROUTE_WAIT, Err(late)))
+    })
+    .await
 }
