@@ -1,11 +1,14 @@
 //! Headscale with the example configuration of its release.
 
+mod launcher;
+
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use causeway_test_support::fixture;
 use serde_json::Value;
 
+pub use self::launcher::{Launcher, STOP};
 use super::machine::{CERTIFICATE, KEY, Machine, PUBLIC_MAP_HOST};
 use super::network::HEADSCALE;
 use crate::cluster::{DEADLINE, wait_for};
@@ -20,18 +23,9 @@ const STARTED: &str = "listening and serving debug";
 
 /// Does what `systemctl restart headscale` would.
 pub(super) const RESTART: &str = "/etc/headscale/restart";
-const RESTART_SCRIPT: &str = r#"#!/bin/sh
-exec </dev/null >>/var/log/headscale.log 2>&1
-exec 9>/run/headscale.lock
-flock 9
-if [ -e /run/headscale.pid ]; then
-    read -r pid </run/headscale.pid
-    kill "$pid"
-    while [ -e "/proc/$pid" ]; do sleep 0.02; done
-fi
-setsid /usr/local/bin/headscale serve 9>&- &
-echo $! >/run/headscale.pid
-"#;
+/// Restarts take turns. The launcher's files are in /run, which a reboot empties.
+const BEFORE_RESTART: &str = "exec </dev/null >>/var/log/headscale.log 2>&1; cd /run; exec 8>headscale.lock; flock 8";
+const SERVE: &str = "setsid /usr/local/bin/headscale serve 8>&-";
 
 /// Headscale's `config.yaml`. An edit fails if the example lacks the line that it replaces.
 #[derive(Clone, Debug)]
@@ -110,7 +104,7 @@ impl Headscale {
         )?;
         machine.until_logged("public-map", "ACCEPT").await?;
         machine.write(CONFIG, config.text())?;
-        machine.write(RESTART, RESTART_SCRIPT)?;
+        machine.write(RESTART, &launcher::restart_script(BEFORE_RESTART, "", SERVE))?;
         machine.run(&format!("chmod 755 {RESTART}; {RESTART}"))?;
         machine.until_logged(LOG, STARTED).await?;
         let printed = machine.run("headscale users create ann; headscale preauthkeys create --user 1 --reusable")?;

@@ -1,14 +1,13 @@
 //! Two real Headscale servers and their `tailscaled` clients on one fleet.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use causeway_test_support::fixture;
 use causeway_tests_integration::netns::{self, Host, Network};
 use causeway_tests_integration::programs::{Programs, output_of};
-use causeway_tests_integration::rig::headscale::Config;
+use causeway_tests_integration::rig::headscale::{Config, Launcher};
 use causeway_tests_integration::tailscaled::Tailscaled;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Child;
@@ -23,42 +22,34 @@ const TRANSFER_LEN: usize = 10_000_000;
 /// A Headscale server with the user `ann`, and the `derpmap sync` that serves it.
 struct Headscale {
     login: [String; 2],
-    _processes: [Child; 2],
+    server: Launcher,
+    _sync: Child,
 }
 
 impl Headscale {
-    async fn start(program: &Path, cluster: &Cluster, (network, port): (&str, u16)) -> anyhow::Result<Self> {
+    async fn start(cluster: &Cluster, (network, port): (&str, u16)) -> anyhow::Result<Self> {
         let (dir, url) = (cluster.dir().join(network), format!("http://{}:{port}", netns::address(1)));
-        let (config, map) = (dir.join("config.yaml"), dir.join("derp.yaml"));
+        let map = dir.join("derp.yaml");
         let settings = Config::example()?.in_dir(&dir).at(&url, &format!("0.0.0.0:{port}"))?.without_metrics()?;
         fs::create_dir(&dir)?;
-        fs::write(&config, settings.with_own_map(&map.to_string_lossy())?.text())?;
-        let command = |program: &Path, option: &str, file: &Path, arguments: &[&str]| {
-            let mut command = Command::new(program);
-            command.arg(option).arg(file).args(arguments).current_dir(&dir);
-            command
-        };
-        let headscale = |arguments: &[&str]| command(program, "--config", &config, arguments);
-        let socket = PathBuf::from(&cluster.node("a-1").listeners.operator_socket);
+        let server = Launcher::install(&dir, settings.with_own_map(&map.to_string_lossy())?.text(), port, "")?;
         let ca = format!("--tls-ca={}", cluster.ready().ca_file.display());
-        let sync =
-            || command(&cluster.programs().causeway(), "--socket", &socket, &["derpmap", "sync", &ca, "--headscale=derp.yaml"]);
-        let spawn = |command: Command, log: &str| {
-            anyhow::Ok(
-                tokio::process::Command::from(command).stderr(fs::File::create(dir.join(log))?).kill_on_drop(true).spawn()?,
-            )
+        let sync = || {
+            let mut command = Command::new(cluster.programs().causeway());
+            command.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).current_dir(&dir);
+            command.args(["derpmap", "sync", &ca, "--headscale=derp.yaml"]);
+            command
         };
 
         output_of(&mut sync())?;
-        let server = spawn(headscale(&["serve"]), "log")?;
-        let created = wait_for("Headscale", DEADLINE, async || Ok(output_of(&mut headscale(&["users", "create", "ann"])).ok()));
-        created.await.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
-        let auth_key = output_of(&mut headscale(&["preauthkeys", "create", "--user=1", "--reusable"]))?;
+        server.start().await?;
+        server.run("users create ann")?;
+        let auth_key = server.run("preauthkeys create --user=1 --reusable")?;
         let mut watch = sync();
         watch.args(["--watch", "--interval=1s", "--network", network, "--names", &format!("http://127.0.0.1:{port}")]);
-        watch.env("HEADSCALE_API_KEY", output_of(&mut headscale(&["apikeys", "create"]))?);
+        watch.env("HEADSCALE_API_KEY", server.run("apikeys create")?).stderr(fs::File::create(dir.join("sync.log"))?);
         let login = [format!("--login-server={url}"), format!("--auth-key={}", auth_key.trim())];
-        Ok(Self { login, _processes: [server, spawn(watch, "sync.log")?] })
+        Ok(Self { login, server, _sync: tokio::process::Command::from(watch).kill_on_drop(true).spawn()? })
     }
 
     async fn join(&self, cluster: &Cluster, host: &Host, name: &str) -> anyhow::Result<Tailscaled> {
@@ -104,19 +95,19 @@ async fn restart_nodes(cluster: &Cluster, sets: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn two_headscale_servers_share_one_fleet() -> anyhow::Result<()> {
-    let [Some(program), Some(_), Some(_)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
+    let [Some(_), Some(_), Some(_)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
     if !netns::is_available() {
         return Ok(());
     }
     Programs::get()?;
-    let (program, mut network) = (program.canonicalize()?, Network::new(1)?);
+    let mut network = Network::new(1)?;
     let hosts = [network.client()?, network.client()?, network.client()?, network.client()?, network.client()?];
     network.hub().run_within(Duration::from_secs(400), async || {
         let tables = NETWORKS.map(|(name, port)| format!("{{ name = '{name}', verify_url = 'http://127.0.0.1:{port}/verify' }}"));
         let arguments = ["--regions=2", "--nodes-per-region=1", &format!("--bind={}", netns::address(1))];
         let cluster = Cluster::start_with(&arguments.map(str::to_owned)).await?;
-        let acme = Headscale::start(&program, &cluster, NETWORKS[0]).await?;
-        let home = Headscale::start(&program, &cluster, NETWORKS[1]).await?;
+        let acme = Headscale::start(&cluster, NETWORKS[0]).await?;
+        let home = Headscale::start(&cluster, NETWORKS[1]).await?;
 
         // Admission.
         let policy = cluster.dir().join("policy.toml");
@@ -143,8 +134,7 @@ fn two_headscale_servers_share_one_fleet() -> anyhow::Result<()> {
         // An expired machine, and its new login.
         let watch = home.join(&cluster, &hosts[4], "watch").await?;
         get("watch").await?;
-        let config = cluster.dir().join("home/config.yaml");
-        output_of(Command::new(&program).arg("--config").arg(config).args(["nodes", "expire", "--identifier=3"]))?;
+        home.server.run("nodes expire --identifier=3")?;
         wait_for_answer(&cluster, "watch", "expired", "expired in Headscale").await?;
         watch.until(&["up", "--force-reauth", "--reset", "--hostname=watch", &home.login[0], &home.login[1]], "").await?;
         wait_for_answer(&cluster, "watch", "none", "It is connected").await?;

@@ -7,7 +7,7 @@ mod supervised;
 
 use axum::http::StatusCode;
 use causeway_test_support::fixture;
-use causeway_tests_integration::rig::headscale;
+use causeway_tests_integration::rig::headscale::{self, Launcher, STOP};
 use serde_json::{Value, json};
 
 use super::*;
@@ -17,29 +17,19 @@ const STATUS: &str = "cat default.status.json";
 const DEBUG_PAGE: &str = "curl -sf -H 'Accept: application/json' 127.0.0.1:9090/debug/derp";
 /// Answers for Tailscale's URL.
 const PROXY: &str = "127.0.0.1:3128";
-const STOP: &str = "flock -n running true || kill $(cat pid); flock running true";
-/// The file `hook` changes how Headscale starts.
-const START: &str = "echo >>starts; . ./hook
-    exec 9>running; flock 9; headscale -c config.yaml serve >>headscale.log 2>&1 & echo $! >pid; exec 9>&-
-    until curl -sf 127.0.0.1:8080/health >/dev/null; do flock -n running true && exit 1; sleep 0.1; done";
 
 /// A server with Headscale and a fleet of one.
 struct Server {
+    /// First, so that it stops Headscale before the shell removes its directory.
+    _headscale: Launcher,
     shell: Shell,
     /// What `init` has printed.
     tokens: String,
     _node: Child,
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop(std::process::Command::new("sh").args(["-c", STOP]).current_dir(self.shell.dir.path()).status());
-    }
-}
-
 fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
-    let Some(program) = fixture("headscale") else { return Ok(()) };
-    if !netns::is_available() {
+    if fixture("headscale").is_none() || !netns::is_available() {
         return Ok(());
     }
     let causeway = Programs::get()?.causeway();
@@ -47,10 +37,8 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
         let shell = Shell::on_loopback()?;
         let dir = shell.dir.path().to_owned();
         let config = headscale::Config::example()?.in_dir(&dir).text().replace("https://controlplane", "http://controlplane");
-        fs::write(dir.join("config.yaml"), config)?;
-        std::os::unix::fs::symlink(&program, dir.join("headscale"))?;
+        let launcher = Launcher::install(&dir, &config, 8080, &format!("export HTTP_PROXY=http://{PROXY}"))?;
         write_program(&dir.join("causeway"), &format!("#!/bin/sh\nHTTP_PROXY=http://{PROXY} exec {causeway:?} \"$@\""))?;
-        write_program(&dir.join("restart"), &format!("#!/bin/sh\nexport HTTP_PROXY=http://{PROXY}\n{STOP}\n{START}"))?;
         let node = json!({ "Name": "1a", "RegionID": 1, "HostName": "public.invalid" });
         fs::write(dir.join("public"), json!({ "Regions": { "1": { "RegionID": 1, "Nodes": [node] } } }).to_string())?;
         let public = async move || fs::read_to_string(dir.join("public")).map_err(|_| StatusCode::BAD_GATEWAY);
@@ -59,12 +47,9 @@ fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + S
         let fra = Shell::on_loopback()?;
         let (node, tokens) =
             fra.start(&format!("causeway init {} --open --region fra", loopback_options()?), "foreground").await?;
-        let server = Server { shell, tokens, _node: node };
+        let server = Server { _headscale: launcher, shell, tokens, _node: node };
         let steps = async {
-            server
-                .shell
-                .run("touch hook; chown 7:8 config.yaml; chmod 640 config.yaml; cp config.yaml stock; ./restart", 0, "")
-                .await?;
+            server.shell.run("chown 7:8 config.yaml; chmod 640 config.yaml; cp config.yaml stock; ./restart", 0, "").await?;
             test(&server, &server.shell).await
         };
         let outcome = tokio::select! {
