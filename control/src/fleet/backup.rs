@@ -24,7 +24,7 @@ impl Fleet {
         }
     }
 
-    /// Tries the fleet's keys, then `mesh_key`.
+    /// Decrypts a backup item with the fleet's keys or, failing that, with `mesh_key`.
     pub(crate) fn unseal_item(&self, item: &Item, mesh_key: &str) -> Option<Zeroizing<Vec<u8>>> {
         let purpose = item_purpose(&item.kind, &item.node);
         let with_given_key = || SealingKey::derive(&MeshKey::from_typed(mesh_key).ok()?).open(&purpose, &item.sealed);

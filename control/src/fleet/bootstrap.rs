@@ -1,4 +1,4 @@
-//! Forms a fleet: once, on an explicit command, however often and wherever it is repeated.
+//! Forms a fleet on an explicit command. Only one fleet results, however often and on whichever nodes the command is run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,11 +29,11 @@ use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 use crate::raft::{Consensus, Happenings, NotDone};
 
-/// A node that forms a fleet gets so long: an election and a commit over the slowest links.
+/// Time limit for forming a fleet. It covers an election and a commit over the slowest links.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
-/// Longest wait for nodes that `init_cluster` may be asked for.
+/// The longest wait for nodes that a caller of `init_cluster` may request.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Times that all nodes are asked for further ones.
+/// Maximum number of rounds in which all known nodes are asked for further nodes.
 const DESCRIBE_ROUNDS_MAX: usize = 5;
 const DESCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -41,23 +41,23 @@ const DESCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Formation(tokio::sync::Mutex<()>);
 
-/// What a proposal that found no leader waits for.
+/// The events that wake a proposal which found no leader: changes of the Raft group and of the applied state.
 struct News {
     group: Happenings,
     decided: watch::Receiver<Arc<FleetView>>,
 }
 
 impl News {
-    /// What happens from now on.
+    /// Subscribes to future events.
     fn of(consensus: &Consensus) -> Self {
         Self { group: consensus.happenings(), decided: consensus.machine().subscribe() }
     }
 
-    /// Returns when something has happened since the last call, at the latest at `deadline`.
+    /// Waits for an event that is newer than the last call, or until `deadline`.
     async fn wait(&mut self, deadline: Instant) {
         tokio::select! {
             () = self.group.next() => {}
-            // The machine outlives the fleet that asks.
+            // This cannot fail, because the state machine outlives the `Fleet`.
             _ = self.decided.changed() => {}
             () = sleep_until(deadline) => {}
         }
@@ -65,7 +65,7 @@ impl News {
 }
 
 impl Fleet {
-    /// Makes this node the first member of a fleet, and states the fleet's id; on a formed fleet it only reports.
+    /// Makes this node the first member of a fleet and commits the fleet ID. If a fleet exists already, only reports it.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for a request that names no voters or not this node; `UNAVAILABLE` if no leader is elected in time.
@@ -117,7 +117,8 @@ impl Fleet {
             nodes: request.nodes.clone(),
         };
         let stated = async {
-            // First, so that the fleet never exists at a lower level. The node that was asked to form it has checked the founders' levels.
+            // Raise the level first, so that the fleet never exists at a lower level. The node that was asked to form it has
+            // checked the founders' levels.
             self.consensus.apply_all_appended().await?;
             if self.fleet_id().is_empty() && self.level() < feature_level {
                 self.consensus
@@ -127,13 +128,13 @@ impl Fleet {
             self.propose(v1::raft_command::Command::FormFleet(form)).await
         };
         match stated.await {
-            // Refused means that somebody else was first, which the caller sees from the id.
+            // A refusal means that another request formed the fleet first. The caller detects that from the fleet ID.
             Ok(_) | Err(NotDone::Forward(_) | NotDone::TimedOut) => Ok(()),
             Err(error @ (NotDone::Stopped(_) | NotDone::NotYet(_))) => Err(Status::unavailable(error.to_string())),
         }
     }
 
-    /// Ids of the present voters.
+    /// The IDs of the current voters.
     pub(crate) fn voters(&self) -> Vec<u64> {
         self.consensus.group().voters.iter().map(|voter| voter.0).collect()
     }
@@ -167,10 +168,10 @@ fn new_fleet_id() -> String {
     HEXLOWER.encode(&id)
 }
 
-/// Forms a fleet of the nodes that this node knows, or reports the one there is.
+/// Forms a fleet from the nodes that this node knows, or reports the existing fleet.
 ///
 /// # Errors
-/// [`AdminError`], each naming what is missing; [`AdminError::Refused`] if the fleet there is differs from what is asked for.
+/// An [`AdminError`] that names what is missing, or [`AdminError::Refused`] if the existing fleet differs from the request.
 #[inline(never)]
 pub(crate) fn init_cluster(
     fleet: &Fleet,
@@ -257,14 +258,15 @@ async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> R
         voters: voters.iter().map(|voter| voter.0).collect(),
         feature_level: Some(level),
     };
-    // A voter that has state already (a fleet half formed) goes on; otherwise the one with the lowest id begins, whoever asks.
+    // A voter that already has Raft state (from a half-formed fleet) continues. Otherwise the voter with the lowest ID starts,
+    // so that concurrent requests all go to the same node.
     let begun = voters.iter().find(|voter| seen.get(voter).is_some_and(|answer| !answer.pristine));
     let first = begun.or_else(|| voters.first()).copied().unwrap_or(fleet.own.id());
     let formed = ask_to_form(fleet, first, form).await?;
     if formed.already { found_formed(fleet, &request, &formed.fleet_id).await } else { Ok(formed) }
 }
 
-/// Others turned out to be in a fleet already: once this node has joined it too, it can tell whether that is the one asked for.
+/// Handles peers that are already in a fleet: waits until this node has joined it too, then compares it with the request.
 async fn found_formed(
     fleet: &Fleet,
     request: &v1::InitClusterRequest,
@@ -272,7 +274,7 @@ async fn found_formed(
 ) -> Result<v1::InitClusterResponse, AdminError> {
     let mut state = fleet.consensus.machine().subscribe();
     let joined = state.wait_for(|state| !state.fleet.fleet_id.is_empty());
-    // Dropped at once: the guard would freeze the state.
+    // Drop the guard at once, because it blocks updates of the state.
     drop(tokio::time::timeout(FORM_TIMEOUT, joined).await);
     already_formed(fleet, request)?.ok_or_else(|| {
         let why = fleet.joining.problem().unwrap_or_else(|| "it has not admitted this node yet".to_owned());
@@ -286,7 +288,7 @@ fn formed_fleet(fleet: &Fleet) -> Result<String, AdminError> {
     fleet_id.ok_or_else(|| AdminError::Unavailable("this node is in no fleet yet: `causeway cluster init` forms one".to_owned()))
 }
 
-/// What a request to change access wants of a fleet; what it leaves out stays as it is.
+/// The access settings that `request` asks for. Settings that it omits keep their current values.
 pub(super) fn access_wanted(state: &FleetState, request: &v1::InitClusterRequest) -> v1::GrowFleet {
     let join_closed = match v1::JoinPolicy::told(request.joining, &request.join_policy).as_str() {
         "" => state.join_closed,
@@ -301,20 +303,20 @@ pub(super) fn access_wanted(state: &FleetState, request: &v1::InitClusterRequest
     v1::GrowFleet { join_closed, operator_ca_der, signed_changes: request.signed_changes, former_operator_ca_der }
 }
 
-/// Changes who may join a formed fleet, and who may operate it from afar, and how.
+/// Changes the access settings of an existing fleet: the join policy, the operator CA, and whether changes must be signed.
 async fn change_access(fleet: &Fleet, request: &v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let fleet_id = formed_fleet(fleet)?;
     let state = Arc::clone(&fleet.consensus.machine().subscribe().borrow().fleet);
     let (wanted, mut after) = (access_wanted(&state, request), FleetState::clone(&state));
     after.grow(&wanted);
-    // What is so already needs no level for it.
+    // Skip a request that changes nothing, so that it does not require a higher feature level.
     if after != *state {
         fleet.change(Change::Access(wanted), request.signed.as_ref()).await?;
     }
     Ok(v1::InitClusterResponse { fleet_id, already: true, voters: fleet.voters(), access_changed: true })
 }
 
-/// Lets other nodes of a formed fleet vote.
+/// Replaces the voters of an existing fleet.
 async fn change_voters(fleet: &Fleet, request: &v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let fleet_id = formed_fleet(fleet)?;
     let voters = named_voters(&fleet.directory.nodes(), &request.voters, |node| fleet.reach(node) == Reach::Direct)?;
@@ -323,17 +325,18 @@ async fn change_voters(fleet: &Fleet, request: &v1::InitClusterRequest) -> Resul
     Ok(v1::InitClusterResponse { fleet_id, already: true, voters: node_ids, ..Default::default() })
 }
 
-/// A node that was standalone formed its fleet by itself, closed and without operators: now it takes what the operator says.
+/// Applies the operator's access settings to the single-node fleet of a formerly standalone node. Such a fleet starts closed
+/// and without an operator CA.
 async fn grow(fleet: &Fleet, settings: v1::GrowFleet) -> Result<(), AdminError> {
     let deadline = Instant::now() + FORM_TIMEOUT;
     let mut news = News::of(&fleet.consensus);
-    // One that asks for signatures has operators already.
+    // A fleet that requires signed changes already has operators, so leave it alone.
     while fleet.consensus.machine().read(|state| !state.fleet.signed_changes && state.fleet.can_grow(&settings)) {
         match fleet.propose(v1::raft_command::Command::GrowFleet(settings.clone())).await {
-            // Refused: another node came in meanwhile.
+            // This includes a refusal, which means that another node has joined meanwhile.
             Ok(_) => return Ok(()),
             Err(error @ (NotDone::Stopped(_) | NotDone::NotYet(_))) => return Err(AdminError::Unavailable(error.to_string())),
-            // After a start it takes a moment until the node leads itself.
+            // After a start, the node needs a moment to elect itself.
             Err(NotDone::Forward(_) | NotDone::TimedOut) if Instant::now() < deadline => news.wait(deadline).await,
             Err(error) => {
                 return Err(AdminError::TimedOut(format!("timed out opening the single-node fleet to other nodes: {error}")));
@@ -346,7 +349,7 @@ async fn grow(fleet: &Fleet, settings: v1::GrowFleet) -> Result<(), AdminError> 
 /// The fleet that this node is in, if it is in one.
 ///
 /// # Errors
-/// [`AdminError::Refused`] if it is another than asked for: what an operator wants must not count as done when nothing changed.
+/// [`AdminError::Refused`] if the fleet differs from the request. The command must not report success when it changed nothing.
 fn already_formed(fleet: &Fleet, request: &v1::InitClusterRequest) -> Result<Option<v1::InitClusterResponse>, AdminError> {
     let state = Arc::clone(&fleet.consensus.machine().subscribe().borrow());
     let fleet_id = state.fleet.fleet_id.clone();
@@ -428,8 +431,8 @@ fn too_few<'a>(seen: impl Iterator<Item = &'a NodeEntry>, expected: u32) -> Admi
     ))
 }
 
-/// Asks all known nodes, and those that they name, until nobody names a node that was not asked: two operators who each know a part
-/// of the nodes must not form two fleets.
+/// Queries all known nodes, and the nodes that they name, until no new node appears. This prevents two operators who each know a
+/// subset of the nodes from forming two fleets.
 pub(super) async fn describe_everybody(
     fleet: &Fleet,
     mut nodes: Arc<NodeSet>,
@@ -458,7 +461,8 @@ pub(super) async fn describe_all(fleet: &Fleet, nodes: &NodeSet) -> BTreeMap<Nod
     futures::future::join_all(nodes.others().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// One eligible node per region by the order of region ids and names, then second ones; 1, 3 or 5 of them.
+/// Chooses 1, 3 or 5 voters among the eligible nodes: one from each region, ordered by region ID and name, then a
+/// second from each, and so on.
 pub(crate) fn choose_voters<'a>(nodes: impl Iterator<Item = &'a NodeEntry>) -> BTreeSet<NodeId> {
     let mut regions: BTreeMap<RegionId, Vec<&NodeEntry>> = BTreeMap::new();
     for node in nodes.filter(|node| node.record.voter_eligible) {
@@ -494,7 +498,7 @@ pub(super) fn named_voters(
     }
 }
 
-/// Lets `first` form the fleet, going on where it says that another node leads.
+/// Asks `first` to form the fleet, and follows its redirects to the leader.
 async fn ask_to_form(fleet: &Fleet, first: NodeId, form: v1::FormRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let mut node = first;
     for _ in 0..VOTERS_MAX {

@@ -1,7 +1,7 @@
-//! What operators change of the fleet: done by the leader, to which voters pass it on.
+//! Operators' changes to the fleet. The leader applies them, and other nodes forward them to it.
 //!
-//! Voters only: each of them could become the leader and do it then. The word of another node must not change who is in the fleet, nor
-//! what clients are told of it. What an operator has signed any node may pass on.
+//! Only voters may forward an unsigned change, since any voter could become the leader and apply it anyway. Other nodes must not
+//! be able to change the membership or the DERP map. Any node may forward a change that an operator has signed.
 
 use std::collections::BTreeSet;
 
@@ -30,20 +30,20 @@ use crate::raft::types::Reply;
 
 const UNKNOWN_OUTCOME: &str = "may still take effect; check `causeway cluster status` before you try again";
 
-/// What a proposal came to that did not fail.
+/// The outcome of a proposal that did not fail.
 pub(super) enum Proposed {
     Done,
-    /// This node does not lead, and has applied no part of the change; who leads, if that is known.
+    /// This node is not the leader and has applied no part of the change. Holds the leader, if known.
     NotLeader(Option<NodeId>),
 }
 
-/// How a change is made.
+/// The mechanism that applies a change.
 enum Means {
-    /// By a command of the log.
+    /// A single Raft command.
     Command(Box<Kind>),
-    /// By changing who votes, which Raft does itself.
+    /// A Raft membership change to these voters.
     Members(BTreeSet<NodeId>),
-    /// By a series of commands.
+    /// A series of Raft commands.
     Policy(Draft),
     Restore(Restoration),
     Tokens(TokenChange),
@@ -67,8 +67,8 @@ fn means(change: Change) -> Means {
     }))
 }
 
-/// Whether the leader takes it, unsigned, of `from` only if that votes. What the fleet lacks may come from any node, and each may ask for its own lease
-/// or eviction.
+/// Whether `from` must be a voter for the leader to accept this change unsigned. Any node may supply the first secret of a kind,
+/// redeem a token, or request its own lease or eviction.
 pub(super) fn is_for_voters(change: &Change, from: NodeId) -> bool {
     match change {
         Change::FirstSecret(_) => false,
@@ -107,10 +107,11 @@ impl Fleet {
         }
     }
 
-    /// Makes a change, through the leader if this is another voter, or if an operator has `signed` it.
+    /// Applies a change. A follower forwards it to the leader if the follower is a voter or an operator has `signed`
+    /// the change.
     ///
     /// # Errors
-    /// [`AdminError`], saying whom to ask if not this node.
+    /// An [`AdminError`], which names the node to ask if this one cannot make the change.
     #[inline(never)]
     pub(crate) fn change<'a>(
         &'a self,
@@ -121,7 +122,7 @@ impl Fleet {
     }
 
     async fn propose_or_forward(&self, change: Change, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
-        // Here too: an old leader would not know what it is asked for.
+        // Check the feature level here too, because a leader of an older release would not understand the request.
         let level = match means(change.clone()) {
             Means::Command(command) => self.level_needed(&command),
             Means::Policy(_) => Feature::Policy.level(),
@@ -167,7 +168,7 @@ impl Fleet {
             Change::Voters(_) | Change::EvictAtAnyCost(_) | Change::Access(_) | Change::Lease(_) | Change::Tokens(_)
         );
         let (channel, timeout) = match change {
-            // Megabytes must not delay heartbeats.
+            // Large changes use the snapshot channel, so that they do not delay heartbeats.
             Change::Policy(_) | Change::Restore(_) => (ChannelUse::RaftSnapshot, REPLICATION_TIMEOUT),
             _ => (ChannelUse::Fleet, PROPOSE_TIMEOUT),
         };
@@ -176,7 +177,7 @@ impl Fleet {
             Ok(mut client) => within(timeout, client.change(v1::ChangeRequest { change: Some(change), signed })).await,
             Err(status) => Err(status),
         };
-        // A leader that is evicted itself may end before it has answered.
+        // A leader that evicts itself may exit before it has answered.
         if answer.is_err() && evicts == Some(leader) && self.learns_of_eviction(leader).await {
             return Ok(());
         }
@@ -187,7 +188,7 @@ impl Fleet {
         }
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
             _ if is_not_applied(&status) => AdminError::NotApplied(status.message().to_owned()),
-            // All that it refuses of these it refuses otherwise.
+            // A leader that knows these changes refuses them with other codes, so this one does not know them.
             Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
                 "the leader, {}, runs an older release that does not support this change: upgrade it first",
                 self.name_of(leader)
@@ -209,7 +210,7 @@ impl Fleet {
         })
     }
 
-    /// Whether the fleet turns out to have evicted a node: the next leader tells.
+    /// Waits for the eviction of `node` to arrive from the next leader. Returns whether it arrived in time.
     async fn learns_of_eviction(&self, node: NodeId) -> bool {
         let mut state = self.consensus.machine().subscribe();
         let evicted = state.wait_for(|state| state.fleet.evicted.contains_key(&node));
@@ -222,7 +223,7 @@ impl Fleet {
         tokio::time::timeout(PROPOSE_TIMEOUT, evicted).await.is_ok()
     }
 
-    /// Makes a change if this node leads. An operator's order for it is done with that.
+    /// Applies a change if this node is the leader, and marks the operator's signed `order` as used.
     #[inline(never)]
     pub(super) fn propose_change(&self, change: Change, order: Option<Order>) -> BoxFuture<'_, Result<Proposed, AdminError>> {
         Box::pin(async move {
@@ -236,7 +237,7 @@ impl Fleet {
             }
             let (against, is_signed) = (|| self.objection_to(&change), order.is_some());
             if let Some(order) = order {
-                // Whoever has to wait may show it again.
+                // Check before the order is marked as used, so that the operator can resubmit it after a refusal.
                 if let Some(reason) = against() {
                     return Err(AdminError::Refused(reason));
                 }
@@ -270,14 +271,15 @@ impl Fleet {
         }
     }
 
-    /// Makes a change that the fleet itself calls for, and that therefore has no signature. Returns whether this node leads.
+    /// Applies a change that the fleet itself initiates, and that therefore has no signature. Returns whether this node is
+    /// the leader.
     pub(crate) async fn change_as_leader(&self, change: Change) -> Result<bool, AdminError> {
         Ok(matches!(self.propose_change(change, None).await?, Proposed::Done))
     }
 
-    /// Makes a change by a command, unless something speaks against it.
+    /// Commits `command`, unless `against` returns an objection.
     pub(super) async fn commit(&self, against: &Objection<'_>, command: Kind) -> Result<Proposed, AdminError> {
-        // Looked at when its turn has come: two evictions at once may cost more than either.
+        // `against` is evaluated under the change lock, because two evictions may each be safe and together lose quorum.
         match self.propose_unless(against, command).await {
             Ok(Reply::Refused(reason)) => Err(against().map_or(AdminError::Invalid(reason), AdminError::Refused)),
             Ok(_) => Ok(Proposed::Done),
@@ -297,7 +299,7 @@ impl Fleet {
         Ok(Proposed::Done)
     }
 
-    /// Why a secret is not the first of its kind, if it is not.
+    /// An objection if the fleet already has a secret of the same kind.
     fn has_secret_like(&self, secret: &v1::Secret) -> Option<String> {
         let known = record::of_kind(&self.records.state(), &secret.kind).next().is_some();
         known.then(|| "the fleet already has a secret of this kind".to_owned())
@@ -307,7 +309,7 @@ impl Fleet {
         self.consensus.group().voters.contains(&node)
     }
 
-    /// Why the fleet would be frozen without a node; `None` if it would not.
+    /// Explains why removing `node` would lose quorum. `None` if it would not.
     pub(crate) fn majority_without(&self, node: NodeId) -> Option<String> {
         let group = self.consensus.group();
         let numbers = majority_without(&group, node, |voter| self.liveness(voter).is_available())?;
@@ -341,7 +343,7 @@ pub(super) fn interrupted() -> AdminError {
     AdminError::Unavailable(format!("the leader changed during the change, which {UNKNOWN_OUTCOME}"))
 }
 
-/// The command of the log that replaces how the DERP map is made.
+/// The Raft command that replaces the DERP map settings.
 pub(crate) fn set_derp_map(settings: v1::DerpMapSettings) -> Kind {
     Kind::SetDerpMap(v1::SetDerpMap { settings: Some(settings) })
 }

@@ -1,5 +1,5 @@
-//! Changes of the fleet's state: checked here, on the leader, one at a time and against everything that is in the log; applied
-//! everywhere as they were committed.
+//! Validates and proposes changes to the fleet's state. The leader validates one change at a time, against all entries in its
+//! log. Every node then applies the change as it was committed.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::raft::NotDone;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
 
-/// Says why a change must not be made now, if there is a reason.
+/// Returns the reason to refuse a change now, if there is one.
 pub(super) type Objection<'a> = dyn Fn() -> Option<String> + Sync + 'a;
 
 /// Held while a change of the fleet is checked and proposed, so that the next one is checked against its result.
@@ -28,13 +28,14 @@ impl ChangeLock {
     }
 }
 
-/// Whether a command may be proposed: the rules of today, which may change with every release, for what was committed stays as it is.
+/// Checks a command against the current rules. They may change with every release, because committed entries are not checked
+/// again.
 ///
-/// In a fleet of level 1 the first rules hold as well, because its nodes apply by them. Above it, a fleet of any size may change who may
-/// join and who may operate it.
+/// At feature level 1 the original rules apply as well, because nodes of that level enforce them when they apply an entry. At
+/// higher levels, a fleet of any size may change its access settings.
 ///
 /// # Errors
-/// A sentence for whoever asked for it.
+/// The reason for the refusal, worded for the requester.
 fn check(state: &Replicated, command: &Kind) -> Result<(), String> {
     if matches!(command, Kind::GrowFleet(_)) && state.fleet.level() >= Feature::RulesBeforeLog.level() {
         return Ok(());
@@ -46,17 +47,17 @@ fn check(state: &Replicated, command: &Kind) -> Result<(), String> {
 }
 
 impl Fleet {
-    /// The fleet's feature level: nothing newer is proposed.
+    /// The fleet's feature level. No command of a higher level is proposed.
     pub(crate) fn level(&self) -> u32 {
         self.consensus.machine().read(|state| state.fleet.level())
     }
 
-    /// Whether the fleet may use a feature already.
+    /// Whether the fleet's level allows `feature`.
     pub(crate) fn may(&self, feature: Feature) -> bool {
         self.level() >= feature.level()
     }
 
-    /// The highest level that a node knows; `None` while it is not heard here.
+    /// The highest feature level that `node` supports. `None` while this node receives no heartbeats from it.
     pub(crate) fn level_of_node(&self, node: NodeId) -> Option<u32> {
         if node == self.own.id() { Some(LEVEL_KNOWN) } else { self.levels.of(node) }
     }
@@ -65,18 +66,19 @@ impl Fleet {
     /// raised first.
     ///
     /// # Errors
-    /// [`NotDone`]; [`NotDone::NotYet`] names the nodes that do not know the command.
+    /// [`NotDone`]; [`NotDone::NotYet`] names the nodes that do not support the command.
     pub(crate) async fn propose(&self, command: Kind) -> Result<Reply, NotDone> {
         self.propose_unless(&|| None, command).await
     }
 
-    /// Admits a node that knows levels up to `told`, or takes its changed record, as [`Self::propose`].
+    /// Like [`Self::propose`], but admits a node or updates its record. `told` is the highest feature level that the
+    /// node advertises.
     pub(super) async fn admit(&self, record: v1::NodeRecord, told: u32) -> Result<Reply, NotDone> {
         let refusal = || self.too_old(&record, told).or_else(|| self.cannot_come_in(&record));
         self.propose_unless(&refusal, Kind::PutNode(v1::PutNode { record: Some(record.clone()) })).await
     }
 
-    /// As [`Self::propose`], unless something speaks against it when its turn has come.
+    /// Like [`Self::propose`], but refuses the command if `refusal` returns an objection once the change lock is held.
     #[inline(never)]
     pub(super) fn propose_unless<'a>(
         &'a self,
@@ -111,20 +113,20 @@ impl Fleet {
         })
     }
 
-    /// The level that the fleet needs before a command may stand in its log.
+    /// The feature level that the fleet needs before `command` may be appended to its log.
     pub(super) fn level_needed(&self, command: &Kind) -> u32 {
         self.consensus.machine().read(|state| match command {
-            // Nodes of the first level refuse it while they apply it, unless the fleet has one node.
+            // Nodes of level 1 reject this command when they apply it, unless the fleet has a single node.
             Kind::GrowFleet(grow) if !state.fleet.can_grow(grow) => Feature::RulesBeforeLog.level().max(level_of(command)),
             _ => level_of(command),
         })
     }
 
-    /// Whether the fleet has a level, or may be raised to it: every member says that it knows it. One that is away may come back with an
-    /// older release.
+    /// Checks that the fleet has `feature_level`, or can be raised to it because every member advertises it. An unreachable
+    /// member blocks the raise, since it may come back with an older release.
     ///
     /// # Errors
-    /// [`NotDone::NotYet`], naming the others.
+    /// [`NotDone::NotYet`], which names the members that block the raise.
     pub(super) fn check_all_know(&self, feature_level: u32) -> Result<(), NotDone> {
         let (level, admitted, evicted) = self.consensus.machine().read(|state| {
             let ids = |nodes: &std::collections::BTreeMap<NodeId, _>| nodes.keys().copied().collect::<BTreeSet<_>>();
@@ -149,7 +151,8 @@ impl Fleet {
         )))
     }
 
-    /// Why a node may not join that knows levels up to `told`, if it may not. Its release prints this sentence.
+    /// The refusal for a node whose highest feature level, `told`, is below the fleet's. The refused node prints this
+    /// message.
     fn too_old(&self, record: &v1::NodeRecord, told: u32) -> Option<String> {
         let (level, known) = (self.level(), level_told(told));
         (known < level).then(|| {

@@ -1,9 +1,9 @@
-//! Whose clock is wrong when clocks differ: the one that most others disagree with.
+//! Detects clock skew between nodes. A node's clock counts as wrong if most of its peers disagree with it.
 
 /// Clocks that differ by more than this disagree.
 pub const OFFSET_MAX_US: u64 = 5_000_000;
 
-/// The peer's wall clock less ours, assuming that it read its clock halfway through the round trip.
+/// The peer's wall clock minus this node's, assuming that the peer read its clock halfway through the round trip.
 pub(super) fn offset_us(sent_us: u64, theirs_us: u64, received_us: u64) -> i64 {
     let middle_us = sent_us + received_us.saturating_sub(sent_us) / 2;
     i64::try_from(i128::from(theirs_us) - i128::from(middle_us)).unwrap_or(i64::MAX)

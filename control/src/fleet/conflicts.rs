@@ -1,5 +1,5 @@
-//! Configurations that were copied from one site or machine to another: regions that share a number or a code, and living nodes that
-//! share a name. Pure.
+//! Detects configurations that were copied between sites or machines: regions that share a number or a code, and running nodes
+//! that share a name. The functions here do no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ fn region(record: &v1::NodeRecord) -> Option<(RegionId, &str)> {
     record.region.as_ref().map(|region| (RegionId(region.id), region.code.as_str()))
 }
 
-/// Why a new node may not come in beside `others`: its region's number or code stands for another region there.
+/// The refusal for a new node whose region number or code belongs to a different region among `others`.
 pub(super) fn other_region<'a>(new: &v1::NodeRecord, others: impl IntoIterator<Item = &'a v1::NodeRecord>) -> Option<String> {
     let (id, code) = region(new)?;
     others.into_iter().find_map(|other| match region(other)? {
@@ -27,7 +27,7 @@ pub(super) fn other_region<'a>(new: &v1::NodeRecord, others: impl IntoIterator<I
     })
 }
 
-/// What is wrong among nodes that are alive, a sentence each.
+/// Describes each conflict among the running nodes in one sentence.
 pub(crate) fn among<'a>(alive: impl IntoIterator<Item = &'a v1::NodeRecord>) -> Vec<String> {
     let mut codes: BTreeMap<RegionId, BTreeMap<&str, &str>> = BTreeMap::new();
     let mut numbers: BTreeMap<&str, BTreeMap<RegionId, &str>> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! What a node does about a peer's fleet, history and evictions. [`decide`] is the only place that concludes that this node is evicted.
+//! Decides how this node reacts when a peer presents a fleet ID, a Raft history or an eviction. [`decide`] is the only place that
+//! concludes that this node is evicted.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::History;
@@ -13,7 +14,7 @@ struct Local<'a> {
     id: NodeId,
     /// Empty if it is in no fleet.
     fleet_id: &'a str,
-    /// The newest history that it has met.
+    /// The newest history that this node has seen.
     history: HistoryId,
 }
 
@@ -35,7 +36,7 @@ pub(super) enum Standing {
 pub(crate) enum Presented<'a> {
     /// Its fleet ID, which is empty if it is in no fleet.
     Fleet(&'a str),
-    /// The same, if its side ranks above this node's.
+    /// Its fleet ID, when its fleet outranks this node's.
     PrevailingFleet(&'a str),
     History(&'a History),
     /// It has evicted this node.
@@ -50,7 +51,7 @@ pub(crate) enum Action {
     Follow,
     /// Leave Raft, keep relaying, and report a split.
     StandDown,
-    /// Refuse operators' changes while the peer answers so, and report a split.
+    /// Refuse operators' changes for as long as the peer presents this, and report a split.
     Yield,
     /// Only report a split.
     Report,

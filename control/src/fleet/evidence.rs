@@ -19,7 +19,7 @@ use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
 
-/// A code, and the end of a sentence that begins with the node's name.
+/// A finding's code, and its message without the leading node name.
 type Fault = (Code, String);
 
 /// A link needs this long to notice that a relay has died.
@@ -126,7 +126,7 @@ impl Fleet {
         self.report_of(target).is_some_and(|known| known.condition.contradicted_probers.contains(&prober.0))
     }
 
-    /// They outlast a broken mesh link.
+    /// The relay facts that `node` last reported. They are kept when the mesh link to it breaks.
     fn latest_relay_facts(&self, node: NodeId) -> RelayFacts {
         if node == self.own.id() {
             self.reports.relay.lock().clone()
@@ -135,7 +135,7 @@ impl Fleet {
         }
     }
 
-    /// Whether a link has reached the node since this one cannot.
+    /// Whether a link has reached `node` since this node began failing to dial it.
     pub(crate) fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
         let Some(reported_at) = self.reports.reached_by_links.lock().get(&node.record.name).copied() else { return false };
         self.dial_failure(node.id()).is_some_and(|(_, since)| reported_at >= since + LINK_DETECTION_TIME)
@@ -323,7 +323,8 @@ impl Fleet {
         if !self.only_lags(id) || !link_failures.iter().any(|(peer, _)| leads(*peer)) {
             return Some(Code::RaftFault.of_node(id, format!("node `{name}` {fault}")));
         }
-        // The link has its own finding. The lag matters only to programs that read this node's map, which look for this code.
+        // The broken mesh link has its own finding. The lag matters only to programs that read this node's map, which look
+        // for this code.
         let message = format!("node `{name}` has stale settings and a stale DERP map until the leader can connect to it");
         (id == self.own.id()).then(|| Finding { severity: Severity::Warning, ..Code::RaftFault.of_node(id, message) })
     }

@@ -1,4 +1,5 @@
-//! The questions that a starting node asks its seeds before it serves anything. It refuses to start only if it is itself shown to be wrong.
+//! Queries the seeds when a node starts, before it serves anything. The node refuses to start only if the answers prove that the
+//! fault is its own.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::watch::WATCH_SILENCE_MAX;
 
 /// Seeds get this long to answer. One that is starting too accepts connections, but does not answer yet.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between questions about a predecessor that may have just died.
+/// Interval between queries about a previous process of this node, which may have just died.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For this long, peers may still forward the reports of a predecessor that has died.
 const FORWARDING_TIME: Duration = Duration::from_secs(1);
@@ -30,17 +31,17 @@ const FORWARDING_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct Starting<'a> {
     pub(crate) seeds: &'a BTreeSet<String>,
     pub(crate) own: &'a Own,
-    /// It has never run Raft.
+    /// Whether the node has never run Raft.
     pub(crate) is_new: bool,
     pub(crate) clock: &'a WallClock,
     pub(crate) peers: &'a PeerChannels,
     pub(crate) directory: &'a Directory,
 }
 
-/// What the seeds said.
+/// The combined answers of the seeds.
 #[derive(Default)]
 pub(crate) struct Answers {
-    /// The newest process that they have seen of this node.
+    /// The newest process of this node that any seed has seen.
     pub(crate) highest: Option<Incarnation>,
     clock_offsets_us: Vec<(NodeId, i64)>,
     refusals: Vec<DialError>,
@@ -69,7 +70,7 @@ impl Answers {
         clocks
     }
 
-    /// Whether seeds are there, with a key that this node trusts, but none accepts the key that it presents.
+    /// Whether no seed answered, and at least one that this node trusts rejected this node's mesh key.
     pub(crate) fn refuse_our_key(&self) -> bool {
         self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
     }
@@ -80,7 +81,8 @@ impl Answers {
         self.refusals.iter().any(|refusal| matches!(refusal, DialError::EvictedBy(seed) if is_final(*seed)))
     }
 
-    /// A silent seed may be a node of this fleet that is starting too.
+    /// Whether every seed refused this node. A silent seed does not count, since it may be a node of this fleet that is
+    /// starting too.
     const fn is_refused_by_all(&self) -> bool {
         self.all_answered && self.clock_offsets_us.is_empty()
     }
@@ -94,7 +96,7 @@ impl Starting<'_> {
     pub(crate) async fn ask_seeds(&self) -> Result<Answers, StartError> {
         let seeds: Vec<(String, PeerChannel)> =
             self.seeds.iter().map(|seed| (seed.clone(), self.peers.seed_channel(seed))).collect();
-        // Before the introductions, which would make peers drop the predecessor for this process.
+        // Check before the introductions, which would make peers drop the previous process in favour of this one.
         if self.own.epoch.0 > 1 && is_predecessor_alive(seeds.iter().map(|(_, channel)| channel.clone()).collect()).await {
             return Err(StartError::AlreadyRunning);
         }
@@ -125,7 +127,8 @@ impl Starting<'_> {
     /// [`StartError::WrongMeshKey`].
     pub(crate) fn judge(&self, answers: &Answers) -> Result<(), StartError> {
         match answers.refusals.iter().find_map(|refusal| wrong_mesh_key(self.peers, refusal)) {
-            // A member cannot tell its fleet from an evicted node that kept an old key. It reports the key once it knows who has it.
+            // Only a new node refuses to start. A member cannot distinguish its fleet from an evicted node that kept an old key,
+            // so it reports the mismatch later, once it knows which node has the key.
             Some(error) if answers.is_refused_by_all() && self.is_new => return Err(error),
             Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
             None => {}

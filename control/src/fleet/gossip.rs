@@ -25,9 +25,9 @@ use crate::base::reports::{Contact, DialError, Known};
 use crate::fleet::verdict::{Log, Reach};
 use crate::watch::WATCH_LATE_AFTER;
 
-/// Between updates of this node's report and routes.
+/// Interval between updates of this node's report and routes.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// Between calls to a peer while this node's condition is unchanged.
+/// Interval between calls to a peer while this node's condition is unchanged.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many peers forward a node's report to one that cannot dial it.
 const FORWARDERS: usize = 3;
@@ -130,7 +130,7 @@ impl Fleet {
             .send_if_modified(|last| last.replace(Arc::clone(&own)).is_none_or(|last| last.condition != own.condition));
     }
 
-    /// Returns those that a client's login contradicts.
+    /// Updates the set of nodes whose probes of this node fail. Returns those that a client's successful login contradicts.
     fn update_failing_probers(&self) -> Vec<u64> {
         let reports = self.reports.all(now());
         let nodes = self.directory.nodes();
@@ -148,12 +148,14 @@ impl Fleet {
         self.view.set_routes(&if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) });
     }
 
-    /// Cloned out at once: the view publishes the list under its writer lock, so holding the guard while using the view can deadlock.
+    /// The nodes with a live watch stream. The list is cloned at once: the view publishes the list under its writer lock, so
+    /// holding the guard while using the view can deadlock.
     fn live_nodes(&self) -> Arc<[NodeId]> {
         Arc::clone(&self.view.live_nodes().borrow())
     }
 
-    /// Who can dial whom. Watch streams are newer than reports, and releases without reports have them too.
+    /// The graph of which nodes can dial which. Watch streams take precedence: they are newer than reports, and
+    /// releases without reports have them too.
     pub(super) fn links(&self) -> Links {
         let reported = |known: Arc<Known>| (known.node, known.condition.reaches.iter().copied().map(NodeId).collect());
         let mut links: Links = self.reports.all(now()).into_iter().map(reported).collect();

@@ -1,4 +1,5 @@
-//! Whether each node is connected and follows the log: the control plane's part of the [evidence](super::evidence).
+//! Determines whether each node is connected and follows the Raft log. This is the control plane's part of the
+//! [evidence](super::evidence).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub(super) enum RaftFault {
     Other(String),
 }
 
-/// What a node finds out about itself by comparison with its peers.
+/// Detects this node's own Raft faults by comparing its progress with that of its peers.
 #[derive(Debug, Default)]
 pub(super) struct SelfCheck {
     /// The fleet and the history that the other fields refer to.
@@ -107,7 +108,7 @@ impl Fleet {
         }
     }
 
-    /// Whether a node that this one does not follow is known to run.
+    /// Whether the reports of `node` show that it is running, although this node has no watch stream from it.
     pub(crate) fn still_reports(&self, node: NodeId) -> bool {
         // The last report of a node that has just died is still recent, but was made before its connections failed.
         self.report_of(node).is_some_and(|known| match self.dial_failure(node) {
@@ -147,7 +148,7 @@ impl Fleet {
         self.peers.other_address(node.id(), &node.record.mesh_addr)
     }
 
-    /// Releases without reports are assumed to follow the log.
+    /// The state of the Raft log of `node`. A release that sends no reports is assumed to follow the log.
     pub(super) fn log_of(&self, node: NodeId) -> Log {
         match (self.raft_fault(node), self.report_of(node).is_none_or(|known| known.condition.can_vote)) {
             (Some(_), false) => Log::Unusable,
@@ -173,7 +174,7 @@ impl Fleet {
         self.dial_failure(node).map(|(error, _)| error.to_string()).or_else(dead_link)
     }
 
-    /// Whether this node has what there is to know of `node`: its report, or the certainty that none can be had.
+    /// Whether this node has a report from `node`, or knows that it cannot get one.
     pub(super) fn has_been_tried(&self, node: NodeId) -> bool {
         let is_absent = self.dial_failure(node).is_some() && self.reach(node) < Reach::Indirect;
         node == self.own.id()
@@ -225,7 +226,7 @@ impl Fleet {
         clocks::fault(&self.clock_offsets()).or_else(|| (is_ahead && self.directory.nodes().len() > 1).then(|| ahead.to_owned()))
     }
 
-    /// The clocks of the members that answer, less this node's.
+    /// The clock offset of each member that answers: its clock minus this node's, in microseconds.
     fn clock_offsets(&self) -> Vec<i64> {
         let nodes = self.directory.nodes();
         let offset = |contact| if let Contact::Answered { clock_offset_us } = contact { Some(clock_offset_us) } else { None };

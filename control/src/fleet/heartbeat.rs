@@ -1,4 +1,4 @@
-//! Signs of life: every node tells the leader every 2 s that it lives; the leader fences who is silent.
+//! Heartbeats to the Raft leader. Every node sends one every 2 s, and the leader fences nodes whose heartbeats stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::presence::fence::{FenceMonitor, HEARTBEAT_INTERVAL, Member};
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 
-/// How often the leader looks for silence, at most.
+/// Interval between the leader's checks for missing heartbeats.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Collects the heartbeats from which [`drive_fences`] decides which nodes to fence.
@@ -29,7 +29,7 @@ impl Fences {
     }
 }
 
-/// Tells the leader every [`HEARTBEAT_INTERVAL`], and at once when there is a new one, that this node lives.
+/// Sends a heartbeat to the leader every [`HEARTBEAT_INTERVAL`], and immediately when the leader changes.
 pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         loop {
@@ -38,11 +38,12 @@ pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken
                 Some(leader) if leader != fleet.own.id() => fleet.beat_leader(leader).await,
                 _ => false,
             };
-            // Cut off from Raft, or leading it: perhaps a copy of this node has taken its place. The voters would say so.
+            // This node is the leader, or is cut off from it. A clone of this node may have replaced it, which the voters
+            // would report.
             if !taken {
                 fleet.beat_voters().await;
             }
-            // Both may be dropped: the next round asks for the leader anew.
+            // Both futures are cancel safe: the next round looks up the leader again.
             tokio::select! {
                 () = fleet.ticker.tick(HEARTBEAT_INTERVAL) => {}
                 _ = fleet.consensus.leader_other_than(leader) => {}
@@ -69,7 +70,7 @@ impl Fleet {
         answer.inspect_err(|status| tracing::debug!(%to, reason = status.message(), "a heartbeat failed")).ok()
     }
 
-    /// Sends one heartbeat; whether `leader` took it as the leader.
+    /// Sends one heartbeat. Returns whether `leader` answered as the leader.
     async fn beat_leader(&self, leader: NodeId) -> bool {
         let Some(reply) = self.beat(leader).await.filter(|reply| reply.is_leader) else { return false };
         self.incarnations.stop_if_superseded(leader, reply.caller_seen.as_ref(), false);
@@ -84,7 +85,8 @@ impl Fleet {
         for (voter, reply) in replies.iter().filter(|(_, reply)| reply.is_leader) {
             self.incarnations.stop_if_superseded(*voter, reply.caller_seen.as_ref(), true);
         }
-        // If two copies of a leader both believe that they lead, nobody else does; but most voters know the newer one.
+        // If two clones of the leader both believe that they lead, no other node answers as leader. Most voters still
+        // know the newer clone.
         let superseding = replies
             .iter()
             .filter_map(|(voter, reply)| Some((*voter, self.incarnations.superseding(reply.caller_seen.as_ref())?)));
@@ -96,7 +98,7 @@ impl Fleet {
         }
     }
 
-    /// The nodes that the leader watches: admitted ones, with what the table has of them.
+    /// The nodes whose heartbeats the leader monitors: all admitted nodes, with their state from the presence table.
     fn watched(&self, view: &FleetView) -> Vec<Member> {
         let member = |node: &NodeId| {
             let applied = view.owners.get(node).copied();

@@ -1,4 +1,4 @@
-//! Meeting peers and joining the fleet, for as long as the node runs.
+//! Introduces this node to its peers and requests admission to the fleet. The task runs for the lifetime of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::watch::micros;
 
 /// A node that cannot join for this long logs why. Seeds that were merely starting have answered by then.
 const LOG_AFTER: Duration = Duration::from_secs(10);
-/// Between rounds while this node is not settled in a fleet.
+/// Interval between rounds until the fleet has this node's current record.
 const ROUND_SEARCHING: Duration = Duration::from_millis(250);
 /// Each answer to an introduction lists all nodes, so a round among more nodes than this is followed by a longer pause.
 const ROUND_NODES: usize = 8;
-/// Between rounds once it is.
+/// Interval between rounds once the fleet has this node's current record.
 const ROUND_SETTLED: Duration = Duration::from_secs(5);
-/// Introductions under way at a time.
+/// Maximum number of concurrent introductions.
 pub(super) const INTRODUCTIONS_MAX: usize = 16;
 
 /// The outcome of the last round of [`meet_and_join`].
@@ -64,10 +64,10 @@ impl Joining {
     }
 }
 
-/// What a peer said at an introduction.
+/// A peer's answer to an introduction.
 pub(crate) struct Met {
     pub(crate) answer: v1::DescribeResponse,
-    /// The peer's wall clock less ours, with half the round trip taken off.
+    /// The peer's wall clock minus this node's, corrected by half the round trip.
     pub(crate) clock_offset_us: i64,
 }
 
@@ -85,9 +85,10 @@ pub(super) async fn introduce(
     Ok(Met { answer, clock_offset_us })
 }
 
-/// Remembers whom an answer told of.
+/// Adds the nodes that an answer lists to the directory.
 pub(super) fn remember(directory: &Directory, answer: &v1::DescribeResponse) {
-    // Hearsay all of it, because the channel to a seed does not tell who answered: a changed record is taken when its node calls.
+    // All of these records are unverified, because the channel to a seed does not identify the node that answered. A changed
+    // record is accepted only when its own node calls.
     let itself = answer.node.as_ref().and_then(|node| node.record.clone());
     for record in itself.into_iter().chain(answer.nodes.iter().cloned()) {
         if let Err(reason) = directory.introduce(record, false, now()) {
@@ -96,7 +97,8 @@ pub(super) fn remember(directory: &Directory, answer: &v1::DescribeResponse) {
     }
 }
 
-/// Keeps meeting seeds and nodes that others named, and asks to be admitted, for as long as the node runs.
+/// Repeatedly introduces this node to the seeds and to the nodes that they name, and requests admission, until `cancel`
+/// fires.
 pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Discovery>>, cancel: CancellationToken) {
     let work = async {
         let mut nodes = fleet.directory.subscribe();
@@ -113,7 +115,7 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
             obstacles.note(&stranger.clone().map_or_else(|| fleet.seed_failures(), |stranger| vec![stranger]), now());
             *fleet.joining.problem.lock() = problem.or(stranger);
             let searching = searching_pause(nodes.borrow_and_update().iter().filter(|node| !node.admitted).count());
-            // A newly known node is met soon.
+            // A newly discovered node triggers the next round early.
             tokio::select! {
                 () = tokio::time::sleep(if fleet.is_settled() { ROUND_SETTLED } else { searching }) => {}
                 _ = nodes.changed() => tokio::time::sleep(searching).await,
@@ -123,7 +125,8 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
     cancel.run_until_cancelled(work).await;
 }
 
-/// Grows as the cost of a round does: with the square of the nodes that are not admitted yet.
+/// The pause between rounds. Like the cost of a round, it grows with the square of the number of nodes that are not
+/// admitted yet.
 fn searching_pause(nodes: usize) -> Duration {
     let factor = u32::try_from(nodes.div_ceil(ROUND_NODES).pow(2)).unwrap_or(u32::MAX);
     ROUND_SEARCHING.saturating_mul(factor).clamp(ROUND_SEARCHING, ROUND_SETTLED)
@@ -141,9 +144,10 @@ impl Fleet {
         self.consensus.machine().read(|state| state.fleet.nodes.get(&self.own.id()).map(|stored| *stored == own))
     }
 
-    /// One round of introductions: to the seeds that no known node stands for, and to nodes that are known but not admitted.
+    /// Runs one round of introductions: to seeds at which no known node listens, and to nodes that are known but not
+    /// admitted.
     ///
-    /// If nobody answered but seeds of another mesh key, says so.
+    /// Returns an error if no node answered and a seed has a different mesh key.
     async fn meet(&self, sources: &mut [Box<dyn Discovery>], settled: bool) -> Option<StartError> {
         let (nodes, is_in_fleet) = (self.directory.nodes(), !self.fleet_id().is_empty());
         // A node that this one has never heard of may have taken the address of an unreachable member.
@@ -247,7 +251,7 @@ impl Fleet {
         remember(&self.directory, &answer);
     }
 
-    /// Asks for admission, or for the change of our record. A sentence if something keeps us out.
+    /// Requests admission, or an update of this node's record. Returns the reason if that fails.
     async fn join(&self) -> Option<String> {
         let ask = match self.consensus.leader() {
             Some(leader) if leader == self.own.id() => return self.admit_ourselves().await,
@@ -261,7 +265,7 @@ impl Fleet {
         candidates.sort_by_cached_key(|node| self.reach(*node) < Reach::Indirect);
         let mut asked = BTreeSet::new();
         let (mut problem, mut refused) = (None, false);
-        // Without a leader it does not matter who else is silent.
+        // If the fleet has no leader, it is not worth reporting that other nodes do not answer.
         let (mut leader_named, mut no_leader) = (ask.is_some(), false);
         while let Some(node) = (!candidates.is_empty()).then(|| candidates.remove(0)) {
             if !asked.insert(node) {
@@ -321,11 +325,11 @@ impl Fleet {
     }
 }
 
-/// Who is behind a channel.
+/// The target of an introduction.
 enum Whom {
-    /// Whoever answers there.
+    /// Any node that answers at this seed address.
     Seed(String),
-    /// This node, or the connection fails.
+    /// This specific node. The connection fails if another one answers.
     Node(NodeId),
 }
 

@@ -1,6 +1,7 @@
-//! Lets doors claim other keys than those of DERP clients once every node of the fleet knows such claims.
+//! Enables claims on keys other than DERP client keys, once every node of the fleet supports them.
 //!
-//! A node on which a door waits for that says so in its heartbeats, and the leader raises the fleet's level.
+//! A node on which a protocol is waiting for this feature sets a flag in its heartbeats, and the leader then raises the
+//! fleet's feature level.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::Fleet;
 use crate::base::level::Feature;
 use crate::fleet::verdict::Reach;
 
-/// Between looks at the fleet's level, and at what keeps it from rising.
+/// Interval between checks of the fleet's feature level, and of whether it can be raised.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The nodes whose heartbeats to this one ask for [`Feature::KeySpaces`].
@@ -35,7 +36,8 @@ impl KeySpaceRequests {
     }
 }
 
-/// Waits until this node's doors may claim keys of all spaces, and does what the leader has to do for it.
+/// Waits until the fleet's level allows claims in all key spaces, then enables them. On the leader, also raises the
+/// level on demand.
 pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         while !fleet.may(Feature::KeySpaces) {
@@ -48,13 +50,14 @@ pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToke
 }
 
 impl Fleet {
-    /// Whether a door waits for the fleet's level: here, or, as far as the leader knows, at another living node.
+    /// Whether a protocol is waiting for the feature level on this node or, if this node is the leader, on another
+    /// reachable node.
     fn doors_wait(&self) -> bool {
         let elsewhere = || self.key_spaces.0.lock().iter().any(|node| self.reach(*node) == Reach::Direct);
         self.owner_log.wants_all_spaces() || (self.consensus.is_leader() && elsewhere())
     }
 
-    /// What keeps doors waiting, in words; `None` if none waits, or none for long.
+    /// Explains why the feature level cannot be raised. `None` if no protocol is waiting, or nothing blocks the raise.
     pub(crate) fn doors_wait_because(&self) -> Option<String> {
         let missing = || self.check_all_know(Feature::KeySpaces.level()).err();
         self.doors_wait().then(missing).flatten().map(|error| error.to_string())

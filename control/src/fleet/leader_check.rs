@@ -13,7 +13,7 @@ use crate::base::peers::ChannelUse;
 use crate::fleet::error::AdminError;
 use crate::fleet::verdict::Reach;
 
-/// How long a change waits for the next leader, and how often it looks.
+/// How long a change waits for the next leader. The constant below is the polling interval.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const LEADER_LOOK: Duration = Duration::from_millis(50);
 

@@ -14,7 +14,7 @@ use crate::base::reports::routes::connected_with;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Another voter must be better connected for this long, so that a restart or a flapping link causes no election.
 const ADVANTAGE_MIN: Duration = Duration::from_secs(4);
-/// An heir that takes longer is elected as if the leader had died.
+/// Time limit for a leadership transfer. After it, an election takes place as if the leader had died.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn keep_leader_connected(fleet: Arc<Fleet>, cancel: CancellationToken) {
@@ -44,7 +44,7 @@ impl Fleet {
             self.liveness(voter).is_available()
                 && group.tally(|peer| peer == voter || (dials(peer) && self.liveness(peer).can_vote())).is_majority()
         };
-        // openraft lets a leader without a vote keep leading. If it was the only voter, its drain found no heir yet.
+        // openraft lets a leader without a vote keep leading. If it was the only voter, its drain found no successor yet.
         let is_leaving = !group.voters.contains(&self.own.id()) && self.leases().contains_key(&self.own.id());
         // A leader whose disk has stalled keeps its term, because heartbeats need no sync.
         let own_score = if is_leaving || self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
@@ -54,7 +54,7 @@ impl Fleet {
         better
     }
 
-    /// The voter that should lead when this node, which does, shuts down: the one with the longest log.
+    /// The voter that should take over when this node shuts down as leader: the available one with the longest log.
     pub(crate) fn heir_of_leadership(&self) -> Option<NodeId> {
         let status = self.consensus.status();
         let others = status.members.iter().filter(|member| member.voter && NodeId(member.node_id) != self.own.id());

@@ -25,16 +25,17 @@ use crate::base::level::Feature;
 use crate::fleet::error::AdminError;
 use crate::fleet::verdict::Reach;
 
-/// Between looks at who holds a lease.
+/// Interval between checks of the current leases.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Who has taken clients for so long is back. Who was just granted a lease has begun to refuse them by then.
+/// A lease ends once its holder has accepted clients for this long. A node that was just granted a lease starts
+/// refusing clients sooner than that.
 const BACK_TIME: Duration = Duration::from_secs(5);
-/// A holder that is silent for longer holds up nobody any more.
+/// A lease ends once its holder has been unreachable for this long, so that it no longer blocks other nodes.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 type Leases = BTreeMap<NodeId, v1::Lease>;
 
-/// Why a node may not be away now; `None` if it may, or is already.
+/// Why `node` may not go out of service now. `None` if it may, or already holds a lease.
 fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String> {
     let Some(own) = members.iter().find(|member| member.id == node && !member.evicted) else {
         return Some(format!("node {node} is not in the fleet"));
@@ -43,7 +44,8 @@ fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String
         return None;
     }
     let others = || members.iter().filter(|other| other.id != node && !other.evicted && (other.leased || !other.alive));
-    // Whoever does not come back leaves his region to the others, but without him the next lost voter may be one too many.
+    // A node that is gone permanently no longer blocks its region. A voter that is gone still blocks other voters, because
+    // losing one more could lose quorum.
     let neighbour = others().find(|other| other.region == own.region && (other.leased || !other.gone));
     let voter = others().find(|other| other.votes && own.votes);
     let (other, rule) = match (neighbour, voter) {
@@ -77,7 +79,7 @@ fn bridged_by<'a>(node: &Member, running: &[&'a Member], are_linked: impl Fn(Nod
     })
 }
 
-/// Since when holders are as they are, as the present leader has seen it.
+/// How long each lease holder has been serving or unreachable, as seen by the current leader.
 #[derive(Debug, Default)]
 struct Holders {
     serving: Since,
@@ -85,7 +87,7 @@ struct Holders {
 }
 
 impl Holders {
-    /// Whose lease is over. `alive` are the nodes that are heard, `aside` those that take no clients.
+    /// Returns the holders whose lease is over. `alive` lists the reachable nodes, and `aside` those that accept no clients.
     fn over(&mut self, leases: &Leases, alive: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
         let (here, silent): (BTreeSet<NodeId>, _) = leases.keys().partition(|holder| alive.contains(holder));
         self.serving.keep(&(&here - aside), now);
@@ -96,12 +98,12 @@ impl Holders {
     }
 }
 
-/// Nodes that have left for good, and whose place nobody needs to keep: their successor, the new node of that name, has taken it, or does not come.
-/// `aside` are the nodes that take no clients.
+/// The nodes that have left permanently and can be evicted. A node that is being replaced qualifies once its successor (the new
+/// node with the same name) serves, or is overdue. `aside` lists the nodes that accept no clients.
 fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
     let has_successor = |old: &Member| {
         let serves = |new: &Member| new.steady && !new.evicted && !aside.contains(&new.id);
-        // A vote passes on by itself.
+        // Wait until a voter's vote has moved to its successor, which happens automatically.
         !old.votes && members.iter().any(|new| new.id != old.id && is_namesake(new, old) && serves(new))
     };
     let has_left = |old: &&Member| match leases.get(&old.id).map(v1::Lease::reason) {
@@ -169,7 +171,7 @@ impl Fleet {
     pub(crate) fn leases(&self) -> Leases {
         let reported = self.usability.leases(SILENCE_MAX);
         self.consensus.machine().read(|state| {
-            // A report has no signature.
+            // Reported leases are unsigned, so they do not count in a fleet that requires signed changes.
             let counts =
                 |lease: &v1::Lease| !state.fleet.signed_changes && state.fleet.nodes.contains_key(&NodeId(lease.node_id));
             let with_kind = |mut lease: v1::Lease| {
@@ -335,12 +337,12 @@ mod tests {
         let (nobody, both) = (BTreeSet::new(), BTreeSet::from([holder, NodeId(2)]));
         let (start, second) = (Instant::now(), Duration::from_secs(1));
         let mut holders = Holders::default();
-        // Granted a moment ago, then drained for as long as it takes.
+        // The lease was just granted, and lasts for as long as the node is drained.
         assert_eq!(holders.over(&leases, &both, &nobody, start), []);
         assert_eq!(holders.over(&leases, &both, &both, start + second), []);
         let later = start + 10 * SILENCE_MAX;
         assert_eq!(holders.over(&leases, &both, &both, later), []);
-        // The first one ends, comes back, and serves.
+        // The first node exits, comes back, and serves again.
         let other = BTreeSet::from([NodeId(2)]);
         assert_eq!(holders.over(&leases, &other, &both, later), []);
         assert_eq!(holders.over(&leases, &other, &both, later + SILENCE_MAX - second), []);
@@ -348,7 +350,7 @@ mod tests {
         assert_eq!(holders.over(&leases, &both, &other, back), []);
         assert_eq!(holders.over(&leases, &both, &other, back + BACK_TIME - second), []);
         assert_eq!(holders.over(&leases, &both, &other, back + BACK_TIME), [holder]);
-        // Nobody hears of it any more.
+        // The node becomes unreachable.
         assert_eq!(holders.over(&leases, &other, &other, back + BACK_TIME), []);
         assert_eq!(holders.over(&leases, &other, &other, back + BACK_TIME + SILENCE_MAX), [holder]);
     }

@@ -1,5 +1,5 @@
-//! While this node leads: keeps Raft's members in step with the fleet, one change at a time. Admitted nodes become learners, evicted ones
-//! leave, and votes pass on as [`votes`](super::votes) says.
+//! While this node is the leader, keeps the Raft membership in line with the fleet, one change at a time. Admitted nodes become
+//! learners, evicted nodes are removed, and [`votes`](super::votes) chooses the voters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::fleet::error::AdminError;
 use crate::fleet::verdict::{Liveness, Log, Reach};
 use crate::raft::{Group, NotDone};
 
-/// Between looks at who is a member but should not be, or the reverse.
+/// Interval between comparisons of the Raft membership with the admitted nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Nodes that an operator wants to vote get so long to prove that they follow.
+/// How long the nodes that an operator names as voters have to catch up with the log.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
-/// All nodes notice within this that one has fallen silent, and say so.
+/// Within this time, all nodes notice and report that a node has become unreachable.
 const SILENCE_AGREED: Duration = Duration::from_secs(5);
 
 /// The leader's state for changing Raft's members.
@@ -106,7 +106,7 @@ impl Fleet {
         known.chain(evicted.map(|(id, record)| (id, record, true))).map(member).collect()
     }
 
-    /// Replaces the voters at an operator's wish; only on the leader.
+    /// Replaces the voters at an operator's request. Must be called on the leader.
     ///
     /// # Errors
     /// [`AdminError`], naming the node that cannot vote and why.
@@ -114,7 +114,7 @@ impl Fleet {
         let _alone = self.membership.changing_voters.lock().await;
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         loop {
-            // Nobody is evicted between the look and the change.
+            // The lock prevents an eviction between the check and the change.
             let evicting = self.changes.lock().await;
             let Some(why) = self.cannot_vote(wanted, &self.look_at_members())? else {
                 return match self.consensus.change_voters(wanted).await {
@@ -134,10 +134,10 @@ impl Fleet {
         }
     }
 
-    /// Which of the wanted voters does not follow yet; `None` if all may vote now.
+    /// Names a requested voter that has not caught up yet. `None` if all of them can vote now.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] for a node that will not do, however long one waits.
+    /// [`AdminError::Refused`] if a node is unsuitable for a reason that waiting does not fix.
     fn cannot_vote(&self, wanted: &BTreeSet<NodeId>, members: &[Member]) -> Result<Option<String>, AdminError> {
         let mut behind = None;
         for id in wanted {
@@ -157,7 +157,7 @@ impl Fleet {
         Ok(behind)
     }
 
-    /// Why the leader does not propose to admit a new node. One that is in already stays, whatever it says.
+    /// Why the leader refuses to admit a new node. These checks do not apply to existing members.
     pub(super) fn cannot_come_in(&self, record: &v1::NodeRecord) -> Option<String> {
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
         let nodes = &view.fleet.nodes;
@@ -167,7 +167,7 @@ impl Fleet {
         if view.fleet.join_closed {
             return Some("joining is closed (`causeway cluster access --join open` at a voter opens it)".to_owned());
         }
-        // What a dead node said binds nobody.
+        // The regions of fenced nodes do not count as conflicts.
         other_region(record, nodes.iter().filter(|(id, _)| !view.fenced.contains(id)).map(|(_, known)| known))
     }
 
@@ -188,9 +188,9 @@ impl Fleet {
     }
 }
 
-/// What keeps the voters from doing without `node`, in numbers; `None` if enough of the others are heard.
+/// Explains, with numbers, why the voters have no quorum without `node`. `None` if enough of the others are reachable.
 ///
-/// Its vote counts until the others have taken it away, which needs a majority of the voters there are now.
+/// The vote of `node` counts until it is removed, and removing it needs a majority of the current voters.
 pub(crate) fn majority_without(group: &Group, node: NodeId, is_heard: impl Fn(NodeId) -> bool) -> Option<String> {
     if !group.voters.contains(&node) {
         return None;

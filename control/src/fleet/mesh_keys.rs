@@ -1,5 +1,5 @@
-//! A change of the mesh key while the fleet runs. First every node trusts both keys. As soon as all do, each proves itself by the new one, and from
-//! then on the old one can be taken away. Connections stay open meanwhile.
+//! Rotates the mesh key while the fleet runs. First, every node trusts both keys. Once all do, each node authenticates with the
+//! new key, and the old one can then be removed. Connections stay open throughout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use crate::base::reports::DialError;
 use crate::fleet::data_dir::DataDir;
 use crate::fleet::verdict::Reach;
 
-/// Between looks at how far the other nodes are.
+/// Interval between checks of the other nodes' progress.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
-/// What a node's files hold: its mesh key, and the one that comes next.
+/// The contents of a node's key files: its mesh key and, during a rotation, the next key.
 type Given = (MeshKey, Option<MeshKey>);
 
 /// Reloads the mesh keys while the node runs.
@@ -62,7 +62,7 @@ impl MeshKeys {
         self.0.borrow().fingerprints.clone()
     }
 
-    /// The mesh key, and the one that comes next.
+    /// The current mesh key and, during a rotation, the next key.
     #[must_use]
     pub fn given(&self) -> (MeshKey, Option<MeshKey>) {
         self.0.borrow().keys.clone()
@@ -117,7 +117,7 @@ async fn follow_key_files(
     let bring_into_force = async |key: &MeshKey, other: Option<&MeshKey>| {
         tls.set_trust(FleetTrust::new(key, other));
         fleet.records.keyring().set(key, other);
-        // Shows the others the new certificate, and learns theirs.
+        // Reconnect, to present the new certificate to the peers and to see theirs.
         fleet.peers.renew();
         describe_all(&fleet, &fleet.directory.nodes()).await;
     };
@@ -130,7 +130,8 @@ async fn follow_key_files(
                 let mut uses_next = false;
                 while !given.has_changed().unwrap_or(true) {
                     let ignorant = fleet.ignorant_of(&tls, &authority).await;
-                    // A member that refuses the old key has finished the rotation, whoever else is silent.
+                    // If a member refuses the old key, the rotation has finished there. Switch even if other members
+                    // are unreachable.
                     let is_overdue = tls.fingerprint() == authority.fingerprint()
                         || fleet
                             .members_with_other_key()
@@ -164,7 +165,7 @@ async fn follow_key_files(
 }
 
 impl Fleet {
-    /// Nodes that do not take a certificate of that authority, or do not answer.
+    /// The members that reject a certificate from `authority`, or do not answer.
     async fn ignorant_of(&self, tls: &MeshTls, authority: &FleetCa) -> Vec<NodeId> {
         let nodes = self.directory.nodes();
         let others = nodes.others().filter(|node| node.admitted && !tls.has_shown(node.id(), authority));

@@ -1,5 +1,5 @@
-//! A node among nodes: introductions, joining, heartbeats, proposals, forming a fleet. [`Fleet`] is what the tasks and the service
-//! share.
+//! Fleet membership and coordination: forming a fleet, introductions, joining, heartbeats and Raft proposals. [`Fleet`] holds the
+//! state that the background tasks and the gRPC services share.
 
 mod backup;
 mod bootstrap;
@@ -96,19 +96,19 @@ use mesh_keys::KeyRotation;
 use records::RecordStore;
 use splits::Sightings;
 
-/// One question to a peer takes at most this.
+/// Timeout of a call to a peer.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A proposal at the leader takes at most this, a quorum round trip included.
+/// Timeout of a proposal at the leader, including the round trip to a quorum.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The largest request to the `Fleet` service is a change that carries a policy.
 const REQUEST_LEN_MAX: usize = causeway_rpc::policy::MESSAGE_LEN_MAX;
 
-/// What this process says of itself.
+/// The identity that this process presents to its peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Own {
     pub(crate) identity: PeerIdentity,
-    /// As at the start; the directory has what it says now.
+    /// The record at startup. The directory has the current one.
     pub(crate) record: v1::NodeRecord,
     pub(crate) epoch: Epoch,
     pub(crate) boot_id: BootId,
@@ -171,7 +171,7 @@ pub(crate) struct Fleet {
     pub(crate) fatal: FatalSignal,
 }
 
-/// A wall clock that can stand in a type with `Debug`.
+/// Wraps a wall clock to implement `Debug`.
 #[derive(Clone)]
 struct SharedClock(WallClock);
 
@@ -227,7 +227,7 @@ impl Fleet {
         }
     }
 
-    /// The fleet's id as far as Raft has it; empty if this node is in none.
+    /// The fleet ID in the applied Raft state. Empty if this node is in no fleet.
     pub(crate) fn fleet_id(&self) -> String {
         self.consensus.machine().read(|state| state.fleet.fleet_id.clone())
     }
@@ -256,7 +256,7 @@ impl Fleet {
         self.view.clock().corrected(self.now_us())
     }
 
-    /// A node as messages to operators call it.
+    /// The name of a node as it appears in messages to operators.
     pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.directory.nodes().get(node).map_or_else(|| format!("node {node}"), |entry| format!("node `{}`", entry.record.name))
     }
@@ -277,14 +277,15 @@ impl Fleet {
         Ok(fleet_client(channel))
     }
 
-    /// Whether a peer that says it is of `fleet_id` may be dealt with; nodes that are in no fleet may.
+    /// Whether this node may work with a peer that presents `fleet_id`: the IDs match, or one of the two nodes is in no
+    /// fleet.
     pub(crate) fn is_of_ours(&self, fleet_id: &str) -> bool {
         let ours = self.fleet_id();
         ours.is_empty() || fleet_id.is_empty() || ours == fleet_id
     }
 }
 
-/// Runtime time, so that paused time holds for it too.
+/// The current time on tokio's clock, which tests can pause.
 pub(crate) fn now() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }

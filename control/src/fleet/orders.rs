@@ -1,7 +1,8 @@
-//! What operators have signed. The leader believes the signature and not the node that passes it on, so that any node may do that, and whoever
-//! only has the mesh key can change nothing in an operator's name.
+//! Verifies orders, which are changes that an operator has signed. The leader trusts the signature, not the node that forwards
+//! it. Any node may therefore forward an order, and the mesh key alone is not enough to act as an operator.
 //!
-//! An order counts for some minutes and once: Raft remembers it for longer than it counts, so that no later leader takes it again.
+//! An order is single-use and expires after a few minutes. Raft stores its ID until after it has expired, so that no later leader
+//! accepts it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,27 +29,27 @@ use crate::fleet::records::{record, tokens, tunnels};
 use crate::fleet::verdict::Reach;
 use crate::raft::fleet_state::FleetState;
 
-/// How far the clock of the machine that signs may be off, and how long an order may be on its way. Laptops are worse at it than nodes.
+/// How long an order is valid. It allows for transit time and for clock skew on the signing machine, which is often a laptop.
 const AGE_MAX: Duration = Duration::from_secs(300);
-/// A leader after this one may have another clock: orders are remembered for twice as long as they count.
+/// How long a used order is stored: twice its validity, because a later leader's clock may differ.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// Orders that are remembered at the same time.
+/// Maximum number of used orders that are stored at a time.
 const REMEMBERED_MAX: usize = 1024;
 
-/// What a signature that the fleet asks for takes.
+/// The hint for an operator whose change lacks a required signature.
 const HOW_TO_SIGN: &str = "this change must be signed by an operator: pass a certificate with the role `operator` and its key \
                            (--cert FILE --key FILE, or CAUSEWAY_CERT and CAUSEWAY_KEY)";
 
 const LOCKED_OUT: &str = "this change would invalidate your own certificate and lock all operators out: keep the current CA with \
                           --keep-operator-ca, then remove it using a certificate from the new CA";
 
-/// An order whose signature is good.
+/// An order with a verified signature.
 #[derive(Debug)]
 pub(crate) struct Order {
     id: Bytes,
     signed_at_us: u64,
     request: Request,
-    /// The operator's name, as his certificate has it.
+    /// The operator's name, from the certificate.
     pub(crate) who: String,
 }
 
@@ -63,11 +64,12 @@ fn unauthorised(why: impl std::fmt::Display) -> AdminError {
     AdminError::Refused(format!("{NOT_AUTHORISED}: {why}"))
 }
 
-/// Whether a change needs a signature. What raises the level or fills a gap is the fleet's own wish.
+/// Whether a change needs a signature. Raising the level and storing a first secret never do, because the fleet
+/// initiates them.
 fn needs_signature(state: &FleetState, change: &Change) -> bool {
     match change {
         Change::FirstSecret(_) | Change::FeatureLevel(_) => false,
-        // Whoever asks for signatures shows that he can sign.
+        // An operator who turns signed changes on must sign, to prove the ability to do so.
         Change::Access(access) => access.signed_changes == Some(true) || state.signed_changes,
         // Cancelling an eviction is part of an undrain.
         Change::Lease(lease) if cancels_eviction(state, lease) => false,
@@ -81,14 +83,14 @@ fn cancels_eviction(state: &FleetState, lease: &v1::Lease) -> bool {
 }
 
 impl Fleet {
-    /// The operator's order behind a change; `None` if the fleet does without.
+    /// Verifies the signed order for a change. `None` if the change proceeds as unsigned.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] says why the signature does not stand for this change, or that there must be one.
+    /// [`AdminError::Refused`] if the signature is not valid for this change, or a required one is missing.
     pub(super) fn order_for(&self, change: &Change, signed: Option<&v1::SignedOrder>) -> Result<Option<Order>, AdminError> {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let needed = needs_signature(&state, change);
-        // Below that level the fleet has nodes that take no notice of it.
+        // Below that level, the fleet may have nodes that ignore signatures.
         let Some(signed) = signed.filter(|_| needed || state.level() >= Feature::SignedChanges.level()) else {
             return if needed { Err(unauthorised(HOW_TO_SIGN)) } else { Ok(None) };
         };
@@ -111,7 +113,7 @@ impl Fleet {
         Ok(order)
     }
 
-    /// Reads what an operator of this fleet has signed a moment ago.
+    /// Decodes an order, and checks that an operator of this fleet signed it recently.
     fn read_order(&self, state: &FleetState, signed: &v1::SignedOrder) -> Result<Order, AdminError> {
         let cas: Vec<&Bytes> = state.operator_cas().collect();
         let who = signer(signed, &cas, (self.clock.0)()).map_err(unauthorised)?;
@@ -138,7 +140,8 @@ impl Fleet {
         Ok(Order { id, signed_at_us, request, who })
     }
 
-    /// Whether a change is what an operator signed. Names are looked up here: the node that passes it on must not choose another node.
+    /// Whether `change` is what the operator signed. Node names are resolved here, so that the forwarding node cannot substitute
+    /// another node.
     fn wants(&self, state: &FleetState, request: &Request, change: &Change) -> bool {
         let wish = match request {
             Request::Fleet(wish) => &**wish,
@@ -205,7 +208,7 @@ impl Fleet {
         self.now_us().saturating_sub(whole_us(REMEMBERED))
     }
 
-    /// The operator who signed something a moment ago.
+    /// The name of the operator who signed the order, if the signature is valid and recent.
     pub(crate) fn signer(&self, signed: &v1::SignedOrder) -> Option<String> {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         self.read_order(&state, signed).ok().map(|order| order.who)
@@ -219,7 +222,8 @@ impl Fleet {
             && v1::UndrainOrder::decode(signed.order.as_ref()) == Ok(v1::UndrainOrder { node_id: self.own.id().0, drain_id })
     }
 
-    /// Whether an operator has signed that this node be drained just so. Without a lease nobody would see to it that it happens once.
+    /// Whether an operator has signed exactly this drain of this node. A drain without a lease never qualifies, because nothing
+    /// would mark its order as used.
     pub(crate) fn is_ordered(&self, drain: &v1::Drain) -> bool {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let Some(signed) = drain.signed.as_ref().filter(|_| !drain.without_lease) else { return false };

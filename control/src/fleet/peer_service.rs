@@ -1,4 +1,4 @@
-//! Answers the calls of `peer.proto`.
+//! The gRPC service of `peer.proto`: health reports, the check for a previous process, and relayed claims.
 
 use std::sync::Arc;
 

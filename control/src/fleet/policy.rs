@@ -19,7 +19,7 @@ use crate::raft::policy_state::{KEY_KIND, key_secret};
 use crate::raft::types::Command;
 
 const PART_LEN: usize = 256 << 10;
-/// Parts that are replicated at a time.
+/// Maximum number of parts that are replicated concurrently.
 const PARTS_IN_FLIGHT: usize = 4;
 
 impl Fleet {

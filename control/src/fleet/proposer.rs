@@ -1,4 +1,5 @@
-//! Brings this node's owner log into Raft: batches of up to 64 KB, one under way at a time, resumed wherever the table stands.
+//! Replicates this node's owner log (its presence claims) through Raft. It proposes batches of up to 64 KB, one at a time, and
+//! resumes from the position that the presence table has reached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,23 +19,23 @@ use crate::raft::NotDone;
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::{Command, Reply};
 
-/// Operations are gathered for so long.
+/// How long operations are collected before a batch is sent.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
 /// The least time between two batches that are not full. Each costs every node a disk sync, and routing does not wait for it.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// Packed operations in one command; a reset may be longer.
+/// Maximum size of the packed operations in one command. A reset may be larger.
 pub(super) const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Shortest and longest wait when no leader takes the batch; operations keep gathering meanwhile.
 const RETRY_MS: std::ops::Range<u64> = 100..500;
-/// Wait after a refusal that only an operator can end.
+/// Delay after a refusal that only an operator can resolve.
 const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
-/// Where the proposer goes on.
+/// What the proposer sends next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// With the operation of this sequence.
+    /// The operations from this sequence number on.
     From(u64),
-    /// With all claims, at this sequence or later.
+    /// A snapshot of all claims, at this sequence number or later.
     Reset(u64),
 }
 
@@ -47,7 +48,7 @@ async fn run(fleet: &Fleet, spans: Tracing) {
     let mut news = fleet.owner_log.subscribe();
     let mut changes = fleet.consensus.machine().subscribe();
     let mut next = Next::From(1);
-    // The first command may be empty: it announces the epoch, which ends the claims of the process before.
+    // The first command may be empty: it announces the epoch, which invalidates the claims of the previous process.
     let mut announced = false;
     let mut batch_due = None;
     let mut history = changes.borrow().history;
@@ -63,7 +64,7 @@ async fn run(fleet: &Fleet, spans: Tracing) {
                 next = Next::Reset(0);
                 continue;
             }
-            // Both may be dropped: what they tell is looked up afresh.
+            // Both futures are cancel safe: the loop reads the current values again.
             tokio::select! {
                 news = news.changed() => {
                     if news.is_err() {
@@ -107,12 +108,13 @@ async fn run(fleet: &Fleet, spans: Tracing) {
     }
 }
 
-/// Whether the table dropped this node's claims after a long silence and the fence is lifted: they must be stated anew.
+/// Whether the table dropped this node's claims after a long outage and has since lifted the fence. The claims must
+/// then be sent again.
 fn was_dropped(fleet: &Fleet, view: &FleetView) -> bool {
     view.owners.get(&fleet.own.id()).is_some_and(|own| own.epoch == fleet.own.epoch && own.dropped && !own.fenced)
 }
 
-/// The next command, and the sequence after what it covers.
+/// The next command, and the first sequence number that it does not cover.
 pub(super) fn next_command(fleet: &Fleet, next: Next) -> (PresenceCommand, u64) {
     let log = fleet.owner_log.identity();
     if let Next::From(seq) = next
@@ -127,7 +129,7 @@ pub(super) fn next_command(fleet: &Fleet, next: Next) -> (PresenceCommand, u64) 
     (PresenceCommand::Reset { node, epoch, boot_id, seq: snapshot.seq, ops: snapshot.claims() }, snapshot.seq + 1)
 }
 
-/// Offers a command to the leader, here or elsewhere; says who answered.
+/// Proposes a command locally, or forwards it to the leader. Returns the node that answered, and its answer.
 async fn offer(fleet: &Fleet, command: PresenceCommand, spans: Tracing) -> (NodeId, Result<Reply, NotDone>) {
     let own = fleet.own.id();
     let admitted = fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&own));

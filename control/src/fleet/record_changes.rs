@@ -15,10 +15,10 @@ use crate::fleet::records::{record, tokens};
 
 /// How often a redemption starts over because another one was committed first.
 const REDEEM_ATTEMPTS: u32 = tokens::USES_MAX;
-/// Between checks for records that an earlier mesh key sealed.
+/// Interval between checks for records that are sealed with an earlier mesh key.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The leader reseals whatever an earlier mesh key sealed.
+/// While this node is the leader, reseals the records that are sealed with an earlier mesh key.
 pub(crate) async fn keep_records_readable(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         loop {

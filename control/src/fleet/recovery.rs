@@ -1,4 +1,5 @@
-//! `raft recover`: when it is needed, where it is safe, and what it costs. [`history`](crate::raft::history) has the mechanism.
+//! `raft recover`: checks that a recovery is needed and safe on this node, explains what it loses, and starts it. The mechanism
+//! is in [`history`](crate::raft::history).
 
 use std::time::Duration;
 
@@ -14,14 +15,14 @@ use crate::fleet::verdict::Reach;
 use crate::raft::Group;
 use crate::raft::history::log_id;
 
-/// A recovery reads the log once, and commits a few entries alone.
+/// Time limit for a recovery, which reads the log once and commits a few entries as the only voter.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
 /// A node that has run for this long has read its log, and has had a report from every peer that can reach it.
 const UPTIME_MIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Fleet {
-    /// Makes this node the only voter, and evicts the voters that are down. Returns those.
+    /// Makes this node the only voter, and evicts the voters that are down. Returns the evicted voters.
     ///
     /// # Errors
     /// [`AdminError::Refused`] if that is not needed, another node should do it, or its cost is not `accepted`.

@@ -107,7 +107,8 @@ pub(crate) fn prepare(dir: &DataDir) -> Result<Vec<String>, DataDirError> {
     let [voter, evicted, stored_request] = [VOTER_FILE, EVICTED_FILE, REJOIN_FILE].map(|file| dir.path().join(file));
     let new_identity = !request.keep_identity || voter.exists() || evicted.exists();
     tracing::warn!(new_identity, through = ?request.through, "discarding this node's copy of the fleet's state to rejoin");
-    // The key goes before the markers that condemn it, and the request goes last.
+    // Remove the key before the marker files that call for a new identity, and the request last, so that a rerun
+    // completes the job.
     let key = new_identity.then(|| dir.node_key_file());
     for path in key.into_iter().chain([
         dir.path().join(CHECKPOINT_DIR),

@@ -1,4 +1,5 @@
-//! Claims of a node that this one cannot dial. They are fetched along the route that packets to that node take, without the leader.
+//! Fetches the claims of a node that this one cannot dial. Requests follow the route that packets to that node take, and do not
+//! involve the leader.
 
 use std::time::Duration;
 
@@ -11,13 +12,14 @@ use super::{Fleet, peer_client, within};
 use crate::base::peers::{ChannelUse, MESSAGE_SIZE_MAX, transfer_time};
 use crate::presence::Command;
 
-/// The owner answers after this long at the latest, so that a silent route is told from an idle log.
+/// The owner answers within this time even if nothing has changed, so that a dead route can be distinguished from an
+/// idle log.
 const LONG_POLL: Duration = Duration::from_secs(1);
-/// Between checks of the route, and after a failure.
+/// Interval between checks of the route, and the delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// At most one pull per owner in this time.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
-/// Nodes between the one that asks and the owner.
+/// Maximum number of intermediate nodes between the requester and the owner.
 const HOPS_MAX: u32 = causeway_proto::packet::PATH_LEN_MAX as u32 - 2;
 
 /// Feeds the view with the claims of `owner` whenever there is a route to it, but no watch stream.

@@ -1,6 +1,7 @@
-//! While this node leads: evicts the members that a use of a join token replaces.
+//! While this node is the leader, evicts members that are replaced by a node which has redeemed a join token.
 //!
-//! The use only allows that. A member stays until its successor is seen to run at its address, so a failed `join` removes nobody.
+//! Redeeming the token only permits the eviction. A member stays until its successor is seen running at its address, so a failed
+//! `join` removes no node.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::tokens::Use;
@@ -26,7 +27,8 @@ impl Fleet {
     pub(super) async fn evict_replaced(&self) {
         let state = self.records.state();
         if state.derp_map.unlisted.is_empty() {
-            // A successor's admission unlists its namesake, so there is no need to unseal the tokens.
+            // Admitting a successor unlists the old node of the same name. If no node is unlisted, skip decrypting the
+            // tokens.
             return;
         }
         for place in self.records.token_uses() {
@@ -76,7 +78,7 @@ impl Fleet {
         "run `causeway join` on it, with a new token from `causeway token join`".to_owned()
     }
 
-    /// The same if quorum was lost with that server.
+    /// Like `steps_to_replace`, for when quorum was lost with that server.
     pub(crate) fn steps_to_replace_voters(&self) -> String {
         format!(
             "run `causeway raft recover --accept-loss` on {}, then `causeway token join` there, and `causeway join` with that \

@@ -1,4 +1,5 @@
-//! Answers the fleet calls of peers. Each checks that the peer speaks for itself: its certificate's node is the one in the message.
+//! The `Fleet` gRPC service that peers call. A peer may act only for itself: the node in its message must be the node in its
+//! certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::raft::committed_claim;
 use crate::raft::fleet_state::check_record;
 use crate::raft::types::{Command, Reply};
 
-/// Nodes named in an answer to an introduction.
+/// Maximum number of nodes listed in the answer to an introduction.
 const NAMED_NODES_MAX: usize = 256;
 
 /// Serves [`Fleet`] to peers.
@@ -48,7 +49,8 @@ impl FleetService {
         FleetServer::new(self).max_decoding_message_size(super::REQUEST_LEN_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX)
     }
 
-    /// Checks an introduction against the connection, takes note of it, and answers what was known of the caller before.
+    /// Checks an introduction against the connection's identity and records it. The result includes the caller's
+    /// previously known process.
     fn meet(&self, peer: PeerIdentity, caller: Option<v1::Introduction>) -> Result<Caller, Status> {
         let malformed = |status| self.refused.count(CallRefused::Malformed, status);
         let caller = caller.ok_or_else(|| malformed(Status::invalid_argument("field caller: must be set")))?;
@@ -77,7 +79,8 @@ impl FleetService {
         Ok(Caller { record, before, clock_off })
     }
 
-    /// Why the leader does not admit a new node that nobody can connect to. Its clients would get no packets from other nodes.
+    /// Dials a new node, and returns a refusal if the leader cannot reach it. Its clients would get no packets from other
+    /// nodes.
     async fn dial_back(&self, record: &v1::NodeRecord) -> Option<String> {
         let (fleet, node) = (&self.fleet, NodeId(record.node_id));
         let is_member = fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&node));
@@ -104,7 +107,7 @@ impl FleetService {
         })
     }
 
-    /// Checks that a proposal is one that `peer` may make; answers how long it must wait.
+    /// Checks that `peer` may make this proposal. Returns the delay that the rate limit imposes.
     fn admit_proposal(&self, peer: PeerIdentity, command: &PresenceCommand) -> Result<Duration, Status> {
         if command.node() != peer.node_id {
             return Err(self.not_itself("a node changes only its own claims"));
@@ -125,7 +128,7 @@ impl FleetService {
             let status = Status::failed_precondition("the fleet has not admitted this node");
             return Err(self.refused.count(CallRefused::NotAdmitted, status));
         }
-        // A reset states at most what a node may hold; it costs no more than the burst.
+        // A reset is bounded by the limit on a node's claims, so charge it no more than one full batch.
         let ops = ops.len().min(BATCH_BYTES_MAX / PACKED_OP_LEN);
         self.proposal_rates.delay(peer.node_id, ops).ok_or_else(|| {
             let status = Status::resource_exhausted("this node exceeds the rate limit for presence changes");
@@ -137,9 +140,9 @@ impl FleetService {
 /// A node that introduced itself.
 struct Caller {
     record: v1::NodeRecord,
-    /// The process known of it before.
+    /// The newest process of that node that was known before this call.
     before: Incarnation,
-    /// How far its clock is off, in words; `None` if it is not.
+    /// A description of its clock skew. `None` if the skew is within the limit.
     clock_off: Option<String>,
 }
 
@@ -153,7 +156,7 @@ impl FleetApi for FleetService {
         let caller = request.into_inner().caller;
         let before = match self.meet(peer, caller) {
             Ok(caller) => caller.before,
-            // Told the fleet, so that the caller leaves this node alone too; nothing else is said.
+            // Answer with only this node's introduction and fleet ID, so that the caller also recognises a foreign fleet.
             Err(status) if status.code() == Code::FailedPrecondition => {
                 let (node, fleet_id) = (Some(self.fleet.introduction()), self.fleet.fleet_id());
                 return Ok(Response::new(v1::DescribeResponse { node, fleet_id, ..Default::default() }));
@@ -175,7 +178,7 @@ impl FleetApi for FleetService {
         let caller = request.into_inner().caller;
         let known = caller.as_ref().map_or(0, |caller| caller.feature_level);
         let Caller { record, before, clock_off } = self.meet(peer, caller)?;
-        // The leader decides; others only say who leads.
+        // Only the leader refuses. Other nodes redirect the caller to it.
         if let Some(difference) = clock_off.filter(|_| self.fleet.consensus.is_leader()) {
             return Err(self.refused.count(CallRefused::ClockOff, Status::failed_precondition(difference)));
         }
@@ -230,7 +233,7 @@ impl FleetApi for FleetService {
             self.refused.count(CallRefused::Malformed, status)
         })?;
         tokio::time::sleep(self.admit_proposal(peer, &command)?).await;
-        // As it came: its node may know kinds of claims that this one does not.
+        // Propose the original bytes, because the sender may support kinds of claims that this node does not.
         let outcome = self.fleet.consensus.propose(Command::new(v1::raft_command::Command::Presence(packed))).await;
         Ok(Response::new(v1::ProposeResponse { outcome: Some(propose_outcome(outcome)?) }))
     }

@@ -1,4 +1,5 @@
-//! The ways in which nodes with one mesh key come to have different logs, and the remedy for each (`docs/operations/recovery.md`).
+//! Detects splits, in which nodes with the same mesh key have different Raft logs, and describes the remedy for each kind
+//! (`docs/operations/recovery.md`).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,15 +17,15 @@ use crate::presence::OWNERS_MAX;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::history::Branch;
 
-/// A sighting outlasts two rounds of introductions.
+/// How long a sighting of a rival is kept: more than two rounds of introductions.
 const SIGHTING_AGE_MAX: Duration = Duration::from_secs(15);
-/// An evicted node has exited by then, unless it is on another side.
+/// An evicted node exits within this time, unless it is on the other side of a split.
 const EXIT_TIME: Duration = Duration::from_secs(8);
 
 pub(crate) const REJOIN: &str = "`causeway node rejoin --accept-loss`";
 const RECOVER: &str = "`causeway raft recover --accept-loss`";
 
-/// How another node differs from this one.
+/// The kind of split between another node and this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rift {
     /// It has another fleet ID. `prevails`: its fleet [`outranks`] this one.
@@ -54,7 +55,7 @@ pub(super) enum Rift {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rival {
     pub(super) rift: Rift,
-    /// As messages call it.
+    /// The node's name as it appears in messages.
     pub(super) name: String,
 }
 
@@ -124,7 +125,7 @@ struct Sighting {
 }
 
 impl Sightings {
-    /// `None`: the node at `addr` is not a rival.
+    /// Records the rival at `addr`. `None` means that the node there is not a rival.
     pub(super) fn record(&self, addr: &str, rival: Option<Rival>, now: Instant) {
         let mut sightings = self.0.lock();
         sightings.retain(|_, seen| now - seen.last < SIGHTING_AGE_MAX);

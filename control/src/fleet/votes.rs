@@ -1,32 +1,33 @@
-//! Who should vote, as the leader decides from what it sees of Raft's members. Pure.
+//! Decides which nodes should be Raft voters, from the leader's view of the members. The functions here do no I/O.
 //!
-//! One change at a time, and never from or to voters of whom no majority is alive. A vote passes to nodes only that have been alive and up to
-//! date for a while. Who votes changes without need only once everybody concerned has been as he is for longer: the *settle time*.
+//! The voters change one step at a time, and a majority of both the old and the new voters must be alive. Only a node that has
+//! been alive and up to date for a while becomes a voter. A change that is not urgent waits until the nodes concerned have been
+//! stable for longer: the *settle time*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::{NodeId, RegionId};
 
-/// Most voters of a fleet.
+/// Maximum number of voters.
 pub(super) const VOTERS_MAX: usize = 5;
 
 /// A node must have been alive and up to date for so long before it gets a vote.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 
-/// A member of Raft's group, or a node on the way there.
+/// A member of the Raft group, or an admitted node that is about to become one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) name: String,
     pub(super) region: RegionId,
     pub(super) votes: bool,
-    /// Its configuration says so.
+    /// The node's `raft.voter_eligible` setting.
     pub(super) may_vote: bool,
     pub(super) evicted: bool,
-    /// Away for maintenance, or about to go: it keeps its vote, and gets none.
+    /// Holds a maintenance lease. Such a node keeps an existing vote, but is not given one.
     pub(super) leased: bool,
-    /// By its lease it does not come back.
+    /// Holds a lease for leaving the fleet permanently.
     pub(super) leaves: bool,
     /// Reachable from here, following the log, and not fenced.
     pub(super) alive: bool,
@@ -36,11 +37,12 @@ pub(super) struct Member {
     pub(super) gone: bool,
     /// Alive and up to date for [`STEADY_TIME`].
     pub(super) steady: bool,
-    /// The same for the settle time.
+    /// Alive and up to date for the settle time.
     pub(super) settled: bool,
 }
 
-/// How many voters serve best: five if each can have a region of its own, three as soon as there are three nodes.
+/// The ideal number of voters: five if each can be in a different region, otherwise three if there are three nodes,
+/// otherwise one.
 pub(super) const fn count_for(regions: usize, nodes: usize) -> usize {
     match (regions, nodes) {
         (VOTERS_MAX.., _) => VOTERS_MAX,
@@ -50,15 +52,17 @@ pub(super) const fn count_for(regions: usize, nodes: usize) -> usize {
     }
 }
 
-/// The voters that there should be, if others than there are.
+/// The next set of voters, or `None` if the current one should stay. The first rule that applies decides:
 ///
-/// - An evicted voter is replaced, or leaves.
-/// - A machine that was rebuilt takes the vote of the dead node whose name and region it has.
-/// - A voter that is gone, or may not vote any more, is replaced if there is somebody; of five, two that are gone leave otherwise.
-/// - One of fewer than three that leaves for good gives its vote away first: the others could not take it afterwards.
-/// - An even number of voters survives no more losses than one less, so it gets one more.
-/// - There are as many as [`count_for`] says.
-/// - A region with several gives a vote to one that has none. `leader` stays.
+/// - An evicted voter is replaced, or else removed.
+/// - A rebuilt machine takes over the vote of the dead node with the same name and region.
+/// - A voter that is gone or no longer eligible is replaced if there is a candidate. Otherwise, if two of five voters are gone,
+///   both are removed.
+/// - With fewer than three voters, one that is leaving permanently hands over its vote first, because the others would
+///   have no quorum to remove it afterwards.
+/// - An even number of voters tolerates no more failures than one fewer would, so a voter is added.
+/// - The number of voters grows to [`count_for`].
+/// - A region with several voters gives a vote to a region that has none. `leader` keeps its vote.
 pub(super) fn next_voters(members: &[Member], leader: NodeId) -> Option<BTreeSet<NodeId>> {
     let voters: Vec<&Member> = members.iter().filter(|member| member.votes).collect();
     let without = |leave: &[&Member]| -> BTreeSet<NodeId> {
@@ -91,14 +95,14 @@ pub(super) fn next_voters(members: &[Member], leader: NodeId) -> Option<BTreeSet
         grown(members).or_else(|| spread(members, leader).map(|(leaves, enters)| exchange(leaves, Some(enters))))?
     };
     let next_alive = members.iter().filter(|member| member.alive && next.contains(&member.id)).count();
-    // A change that the present voters cannot decide would be waited for by all that come after it.
+    // A change that cannot reach a quorum would block all later changes.
     let alive = voters.iter().filter(|voter| voter.alive).count();
     (next_alive * 2 > next.len() && alive * 2 > voters.len()).then_some(next)
 }
 
-/// More voters, if more serve better.
+/// A larger set of voters, if the fleet has grown enough for one.
 fn grown(members: &[Member]) -> Option<BTreeSet<NodeId>> {
-    // Nobody else is a candidate.
+    // Only settled members are candidates.
     let mut settled: Vec<Member> = members.iter().filter(|member| member.votes || member.settled).cloned().collect();
     let able: Vec<&Member> = settled.iter().filter(|member| member.votes || member.is_candidate()).collect();
     let regions: BTreeSet<RegionId> = able.iter().map(|member| member.region).collect();
@@ -111,7 +115,7 @@ fn grown(members: &[Member]) -> Option<BTreeSet<NodeId>> {
     Some(settled.iter().filter(|member| member.votes).map(|member| member.id).collect())
 }
 
-/// Who passes his vote to whom, so that one more region has one.
+/// A voter and its replacement, chosen so that one more region gets a vote.
 fn spread(members: &[Member], leader: NodeId) -> Option<(&Member, &Member)> {
     let votes_in = |region| members.iter().filter(|member| member.votes && member.region == region).count();
     let enters = members.iter().filter(|member| member.settled && member.is_candidate() && votes_in(member.region) == 0);
@@ -120,12 +124,13 @@ fn spread(members: &[Member], leader: NodeId) -> Option<(&Member, &Member)> {
     Some((leaves.max_by_key(|member| (votes_in(member.region), order(member)))?, enters.min_by_key(order)?))
 }
 
-/// The node that stands in for a dead voter on the same machine.
+/// The node that replaces a lost voter on the same, rebuilt machine.
 fn rebuilt<'a>(members: &'a [Member], voter: &Member) -> Option<&'a Member> {
     members.iter().find(|member| voter.lost && member.is_candidate() && is_namesake(member, voter))
 }
 
-/// The node to get the vote of `leaves`, or one more: its namesake before others, then the region with the fewest voters.
+/// The best candidate to replace `leaves`, or to become an additional voter. A node with the same name and region comes
+/// first, then the region with the fewest voters.
 fn heir<'a>(members: &'a [Member], leaves: Option<&Member>) -> Option<&'a Member> {
     let voters_beside = |member: &Member| {
         let staying = members.iter().filter(|other| other.votes && leaves.is_none_or(|leaves| leaves.id != other.id));
@@ -139,7 +144,7 @@ fn heir<'a>(members: &'a [Member], leaves: Option<&Member>) -> Option<&'a Member
 }
 
 impl Member {
-    /// Whether it could get a vote.
+    /// Whether this member could become a voter.
     const fn is_candidate(&self) -> bool {
         !self.votes && self.may_vote && self.steady && !self.evicted && !self.leased
     }
@@ -149,12 +154,12 @@ pub(super) fn is_namesake(member: &Member, other: &Member) -> bool {
     member.name == other.name && member.region == other.region
 }
 
-/// Since when members have been as they are.
+/// Tracks since when each node has continuously been in a set.
 #[derive(Debug, Default)]
 pub(super) struct Since(BTreeMap<NodeId, Instant>);
 
 impl Since {
-    /// From now on these, and no others.
+    /// Replaces the set with `members`. Nodes that were already in it keep their start time.
     pub(super) fn keep(&mut self, members: &BTreeSet<NodeId>, now: Instant) {
         self.0.retain(|id, _| members.contains(id));
         for id in members {
@@ -167,39 +172,40 @@ impl Since {
     }
 }
 
-/// How steady the members are, as the leader sees them.
+/// Tracks how long each member has been up to date or lost, as seen by the leader.
 #[derive(Debug)]
 pub(super) struct Steadiness {
     settle_time: Duration,
     /// Alive and up to date.
     follow: Since,
     lost: Since,
-    /// What was committed a while ago: whoever has that by now follows, however busy the fleet is.
+    /// A recent commit index, and when it was sampled. A member that reaches it within `DUE_AFTER` counts as up to
+    /// date, however busy the fleet is.
     mark: Option<(Instant, u64)>,
     due: u64,
 }
 
-/// What is committed counts as due at the others after so long: more than a round trip.
+/// How long members have to replicate a committed entry. It is longer than a round trip.
 const DUE_AFTER: Duration = Duration::from_millis(1000);
 
 impl Steadiness {
-    /// Nothing is known yet.
+    /// Creates a tracker without observations.
     pub(super) fn new(settle_time: Duration) -> Self {
         Self { settle_time, follow: Since::default(), lost: Since::default(), mark: None, due: 0 }
     }
 
-    /// Begins anew: what another leader saw is not known here.
+    /// Discards all observations, because they are only valid while this node stays the leader.
     pub(super) fn forget(&mut self) {
         *self = Self::new(self.settle_time);
     }
 
-    /// Takes note of a look at the group: `committed` is the log's index, `seen` each member, whether it is alive, and how far its log
-    /// goes; `lost` are those of whom nobody hears.
+    /// Records one observation of the group. `committed` is the commit index, `seen` has each member's ID, liveness and matched
+    /// index, and `lost` lists the members that are unusable as voters.
     pub(super) fn look(&mut self, committed: u64, seen: &[(NodeId, bool, u64)], lost: &BTreeSet<NodeId>, now: Instant) {
         match self.mark {
             Some((at, _)) if now.saturating_duration_since(at) < DUE_AFTER => {}
             Some((_, marked)) => (self.due, self.mark) = (marked, Some((now, committed))),
-            // Nobody is steady before there was something to compare with.
+            // No member is steady until there is an earlier commit index to compare with.
             None => (self.due, self.mark) = (u64::MAX, Some((now, committed))),
         }
         let due = self.due;
@@ -213,12 +219,12 @@ impl Steadiness {
         self.follow.lasts(id, STEADY_TIME, now)
     }
 
-    /// The same for the settle time.
+    /// Whether a member has been alive and up to date for the settle time.
     pub(super) fn is_settled(&self, id: NodeId, now: Instant) -> bool {
         self.follow.lasts(id, self.settle_time.max(STEADY_TIME), now)
     }
 
-    /// Whether nobody has heard of a member for the settle time.
+    /// Whether a member has been lost for the settle time.
     pub(super) fn is_gone(&self, id: NodeId, now: Instant) -> bool {
         self.lost.lasts(id, self.settle_time, now)
     }
@@ -264,7 +270,7 @@ mod tests {
         Member { settled: true, ..learner(id, name, region) }
     }
 
-    /// Node 1 leads.
+    /// The next voters, with node 1 as the leader.
     fn next(members: &[Member]) -> Option<Vec<u64>> {
         next_voters(members, NodeId(1)).map(|voters| voters.iter().map(|voter| voter.0).collect())
     }
@@ -371,7 +377,7 @@ mod tests {
         for step in 0..40 {
             let now = start + Duration::from_millis(200 * step);
             let committed = 100 * step;
-            // A node that is far away is always a little behind, another one does not move.
+            // A distant node always lags a little, while the other node makes no progress.
             let seen = [(quick, true, committed.saturating_sub(300)), (slow, true, 5)];
             steadiness.look(committed, &seen, &nobody, now);
             assert!(!steadiness.is_steady(quick, now) || step >= 10, "at {step}");
