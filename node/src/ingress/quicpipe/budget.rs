@@ -1,4 +1,5 @@
-//! How much may be sent: by and to each peer, and by and to all peers of a tenant together. What one node passes on counts there.
+//! Rate limits for each peer, and for all peers of a tenant together. Each node counts only the traffic that it
+//! forwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,18 +9,18 @@ use parking_lot::Mutex;
 
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
-/// Packets and bytes in a second; 0: no limit.
+/// Packets and bytes per second. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rates {
     pub(super) packets: u64,
     pub(super) bytes: u64,
 }
 
-/// What may still be sent. Shared by all that count together; without a rate nobody waits for the others.
+/// The token buckets of one peer or tenant. The lock is taken only if a rate is set.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     is_limited: AtomicBool,
-    /// Packets and bytes.
+    /// One bucket for packets and one for bytes.
     buckets: Mutex<[Option<TokenBucket>; 2]>,
 }
 
@@ -28,11 +29,11 @@ impl Budget {
         self.is_limited.load(Ordering::Relaxed)
     }
 
-    /// Goes on at other rates. What was spent stays spent.
+    /// Changes the rates without refilling the buckets.
     pub(super) fn set(&self, rates: Rates, now: Instant) {
         let mut buckets = self.buckets.lock();
         for (bucket, per_second) in buckets.iter_mut().zip([rates.packets, rates.bytes]) {
-            // A quarter of a second's worth may come at once.
+            // The burst is a quarter of a second of traffic.
             let rate = Rate { per_second, burst: (per_second / 4).max(1) };
             match bucket {
                 _ if per_second == 0 => *bucket = None,
@@ -43,8 +44,8 @@ impl Budget {
         self.is_limited.store(buckets.iter().any(Option::is_some), Ordering::Relaxed);
     }
 
-    /// Takes packets that go on together; false if nothing is left. What they are too many or too long by is owed, and taken off what follows: so
-    /// a low rate lets long runs through, and holds.
+    /// Charges a batch of packets, or returns false if the budget is exhausted. A batch may overdraw the budget, and
+    /// later batches repay the debt. A low rate therefore admits large batches and still holds on average.
     pub(super) fn take(&self, packets: usize, bytes: usize, now: Instant) -> bool {
         if !self.is_limited() {
             return true;
@@ -59,13 +60,13 @@ impl Budget {
         is_left
     }
 
-    /// Whether nothing was spent of late: then forgetting it changes nothing.
+    /// Whether all buckets are full, so that dropping the budget loses no state.
     fn is_full(&self, now: Instant) -> bool {
         self.buckets.lock().iter_mut().flatten().all(|bucket| bucket.is_full(now))
     }
 }
 
-/// What a token says of all peers of its tenant; `None`: nothing.
+/// The limits that a token sets for all peers of its tenant. `None` keeps the current limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TenantLimits {
     pub(super) registrations: Option<usize>,
@@ -73,7 +74,7 @@ pub(super) struct TenantLimits {
     pub(super) bytes: Option<u64>,
 }
 
-/// All peers of a tenant that are registered here. The newest token that names a limit sets it.
+/// The usage and limits of one tenant on this node. The newest token that specifies a limit sets it.
 #[derive(Debug)]
 pub(super) struct Tenant {
     pub(super) registrations: usize,
@@ -89,7 +90,7 @@ impl Default for Tenant {
 }
 
 impl Tenant {
-    /// Takes up what a token says.
+    /// Applies the limits of a token.
     pub(super) fn limit(&mut self, limits: &TenantLimits, now: Instant) {
         self.most = limits.registrations.unwrap_or(self.most);
         self.rates.packets = limits.packets.unwrap_or(self.rates.packets);
@@ -97,12 +98,12 @@ impl Tenant {
         self.budget.set(self.rates, now);
     }
 
-    /// Whether one more may register.
+    /// Whether the tenant may register another peer.
     pub(super) const fn has_room(&self) -> bool {
         self.registrations < self.most
     }
 
-    /// Whether it may be forgotten.
+    /// Whether the tenant can be dropped: it has no registrations and its budget is full.
     pub(super) fn is_gone(&self, now: Instant) -> bool {
         self.registrations == 0 && self.budget.is_full(now)
     }

@@ -1,13 +1,15 @@
-//! Whom a peer's certificate names. It says the same as a token (`quicpipe.md` section 2), and whoever signs it answers for that.
+//! Reads a peer's identity and limits from its client certificate. A certificate carries the same claims as a token
+//! (`quicpipe.md` section 2), and the CA that signs it vouches for them.
 
 use causeway_proto::quicpipe::token::Claims;
 use serde_json::{Map, Value};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate};
 
-/// A URI of this scheme among the alternative names has the claims for which certificates have no field: `quicpipe:max_pps=1000&peers=other`.
+/// A subject alternative name with this URI scheme carries the claims for which certificates have no field, as in
+/// `quicpipe:max_pps=1000&peers=other`.
 const SCHEME: &str = "quicpipe:";
 
-/// A certificate that was verified, and says too little or too much.
+/// A verified certificate has missing, ambiguous or invalid claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CertificateError {
     #[error(
@@ -18,7 +20,7 @@ pub(super) enum CertificateError {
     Claims,
 }
 
-/// What a certificate says, whose signature was verified.
+/// Extracts the claims of a certificate whose signature has already been verified.
 pub(super) fn claims(certificate: &[u8]) -> Result<Claims, CertificateError> {
     let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::Names)?;
     let subject = certificate.subject();
@@ -47,7 +49,7 @@ pub(super) fn claims(certificate: &[u8]) -> Result<Claims, CertificateError> {
     serde_json::from_value(claims.into()).map_err(|_| CertificateError::Claims)
 }
 
-/// The only one of its kind, if there is any: of several nobody knows which is meant.
+/// Returns the value of an attribute, if present. Several values are ambiguous, and therefore an error.
 fn only<'a>(mut names: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Result<Option<&'a str>, CertificateError> {
     let first = names.next().map(AttributeTypeAndValue::as_str).transpose().map_err(|_| CertificateError::Names)?;
     if names.next().is_none() { Ok(first) } else { Err(CertificateError::Names) }

@@ -1,4 +1,5 @@
-//! Telling the fleet who is registered here, and asking it who is elsewhere.
+//! Presence for quicpipe: claims the peers that are registered here, and looks up the peers on
+//! other nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,9 +17,9 @@ use crate::server::protocol::claims::elsewhere;
 pub(super) struct Claims {
     log: OwnerLog,
     view: Arc<PresenceView>,
-    /// One is changed at a time, so that the last change says what is so.
+    /// Serialises updates, so that the last one reflects the current state.
     turn: Mutex<()>,
-    /// Some could not be made yet.
+    /// Set when a claim has failed and must be retried.
     is_behind: AtomicBool,
 }
 
@@ -31,7 +32,8 @@ impl Claims {
         Self { log, view, turn: Mutex::default(), is_behind: AtomicBool::new(false) }
     }
 
-    /// Says whether a peer is registered here. That it still is, is no news.
+    /// Claims or releases a peer according to `is_here`. An existing claim is renewed only if
+    /// another node has superseded it.
     pub(super) fn tell(&self, id: &RegistrationId, is_here: impl FnOnce() -> bool) {
         let _until_told = self.turn.lock();
         match (is_here(), self.log.rank_of(&key(id))) {
@@ -49,27 +51,27 @@ impl Claims {
         }
     }
 
-    /// Whether a peer has been told of.
+    /// Whether this node holds a claim on the peer.
     pub(super) fn is_made(&self, id: &RegistrationId) -> bool {
         self.log.rank_of(&key(id)).is_some()
     }
 
-    /// Whether some have to be told again; asked once.
+    /// Returns whether any claims must be retried, and clears the flag.
     pub(super) fn take_behind(&self) -> bool {
         self.is_behind.swap(false, Ordering::Relaxed)
     }
 
-    /// The claim by which another node has a peer.
+    /// Returns the claim of the other node that holds the peer, if any.
     pub(super) fn elsewhere(&self, id: &RegistrationId) -> Option<Rank> {
         elsewhere(&key(id), &self.view)
     }
 
-    /// A peer is not where this claim says.
+    /// Hides a claim that has proved stale: its node does not hold the peer.
     pub(super) fn hide(&self, id: &RegistrationId, claim: Rank) {
         self.view.hide(key(id), claim);
     }
 
-    /// The other nodes that are heard.
+    /// The other nodes that are reachable.
     pub(super) fn nodes(&self) -> impl Iterator<Item = causeway_proto::id::NodeId> + use<> {
         let (nodes, own) = (Arc::clone(&self.view.live_nodes().borrow()), self.view.own());
         (0..nodes.len()).map(move |at| nodes[at]).filter(move |node| *node != own)

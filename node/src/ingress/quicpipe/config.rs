@@ -1,4 +1,4 @@
-//! `[quicpipe]`.
+//! The `[quicpipe]` configuration section and its validation.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ section! {
     }
 }
 
-/// The relay.
+/// The validated settings of the quicpipe relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quicpipe {
     /// UDP address.
@@ -63,7 +63,7 @@ pub struct Quicpipe {
 }
 
 impl Quicpipe {
-    /// Who may use the relay without a client certificate.
+    /// Returns the verifier for peers that have no client certificate.
     pub(crate) fn tokens(&self) -> TokenKeys {
         TokenKeys::new(&self.token_keys, self.allow_anonymous)
     }
@@ -95,7 +95,7 @@ impl QuicpipeSection {
 }
 
 impl Section for QuicpipeSection {
-    /// `None` is off.
+    /// `None` if quicpipe is disabled.
     type Settings = Option<Quicpipe>;
 
     fn settings(&self, check: &mut Check) -> Option<Quicpipe> {

@@ -1,4 +1,5 @@
-//! The door of quicpipe: its sockets, and what it is told by the node.
+//! The quicpipe listener: binds the sockets, starts the relay's tasks, and handles reloads and
+//! drains.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -30,31 +31,32 @@ use crate::server::listener::tcp::BindError;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// How often registrations are looked through for those that have ended.
+/// How often expired registrations are removed.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);
 
-/// And for those that are elsewhere, in such periods: each asks the fleet's claims.
+/// Peers that have moved to another node are looked for once in this many periods, since each needs
+/// a presence lookup.
 const FOLLOW_PERIODS: u32 = 5;
 
-/// What the door needs of the configuration.
+/// The configuration that the quicpipe listener needs.
 #[derive(Debug)]
 pub struct QuicpipeSettings {
     /// `[quicpipe]`.
     pub section: Quicpipe,
-    /// `[limits]`, for connections to register.
+    /// `[limits]`, which applies to registration connections.
     pub connections: ConnectionLimits,
 }
 
-/// The door, bound.
+/// The quicpipe listener, bound but not yet serving.
 #[derive(Debug)]
 pub struct QuicpipeDoor {
-    /// One for each core.
+    /// One socket for each core.
     sockets: Vec<UdpSocket>,
     local_addr: SocketAddr,
     settings: QuicpipeSettings,
 }
 
-/// The door, open.
+/// The running quicpipe listener.
 #[derive(Debug)]
 pub struct OpenQuicpipeDoor {
     fleet: Arc<Fleet>,
@@ -81,13 +83,13 @@ impl Door for QuicpipeDoor {
         let metrics = QuicpipeMetrics::default();
         node.exporter.add(|registry| metrics.register(registry));
         let ports: Vec<_> = {
-            // Their datagrams are read there.
+            // Register the sockets with the packet runtime, which reads them.
             let _in_runtime = node.packet.enter();
             let counted = |port: Port| Arc::new(port.observed_by(node.networks.egress().datagrams.clone()));
             sockets.into_iter().map(|socket| Port::new(socket).map(counted)).collect::<io::Result<_>>()?
         };
         let Some(first) = ports.first().cloned() else { anyhow::bail!("the quicpipe listener has no socket") };
-        // Asks for it, so that it is allowed before the first peer comes.
+        // Request the key space now, so that claims are allowed before the first peer registers.
         if let Err(why) = node.claims.may_claim(KeySpace::ConnectionId) {
             tracing::debug!(%why, "cannot claim quicpipe peers yet; they are reachable through this node only");
         }
@@ -167,7 +169,7 @@ impl Door for QuicpipeDoor {
     }
 }
 
-/// Lets other nodes send what is for peers here.
+/// Accepts the mesh streams on which other nodes forward datagrams to local peers.
 fn take_datagrams(node: &mut NodeContext, fleet: &Arc<Fleet>) -> anyhow::Result<()> {
     let (fleet, tasks, packet) = (Arc::clone(fleet), node.tasks.clone(), node.packet.clone());
     node.protocols.add_streams(MESH, move |stream, peer| {
@@ -185,7 +187,8 @@ impl OpenDoor<QuicpipeSettings> for OpenQuicpipeDoor {
         self.gate.set_limits(settings.connections);
     }
 
-    /// Peers are not told: they notice the silence, and register at another node.
+    /// Removes the registrations without notifying the peers, which notice the silence and register
+    /// at another node.
     fn let_go(&self, DrainPlan { over, .. }: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             let peers = self.fleet.registrations.here();

@@ -1,7 +1,7 @@
-//! Peers at other nodes: who is where, and the datagrams between the two (`quicpipe.md` section 5).
+//! Locates peers on other nodes, and forwards datagrams between nodes (`quicpipe.md` section 5).
 //!
-//! Which node has a registration is claimed, as at every door. Which ids belong to it says its key alone, and only nodes that have something
-//! for it are told that.
+//! As in every protocol, a presence claim records which node holds a registration. A peer's connection ids can be
+//! derived only from its key, which is sent only to nodes that have datagrams for the peer.
 
 use std::io;
 use std::sync::Arc;
@@ -25,21 +25,21 @@ use super::verdict::{Lost, Refusal};
 use super::xdp::Xdp;
 use crate::dataplane::mesh::streams::Streams;
 
-/// How long another node may take to give a peer away: who registers waits for it.
+/// How long a registration request waits for the peer's previous node to hand it over.
 const TAKE_TIME: Duration = Duration::from_secs(1);
 
-/// What is read from a node at once.
+/// Bytes read from another node at once.
 const READ_LEN: usize = 64 << 10;
 
-/// What the fleet is made of for this door.
+/// The relay's shared state: its registrations, its claims and its links to other nodes.
 pub(super) struct Fleet {
     pub(super) claims: Claims,
     pub(super) streams: Arc<Streams>,
     pub(super) links: Links,
     pub(super) registrations: Registrations,
-    /// By which peers are sent what comes from other nodes.
+    /// The socket that delivers datagrams from other nodes to local peers.
     pub(super) port: Arc<Port>,
-    /// What passes on datagrams before this program sees them.
+    /// The XDP program, which forwards datagrams before they reach user space.
     pub(super) xdp: Xdp,
     pub(super) metrics: QuicpipeMetrics,
 }
@@ -51,20 +51,20 @@ impl std::fmt::Debug for Fleet {
 }
 
 impl Fleet {
-    /// Tells the fleet whether a peer is registered here, as it is now.
+    /// Updates the claim on a peer to match whether it is currently registered here.
     pub(super) fn tell(&self, id: &RegistrationId) {
         self.claims.tell(id, || self.registrations.is_here(id));
         self.metrics.registrations.set(self.registrations.count() as i64);
     }
 
-    /// Counts what the kernel has passed on by itself.
+    /// Adds the traffic that XDP has forwarded to the metrics and the egress count.
     pub(super) fn count_kernel(&self) {
         let [datagrams, bytes] = self.xdp.news();
         self.metrics.count_kernel(datagrams, bytes);
         self.registrations.account_for_xdp(datagrams, bytes);
     }
 
-    /// Ends what is over, and tells what could not be told before.
+    /// Removes expired registrations, and retries failed claims.
     pub(super) fn tidy(&self, now: Instant) {
         self.count_kernel();
         let mut news = self.registrations.expire(now);
@@ -74,13 +74,13 @@ impl Fleet {
         news.iter().for_each(|id| self.tell(id));
     }
 
-    /// Lets peers go that have registered elsewhere while this node did not answer.
+    /// Drops the peers that registered at another node while this node was unreachable.
     pub(super) fn follow(&self, now: Instant) {
         let left = self.registrations.leave(|id| self.claims.is_made(id) && self.claims.elsewhere(id).is_some(), now);
         left.iter().for_each(|id| self.tell(id));
     }
 
-    /// Lets the node that had a peer let it go, since it registers here. What it knows of the peer's ids comes along.
+    /// Takes over a peer that is registering here from its previous node, which also reports the peer's newest id.
     pub(super) async fn fetch(&self, key: &PeerKey, subject: &str) -> Result<(), Refusal> {
         let registration = key.registration();
         let Some(holder) = self.claims.elsewhere(&registration) else { return Ok(()) };
@@ -89,7 +89,7 @@ impl Fleet {
             Ok(Ok(Record::Refused)) => return Err(Refusal::Owned),
             Ok(Ok(Record::Taken { newest: 0 })) => self.claims.hide(&registration, holder),
             Ok(Ok(Record::Taken { newest })) => self.registrations.learn(key.clone(), newest, Instant::now()),
-            // The newest registration counts.
+            // Without an answer, the newest registration wins.
             _ => tracing::debug!(node = %holder.node, "the previous node of a quicpipe peer did not respond"),
         }
         Ok(())
@@ -111,12 +111,13 @@ impl Fleet {
         }
     }
 
-    /// Sends datagrams to the node where their peer is.
+    /// Sends datagrams to the node that holds their receiver.
     pub(super) fn forward(&self, run: &Run<'_>, to: &RegistrationId, from: &Party) -> Outcome {
         self.send(to, records(run, false, from))
     }
 
-    /// Offers datagrams to every node: the one that has their peer passes them on, and tells whose they are.
+    /// Sends datagrams with an unknown id to every node. The node that holds the receiver delivers them, and replies
+    /// with the receiver's key.
     pub(super) fn seek(&self, run: &Run<'_>, from: &Party) -> Outcome {
         let records = records(run, true, from);
         let asked = self.claims.nodes().filter(|node| self.links.push(*node, records.clone())).count();
@@ -131,7 +132,7 @@ impl Fleet {
         }
     }
 
-    /// Takes what another node sends, until its stream ends.
+    /// Handles the records that another node sends, until its stream closes.
     pub(super) async fn serve(&self, mut stream: PeerStream, node: NodeId) -> io::Result<()> {
         let (mut buf, mut answer) = (BytesMut::new(), BytesMut::new());
         loop {
@@ -162,7 +163,7 @@ impl Fleet {
         }
     }
 
-    /// Passes on datagrams of another node's peer. `asking` is the node that does not know where they belong.
+    /// Forwards datagrams that came from another node. `asking` is that node if it does not know their receiver.
     fn arrive(&self, datagrams: &Datagrams<'_>, asking: Option<NodeId>, now: Instant) -> Outcome {
         let Datagrams { each, bytes, from, hops } = datagrams;
         let id = match destination(&bytes[..(*each).min(bytes.len())]) {
@@ -181,7 +182,7 @@ impl Fleet {
                 let sent = Transmit { destination, ecn: None, contents: bytes, segment_size: Some(*each), src_ip };
                 if self.port.send(&sent).is_ok() { Outcome::FromNode } else { Outcome::Unsent }
             }
-            // Every node was asked: whoever has the peer answers.
+            // Every node received a copy, and only the one that holds the peer answers.
             Ok(_) | Err(Lost::UnknownId) if asking.is_some() => Outcome::Sought,
             Ok(Route::Node(to, _)) => {
                 let mut records = BytesMut::new();
@@ -194,7 +195,7 @@ impl Fleet {
     }
 }
 
-/// Datagrams of another node's peer, which go the same way.
+/// A batch of datagrams from another node, with the same sender and receiver.
 struct Datagrams<'a> {
     each: usize,
     bytes: &'a [u8],

@@ -1,4 +1,4 @@
-//! One of the door's sockets: what comes in goes on, as many datagrams at once as the kernel takes.
+//! The forwarding loop of one quicpipe socket. It reads and sends datagrams in batches.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -18,15 +18,17 @@ use super::peer::Place;
 use super::registrations::Route;
 use crate::server::listener::socket;
 
-/// Socket buffer, in bytes: a burst while the node is busy.
+/// Size of the socket buffers in bytes. They absorb bursts while the node is busy.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// Pause after an error that is not about one datagram.
+/// Pause after an error that affects the socket rather than one datagram.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
-/// Binds a socket for each core to one address: the kernel gives each its share of peers. Gives the address as well.
+/// Binds one socket for each core to the same address, and returns the sockets and the bound address. The kernel
+/// distributes the peers among them.
 pub(super) fn bind(listen: SocketAddr) -> io::Result<(Vec<UdpSocket>, SocketAddr)> {
-    // Sockets that share an address share it with those of other programs as well: one that does not finds out whether there are such.
+    // `SO_REUSEPORT` would also share the port with other programs. Binding without it first detects a port that is in
+    // use.
     let (alone, address) = socket::open(listen, Type::DGRAM, Protocol::UDP)?;
     alone.bind(&address.into())?;
     let address = alone.local_addr()?.as_socket().unwrap_or(address);
@@ -44,19 +46,19 @@ pub(super) fn bind(listen: SocketAddr) -> io::Result<(Vec<UdpSocket>, SocketAddr
     Ok((sockets?, address))
 }
 
-/// Sends datagrams on to a peer.
+/// Sends a batch of datagrams to a local peer.
 fn send(port: &Port, run: &Run<'_>, to: Place) -> Outcome {
     let (contents, ecn) = (run.bytes, run.meta.ecn);
     let sent = port.send(&Transmit { destination: to.address, ecn, contents, segment_size: Some(run.each), src_ip: to.ours });
     if sent.is_ok() { Outcome::Forwarded } else { Outcome::Unsent }
 }
 
-/// Passes on what comes in at one socket.
+/// Forwards the datagrams that arrive at one socket.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     pub(super) port: Arc<Port>,
     pub(super) fleet: Arc<Fleet>,
-    /// Where the relay itself is reached.
+    /// The queue for datagrams that are addressed to the relay's own QUIC endpoint.
     pub(super) inbox: Arc<Inbox>,
     pub(super) metrics: QuicpipeMetrics,
 }

@@ -1,4 +1,4 @@
-//! Who may register, how often, and where he may be.
+//! Authorises registrations: checks credentials, the request rate and the peer's address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use super::peer::{Grant, Place};
 use crate::dataplane::limits::bucket::Rate;
 use crate::dataplane::limits::buckets::Buckets;
 
-/// No registration holds longer without a new request, whatever its token says.
+/// Longest lifetime of a registration without a new request, even if its token is valid for longer.
 const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Registrations of one address without a token.
+/// Maximum registrations without a credential from one address.
 const ANONYMOUS_REGISTRATIONS: usize = 4;
 
-/// Registrations of one subject whose token does not say.
+/// Maximum registrations of one subject, unless its token sets a limit.
 const REGISTRATIONS: usize = 100;
 
-/// Requests of one subject: a peer that moves needs one or two.
+/// Request rate limit for one subject. A peer that moves needs one or two requests.
 const REQUESTS: Rate = Rate { per_second: 10, burst: 20 };
 
-/// Why somebody may not register.
+/// Why a registration request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denied {
     #[error("authentication required: send a token (`Authorization: Bearer …`) or a client certificate from a trusted CA")]
@@ -44,19 +44,19 @@ pub(super) enum Denied {
     TooOften,
 }
 
-/// What a request is allowed.
+/// The permissions of an authorised request.
 #[derive(Clone, Debug)]
 pub(super) struct Allowed {
     pub(super) grant: Grant,
     pub(super) is_anonymous: bool,
 }
 
-/// What a request shows of whoever asks.
+/// The credentials and source address of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shown<'a> {
-    /// The header's value.
+    /// The value of the `Authorization` header.
     pub(super) authorization: Option<&'a str>,
-    /// Verified by TLS.
+    /// The client certificate, which TLS has verified.
     pub(super) certificate: Option<&'a [u8]>,
     pub(super) source: IpAddr,
 }
@@ -73,7 +73,8 @@ impl TokenKeys {
         Self { keys: keys.iter().map(|key| UnparsedPublicKey::new(&ED25519, *key)).collect(), allow_anonymous }
     }
 
-    /// Returns for how much longer `token` is valid. One with rate limits counts as invalid, because only quicpipe enforces them.
+    /// Returns the remaining lifetime of `token`. A token with rate limits counts as invalid, because only quicpipe
+    /// enforces them.
     #[must_use]
     pub fn life_without_limits(&self, token: &str, date: SystemTime) -> Option<Duration> {
         let claims = self.signed(token).ok()?;
@@ -86,7 +87,7 @@ impl TokenKeys {
         self.signed(token).ok().map(|claims| (claims.tenant, claims.sub))
     }
 
-    /// What a token says, if it is signed by somebody who is known here.
+    /// Returns the claims of a token if one of the configured keys has signed it.
     fn signed(&self, token: &str) -> Result<Claims, Denied> {
         let Signed { message, signature, claims } = Signed::parse(token)?;
         let is_known = self.keys.iter().any(|key| key.verify(message.as_bytes(), &signature).is_ok());
@@ -150,7 +151,7 @@ impl Grants {
 
 fn anonymous(source: IpAddr, now: Instant) -> Allowed {
     let grant = Grant {
-        // No token can name this subject or tenant together with a signature of ours, for who issues tokens knows whom he names.
+        // Token issuers are trusted not to sign tokens for this subject or tenant.
         subject: format!("anonymous at {}", source.to_canonical()).into(),
         tenant: NameId::of("anonymous"),
         network: DEFAULT_NETWORK.into(),
@@ -164,7 +165,8 @@ fn anonymous(source: IpAddr, now: Instant) -> Allowed {
     Allowed { grant, is_anonymous: true }
 }
 
-/// Whether packets may be sent there: not to a crowd, to nobody, or to this relay at `port`; to private addresses only if that is allowed.
+/// Whether the relay may send packets to this address. Multicast, broadcast and unspecified addresses are refused, as
+/// is the relay's own `port`. Private addresses require `allow_private`.
 pub(super) fn is_reachable(peer: Place, port: u16, allow_private: bool) -> bool {
     let ip = peer.address.ip().to_canonical();
     let is_private = match ip {
@@ -219,7 +221,7 @@ mod tests {
         assert_eq!(grants.check(&nothing, now, date).expect_err("nothing"), Denied::NoToken);
         assert!(Grants::new(settings(true)).check(&nothing, now, date).expect("allowed").is_anonymous);
 
-        // A certificate that ends, as one who has it says; a token says more.
+        // A certificate's expiry limits the grant, and a token takes precedence over a certificate.
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "b");
         params.not_after = (date + Duration::from_secs(5)).into();

@@ -1,4 +1,5 @@
-//! Registering: HTTP/3 on the sockets that packets are passed on by, so that a peer proves its address with the socket that it will use.
+//! The HTTP/3 registration endpoint. It shares the forwarding sockets, so a peer proves its address with the socket
+//! that it will use for traffic.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -32,7 +33,7 @@ use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::connections::ConnectionGate;
 use crate::server::listener::gate::Gate;
 
-/// When whoever finds no place may come again, in seconds.
+/// The `Retry-After` value of a temporary refusal, in seconds.
 const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("5");
 
 /// The most bytes that one connection may send. The HTTP/3 library buffers a frame of any length before it reports anything.
@@ -41,19 +42,19 @@ const RECEIVED_MAX: u64 = 128 * 1024;
 /// The error code of RFC 9114 section 8.1.
 const H3_EXCESSIVE_LOAD: u32 = 0x107;
 
-/// Answers requests to register.
+/// Serves registration requests.
 pub(super) struct Registrar {
     pub(super) fleet: Arc<Fleet>,
     pub(super) grants: Grants,
     pub(super) metrics: QuicpipeMetrics,
-    /// The door's.
+    /// The relay's UDP port.
     pub(super) port: u16,
     pub(super) node: String,
     pub(super) idle: Duration,
     pub(super) allow_private: bool,
-    /// Whether anybody new is taken.
+    /// Whether the node accepts new clients.
     pub(super) accepting: Arc<Gate>,
-    /// Who may connect.
+    /// Enforces the connection limits.
     pub(super) gate: Arc<ConnectionGate>,
     /// Whether the node's certificate is usable.
     pub(super) has_certificate: Box<dyn Fn() -> bool + Send + Sync>,
@@ -61,13 +62,13 @@ pub(super) struct Registrar {
     pub(super) tasks: Tasks,
 }
 
-/// The QUIC end of the relay itself. Needs a runtime.
+/// Creates the relay's own QUIC endpoint. Must be called within a runtime.
 pub(super) fn endpoint(inbox: Arc<Inbox>, tls: &Tls) -> anyhow::Result<Endpoint> {
     let config = Ids::for_relay().endpoint();
     Ok(Endpoint::new_with_abstract_socket(config, Some(tls.config()?), inbox, Arc::new(TokioRuntime))?)
 }
 
-/// Whoever asks: where he is, and the certificate that he has shown.
+/// The address and certificate of a client that makes a request.
 struct Visitor {
     place: Place,
     certificate: Option<CertificateDer<'static>>,
@@ -82,11 +83,11 @@ impl Visitor {
 }
 
 impl Registrar {
-    /// Serves until the node ends.
+    /// Serves requests until the node shuts down.
     pub(super) async fn run(self: Arc<Self>, endpoint: Endpoint) {
         let cancel = &self.tasks.cancel;
         while let Some(Some(incoming)) = cancel.run_until_cancelled(endpoint.accept()).await {
-            // Nothing is kept about anybody before he has proven his address.
+            // Keep no state for a client until it has proved its address.
             if incoming.may_retry() && !incoming.remote_address_validated() {
                 if let Err(error) = incoming.retry() {
                     tracing::debug!(%error, "failed to request address validation from a quicpipe client");
@@ -227,7 +228,7 @@ impl Registrar {
     }
 }
 
-/// What a peer may ask for.
+/// Bounds of the idle timeout that a peer may request.
 const IDLE_MIN: Duration = Duration::from_secs(30);
 const IDLE_MAX: Duration = Duration::from_secs(600);
 

@@ -1,6 +1,7 @@
-//! Whose each id is: what every datagram is looked up in.
+//! The map from connection ids to peers, in which every datagram is looked up.
 //!
-//! In parts, for a map that grows moves all that it holds: with 100,000 peers that takes half a second, in which every datagram waits.
+//! The map is sharded, because a hash map moves all its entries when it grows. With 100,000 peers that would stall
+//! forwarding for half a second.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use causeway_proto::quicpipe::ConnectionId;
 
 use super::peer::Peer;
 
-/// One for each value of a byte. Ids are hashes, so all are of one size.
+/// One shard for each value of a byte. Ids are hashes, so the shards fill evenly.
 const PARTS: usize = 1 << u8::BITS;
 
 type Part = HashMap<ConnectionId, (Arc<Peer>, u32), KeyHash>;
 
-/// Peers by their ids, each with the id's counter.
+/// Maps each connection id to its peer and to the counter from which the id was derived.
 #[derive(Debug)]
 pub(super) struct Ids(Vec<Part>);
 

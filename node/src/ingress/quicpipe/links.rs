@@ -1,4 +1,5 @@
-//! Queues to other nodes. What is lost there, QUIC repeats.
+//! Outgoing queues to other nodes. They may drop datagrams, which the peers' QUIC connections then
+//! retransmit.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,19 +18,20 @@ use tokio::time::sleep;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::mesh::streams::Streams;
 
-/// The protocol of the mesh port by which nodes pass on datagrams of peers.
+/// The mesh protocol on which nodes forward peers' datagrams.
 pub(super) const MESH: Alpn = Alpn("causeway-quicpipe/1");
 
-/// Pieces that wait for a node, each of some datagrams: more would only come late.
+/// Maximum batches queued for one node. A longer queue would only add delay.
 const WAITING_MAX: usize = 512;
 
-/// What is written at once.
+/// Size of the write buffer.
 const WRITE_LEN: usize = 64 << 10;
 
-/// Pause before a node is dialled again that does not answer, or has the door off.
+/// Pause before redialling a node that is unreachable or has quicpipe disabled.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The queues. They are made when they are needed, and stay: nodes are few.
+/// One queue for each node. Queues are created on demand and never removed, since a fleet has few
+/// nodes.
 pub(super) struct Links {
     streams: Arc<Streams>,
     packet: Handle,
@@ -42,7 +44,7 @@ impl Links {
         Self { streams, packet, tasks, to: Mutex::default() }
     }
 
-    /// Queues records for a node; false if too many wait.
+    /// Queues records for a node. Returns false if the queue is full.
     pub(super) fn push(&self, node: NodeId, records: Bytes) -> bool {
         self.to.lock().entry(node).or_insert_with(|| self.open(node)).try_send(records).is_ok()
     }
@@ -73,7 +75,7 @@ async fn carry(streams: Arc<Streams>, node: NodeId, mut waiting: mpsc::Receiver<
     }
 }
 
-/// Writes until the other node ends the stream, on which it says nothing.
+/// Writes queued records until the other node closes the stream. That node never sends on it.
 async fn write(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     first: Bytes,

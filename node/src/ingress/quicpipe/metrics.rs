@@ -1,4 +1,4 @@
-//! `causeway_quicpipe_*`.
+//! The `causeway_quicpipe_*` metrics.
 
 use causeway_proto::quicpipe::Unroutable;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,26 +10,27 @@ use prometheus_client::registry::Registry;
 use super::verdict::Lost;
 use crate::dataplane::limits::connections::Refusal;
 
-/// What becomes of a datagram.
+/// What happened to a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It went on to a peer.
+    /// Forwarded to a local peer.
     Forwarded,
-    /// It was for the relay itself.
+    /// Addressed to the relay itself.
     Relay,
-    /// The same, or for another node, but too many of those wait.
+    /// Dropped because the queue to the relay's endpoint, or to another node, is full.
     Busy,
-    /// It is none of quicpipe.
+    /// Not a quicpipe datagram.
     Unroutable(Unroutable),
-    /// Its sender and its receiver do not fit.
+    /// Dropped by the lookup, an access rule or a limit.
     Lost(Lost),
-    /// The kernel did not take it.
+    /// The socket failed to send it.
     Unsent,
-    /// It went to the node where its receiver is.
+    /// Forwarded to the node that holds its receiver.
     ToNode,
-    /// It came from another node, and went on to a peer.
+    /// Received from another node and delivered to a local peer.
     FromNode,
-    /// Nodes were asked whose it is, or this one was, and it is nobody's here.
+    /// Sent to all nodes in search of its receiver, or received in such a search for a peer that is
+    /// not here.
     Sought,
 }
 
@@ -73,7 +74,7 @@ struct OutcomeLabel {
     datapath: &'static str,
 }
 
-/// Who passes on: this program, or the kernel by itself.
+/// The label that distinguishes forwarding in user space from XDP.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Datapath {
     datapath: &'static str,
@@ -92,7 +93,7 @@ struct Reason {
     reason: &'static str,
 }
 
-/// Cheap to clone.
+/// The relay's metrics. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct QuicpipeMetrics {
     datagrams: Family<OutcomeLabel, Counter>,
@@ -101,7 +102,7 @@ pub(super) struct QuicpipeMetrics {
     refused: Family<Reason, Counter>,
     bytes: Family<Datapath, Counter>,
     bytes_here: Counter,
-    /// Datagrams and bytes that the kernel has passed on.
+    /// Datagrams and bytes that XDP has forwarded.
     by_kernel: [Counter; 2],
     pub(super) registrations: Gauge,
 }
@@ -137,13 +138,13 @@ impl QuicpipeMetrics {
         }
     }
 
-    /// The kernel has passed on something by itself.
+    /// Counts traffic that XDP has forwarded.
     pub(super) fn count_kernel(&self, datagrams: u64, bytes: u64) {
         self.by_kernel[0].inc_by(datagrams);
         self.by_kernel[1].inc_by(bytes);
     }
 
-    /// All datagrams, by what became of them.
+    /// Datagram counts by outcome, including XDP.
     pub(super) fn datagrams(&self) -> impl Iterator<Item = (String, u64)> {
         self.by_outcome.iter().zip(OUTCOMES).map(|(counter, (_, outcome))| {
             let by_kernel = if outcome == FORWARDED { self.by_kernel[0].get() } else { 0 };

@@ -1,18 +1,19 @@
-//! quicpipe: passes QUIC packets between peers by connection id, without being able to read them (`quicpipe.md`).
+//! quicpipe: forwards QUIC packets between peers by connection id, without being able to decrypt them
+//! (`quicpipe.md`).
 //!
-//! | module | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`config`] | the options |
-//! | `door` | the sockets, and letting everybody go |
-//! | `forwarder` | one socket: what comes in goes on |
-//! | `registrations`, `table`, `ids`, `peer` | who is registered, and where a packet goes: pure |
-//! | `verdict`, `budget` | what becomes of it, and how much may go |
-//! | `fleet`, `claims`, `links` | peers at other nodes |
-//! | `xdp`, `ways` | what the kernel passes on by itself |
-//! | `http3` | registering, on the same sockets |
-//! | `tls`, `grants`, `certificate` | who may register |
-//! | `admin` | what operators ask |
-//! | `metrics` | what is counted |
+//! | [`config`] | the `[quicpipe]` options |
+//! | `door` | the listener: start, reload and drain |
+//! | `forwarder` | the forwarding loop of one socket |
+//! | `registrations`, `table`, `ids`, `peer` | registered peers and routing decisions (pure) |
+//! | `verdict`, `budget` | reasons for drops and refusals; rate limits |
+//! | `fleet`, `claims`, `links` | peers on other nodes |
+//! | `xdp`, `ways` | the XDP program and its flow entries |
+//! | `http3` | the registration endpoint, on the same sockets |
+//! | `tls`, `grants`, `certificate` | authorisation of registrations |
+//! | `admin` | status for the operator API |
+//! | `metrics` | Prometheus metrics |
 
 mod admin;
 mod budget;

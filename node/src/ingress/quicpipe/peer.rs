@@ -1,4 +1,5 @@
-//! One peer: its ids, and if it is registered at this node, where it is and what it may do.
+//! The state of one peer: its window of valid connection ids and, if it is registered here, its address and
+//! permissions.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,34 +15,35 @@ use super::verdict::Lost;
 use crate::dataplane::limits::bucket::TokenBucket;
 use crate::dataplane::networks::{Direction, Membership};
 
-/// Ids older than the newest one used that still hold, for the other connections of a peer; more if it asked for more at first.
+/// How many ids before the newest used one stay valid, for the peer's other connections. A peer that registers with
+/// more ids keeps that many.
 pub(super) const IDS_BEHIND: u32 = 64;
-/// Ids newer than it that hold already.
+/// How many ids after the newest used one are already valid.
 pub(super) const IDS_AHEAD: u32 = 32;
 
-/// How a peer is reached: at the address that was proven to be its own, from the one of ours that it knows.
+/// How to reach a peer: its validated address, and the local address that it sends to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) address: SocketAddr,
     pub(super) ours: Option<IpAddr>,
 }
 
-/// What somebody who registers may do.
+/// The permissions that a credential gives to a registering peer.
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
-    /// His registrations are his alone.
+    /// The owner of the registration. No other subject may replace or release it.
     pub(super) subject: Arc<str>,
-    /// Peers of one tenant reach each other.
+    /// Peers of the same tenant can reach each other.
     pub(super) tenant: NameId,
     /// The tenant's name. The network of that name counts and limits its traffic, or else the default network.
     pub(super) network: Arc<str>,
-    /// Other tenants whose peers may send to his.
+    /// Other tenants whose peers may send to this peer.
     pub(super) peers: Arc<[NameId]>,
-    /// Whoever knows an id may send to it, registered or not.
+    /// Whether any sender that knows an id may send to it, even without registering.
     pub(super) open_ingress: bool,
     pub(super) until: Instant,
     pub(super) registrations: usize,
-    /// Of each registration.
+    /// The rate limits of each registration.
     pub(super) rates: Rates,
     pub(super) tenant_limits: TenantLimits,
 }
@@ -51,23 +53,23 @@ pub(super) struct Grant {
 pub(super) struct Registered {
     pub(super) id: RegistrationId,
     pub(super) grant: Grant,
-    /// The only one who may send to it.
+    /// If set, the only peer that may send to this one.
     pub(super) only: Option<RegistrationId>,
     pub(super) place: Place,
-    /// How long it may send nothing.
+    /// The idle timeout.
     pub(super) idle: Duration,
-    /// Milliseconds of the table's time at which it ends unless it sends.
+    /// When the registration expires unless the peer sends, in milliseconds on the table's clock.
     pub(super) ends_ms: AtomicU64,
-    /// What it may send and be sent, and what its tenant may.
+    /// The rate limits of the peer and of its tenant. Both count sent and received traffic.
     pub(super) budget: Arc<Budget>,
     pub(super) tenant: Arc<Budget>,
-    /// How often other nodes may be asked for whom it sends to.
+    /// Limits how often this peer's datagrams may trigger a search on all other nodes.
     pub(super) seeks: Mutex<TokenBucket>,
     pub(super) membership: Membership,
 }
 
 impl Registered {
-    /// As others know it.
+    /// The identity under which this peer appears as a sender.
     pub(super) const fn party(&self) -> Party {
         Party { registration: self.id, tenant: self.grant.tenant }
     }
@@ -78,7 +80,8 @@ impl Registered {
         is_meant && (*open_ingress || from.tenant == *tenant || peers.contains(&from.tenant))
     }
 
-    /// Which of those who are registered at one address sends to it; `None`: nobody is, and it lets in everybody.
+    /// Picks the first peer of `there`, the registrations at the source address, that may send to this one. Returns
+    /// `None` if the source is not registered and this peer accepts any sender.
     pub(super) fn sender<'a>(&self, there: &'a [Arc<Self>]) -> Result<Option<&'a Self>, Lost> {
         match there.iter().find(|sender| self.lets_in(&sender.party())) {
             Some(sender) => Ok(Some(sender)),
@@ -88,13 +91,13 @@ impl Registered {
         }
     }
 
-    /// Whether what it sends and is sent is subject to a rate.
+    /// Whether any rate limit applies to this peer's traffic.
     pub(super) fn is_limited(&self) -> bool {
         self.budget.is_limited() || self.tenant.is_limited() || self.membership.meter.network.is_limited()
     }
 }
 
-/// Takes packets out of what both ends may send and be sent, and their tenants; a tenant pays once.
+/// Charges packets to the budgets of the sender, the receiver and their tenants. A shared tenant is charged once.
 pub(super) fn spend(ends: [Option<&Registered>; 2], packets: usize, bytes: usize, now: Instant) -> Result<(), Lost> {
     let is_within = |budget: &Arc<Budget>| budget.take(packets, bytes, now);
     if !ends.iter().flatten().all(|end| is_within(&end.budget)) {
@@ -105,7 +108,7 @@ pub(super) fn spend(ends: [Option<&Registered>; 2], packets: usize, bytes: usize
     if from.into_iter().chain(to).all(is_within) { meter(ends, packets as u64, bytes as u64, now) } else { Err(Lost::TenantRate) }
 }
 
-/// Applies the rate of the sender's network and the node's throttle, and counts what passes both.
+/// Applies the rate limit of the sender's network and the node's throttle, and meters the traffic that passes both.
 fn meter(ends: [Option<&Registered>; 2], packets: u64, bytes: u64, now: Instant) -> Result<(), Lost> {
     let [from, to] = ends.map(|end| end.map(|end| &end.membership.meter));
     if from.is_some_and(|from| !from.network.rate.admits(bytes, now)) {
@@ -119,7 +122,8 @@ fn meter(ends: [Option<&Registered>; 2], packets: u64, bytes: u64, now: Instant)
     Ok(())
 }
 
-/// What is known of a peer, here or elsewhere. Its ids hold from `oldest` to `newest`; these change only with the table locked.
+/// A peer on this node or another. Its ids from `oldest` to `newest` are valid. These bounds change only under the
+/// table's lock.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: RegistrationId,
@@ -127,9 +131,9 @@ pub(super) struct Peer {
     pub(super) ids_behind: u32,
     oldest: AtomicU32,
     newest: AtomicU32,
-    /// `None`: at another node.
+    /// `None` if the peer is registered at another node.
     pub(super) here: Option<Arc<Registered>>,
-    /// When it was last sent something, in milliseconds of the table's time.
+    /// When a datagram was last sent to the peer, in milliseconds on the table's clock.
     pub(super) used_ms: AtomicU64,
 }
 
@@ -145,7 +149,7 @@ impl Peer {
         Self { id, key, ids_behind, oldest, newest, here, used_ms: AtomicU64::new(used_ms) }
     }
 
-    /// Oldest and newest id that hold.
+    /// The counters of the oldest and the newest valid id.
     pub(super) fn window(&self) -> (u32, u32) {
         (self.oldest.load(Ordering::Relaxed), self.newest.load(Ordering::Relaxed))
     }
@@ -155,7 +159,7 @@ impl Peer {
         self.newest.store(newest, Ordering::Relaxed);
     }
 
-    /// The window once the peer has come to its `used`th id; `None` if it stays.
+    /// Returns the window after the id with the counter `used` has been seen, or `None` if the window does not move.
     pub(super) fn advanced(&self, used: u32) -> Option<(u32, u32)> {
         let (oldest, newest) = self.window();
         let last = used.saturating_add(IDS_AHEAD);

@@ -1,7 +1,7 @@
-//! Which peers there are, and where a packet goes. Pure: time comes in as an argument.
+//! Tracks peers and decides where each packet goes. The logic is pure: the caller passes in the time.
 //!
-//! A peer is known by its key, from which all its ids are derived: those that hold stand in one table. Peers at other nodes are in it
-//! as soon as somebody here has sent to them.
+//! A peer is identified by its key, from which all its connection ids are derived. One table holds the valid ids. A
+//! peer on another node enters the table when a local peer first sends to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -25,15 +25,16 @@ use crate::dataplane::limits::buckets::Buckets;
 use crate::dataplane::limits::slots::network_of;
 use crate::dataplane::networks::{Client, Networks};
 
-/// Until a peer has sent something it may wait so long: whoever it calls has yet to come.
+/// How long a new registration may stay idle before its first packet, since the other peer may not have started yet.
 const FIRST_LIFE: Duration = Duration::from_secs(600);
-/// So long a peer at another node is known that nobody here sends to.
+/// How long a peer on another node stays in the table when no local peer sends to it.
 const ELSEWHERE_LIFE: Duration = Duration::from_secs(600);
 
-/// Nodes that a datagram may go on to: one whose peer has just left sends it after him.
+/// Maximum hops between nodes. The second hop lets a datagram follow a peer that has just moved.
 const HOPS_MAX: u8 = 2;
 
-/// Packets for ids that this node does not know: every other node is asked. So often for one peer, and for all of one network.
+/// A packet with an unknown id is sent to every other node. These rates limit such searches for one peer, and for one
+/// source network.
 const SEEKS: Rate = Rate { per_second: 10, burst: 10 };
 const NETWORK_SEEKS: Rate = Rate { per_second: 500, burst: 500 };
 
@@ -43,11 +44,11 @@ const FLOWS_AT_ONCE: usize = 256;
 /// Where a packet goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// To a peer that is registered here.
+    /// To a peer that is registered on this node.
     Here(Place),
-    /// To the node where this one is.
+    /// To the node that holds this registration.
     Node(RegistrationId, Party),
-    /// To all nodes: one of them may know the id.
+    /// To all nodes, since one of them may know the id.
     Anywhere(Party),
 }
 
@@ -57,7 +58,7 @@ pub(super) struct Registrations {
     table: RwLock<Table>,
     start: Instant,
     most: usize,
-    /// By networks ([`network_of`]).
+    /// Search limits by source network ([`network_of`]).
     seeks: Buckets<IpAddr>,
     networks: Arc<Networks>,
     /// [`Networks::limit_changes`] when the XDP flow entries were last removed.
@@ -90,8 +91,8 @@ impl Registrations {
         }
     }
 
-    /// Counts what XDP has forwarded as the node's egress. XDP knows no limits, so a change of them removes all flow entries; the
-    /// next datagram of each flow that is still unlimited adds its entry again.
+    /// Counts XDP traffic as the node's egress. XDP enforces no limits, so any change of limits removes all flow
+    /// entries. The next datagram of each flow that is still unlimited adds its entry again.
     pub(super) fn account_for_xdp(&self, datagrams: u64, bytes: u64) {
         // XDP does not count by address family, so a sample of its flows stands for all.
         let sample: Vec<_> = self.table.read().ways.all().take(FLOWS_AT_ONCE).map(|(_, from)| from.ip()).collect();
@@ -102,18 +103,18 @@ impl Registrations {
         }
     }
 
-    /// Lets the kernel pass on what goes by `ways`.
+    /// Enables XDP forwarding through these flow entries.
     pub(super) fn with_ways(mut self, ways: Ways) -> Self {
         self.table.get_mut().ways = ways;
         self
     }
 
-    /// How many ways the kernel knows.
+    /// The number of XDP flow entries.
     pub(super) fn ways(&self) -> usize {
         self.table.read().ways.count()
     }
 
-    /// How many are registered here.
+    /// The number of peers that are registered here.
     pub(super) fn count(&self) -> usize {
         self.table.read().here
     }
@@ -122,19 +123,19 @@ impl Registrations {
         self.table.read().peers.get(id).is_some_and(|peer| peer.here.is_some())
     }
 
-    /// Those that are registered here.
+    /// The peers that are registered here.
     pub(super) fn here(&self) -> Vec<RegistrationId> {
         self.table.read().peers.values().filter(|peer| peer.here.is_some()).map(|peer| peer.id).collect()
     }
 
-    /// What operators see of one.
+    /// Describes a local registration for the operator API.
     pub(super) fn describe(&self, id: &RegistrationId) -> Option<v1::QuicpipePeer> {
         let here = self.table.read().peers.get(id)?.here.clone()?;
         let address = SocketAddr::new(here.place.address.ip().to_canonical(), here.place.address.port()).to_string();
         Some(v1::QuicpipePeer { address, subject: here.grant.subject.to_string() })
     }
 
-    /// Registers somebody, again from wherever he is now. `idle` is how long he may be silent.
+    /// Registers a peer, or moves its registration to a new address. `idle` is the idle timeout.
     pub(super) fn register(
         &self,
         asked: Registration,
@@ -163,14 +164,14 @@ impl Registrations {
         }
         let (network, client) = (self.networks.of_tenant(&grant.network), Client::other(NAME, &grant.subject, &grant.subject));
         let membership = self.networks.join(network, client, before.is_some()).map_err(|_| Refusal::TenantFull)?;
-        // Somebody who moves goes on with the ids that he had come to.
+        // A peer that moves keeps its window of ids.
         let (oldest, newest) = known.as_ref().map_or((1, 0), |peer| peer.window());
         let window = (oldest.max(asked.first), newest.max(asked.first.saturating_add(asked.ids - 1 + IDS_AHEAD)));
         let ends_ms = match before {
             Some(before) => self.ms(now + idle).max(before.ends_ms.load(Ordering::Relaxed)),
             None => self.ms(now + FIRST_LIFE.max(idle)),
         };
-        // Nor does he get anew what he has spent.
+        // Registering again does not refill the peer's budget.
         let budget = before.map_or_else(Arc::default, |before| Arc::clone(&before.budget));
         budget.set(grant.rates, now);
         let (ends_ms, seeks) = (AtomicU64::new(ends_ms), Mutex::new(TokenBucket::new(SEEKS, now)));
@@ -182,13 +183,13 @@ impl Registrations {
         Ok(id)
     }
 
-    /// Ends a registration; false if it is not this subject's.
+    /// Removes a registration. Returns false unless it exists and belongs to `subject`.
     pub(super) fn release(&self, id: &RegistrationId, subject: &str, now: Instant) -> bool {
         let is_his = |here: &Registered| &*here.grant.subject == subject;
         self.end_if(id, is_his, now)
     }
 
-    /// Ends a registration, whosever it is.
+    /// Removes a registration regardless of its owner.
     pub(super) fn end(&self, id: &RegistrationId, now: Instant) {
         self.end_if(id, |_| true, now);
     }
@@ -199,7 +200,7 @@ impl Registrations {
         peer.inspect(|peer| table.end(peer, now)).is_some()
     }
 
-    /// Where packets for `to` go that came from `from`, `bytes` together.
+    /// Routes a batch of packets from the address `from` to the id `to`. `bytes` is their total size.
     pub(super) fn route(
         &self,
         from: SocketAddr,
@@ -210,7 +211,7 @@ impl Registrations {
     ) -> Result<Route, Lost> {
         let table = self.table.read();
         let senders = table.sources.get(&from).map_or(&[][..], Vec::as_slice);
-        // Other nodes are told of the first one only: they decide whether it may send.
+        // Other nodes learn only the first registration at this address, and decide whether it may send.
         let first = senders.first().map(|first| &**first).ok_or(Lost::UnknownSource);
         let Some((receiver, used)) = table.ids.get(to) else {
             let first = first?;
@@ -229,7 +230,7 @@ impl Registrations {
         Ok(route)
     }
 
-    /// Leaves it to the kernel, if it can, to pass on what else comes from `from` to our address `at` for this id.
+    /// Adds an XDP flow entry, if possible, for further packets from `from` to the local address `at` with this id.
     pub(super) fn leave_to_kernel(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) {
         let is_new = {
             let table = self.table.read();
@@ -243,7 +244,7 @@ impl Registrations {
         }
     }
 
-    /// Where packets for `to` go that came from another node, the `hops`th they were sent to.
+    /// Routes packets for `to` that came from another node. `hops` counts the hops between nodes so far.
     pub(super) fn arrive(
         &self,
         from: &Party,
@@ -271,7 +272,7 @@ impl Registrations {
         Ok(route)
     }
 
-    /// The peer and its id, if newer ones have to hold from now on.
+    /// Records the use of an id. Returns the peer and the id's counter if the peer's window must advance.
     fn note_used(&self, peer: &Arc<Peer>, used: u32, now: Instant) -> Option<(Arc<Peer>, u32)> {
         if peer.here.is_none() {
             peer.used_ms.store(self.ms(now), Ordering::Relaxed);
@@ -285,14 +286,14 @@ impl Registrations {
         }
     }
 
-    /// What another node needs to know of the peer with this id, if it is here.
+    /// Builds the reply to another node's search for this id, if its peer is registered here.
     pub(super) fn tell(&self, id: &ConnectionId) -> Option<Record> {
         let table = self.table.read();
         let (peer, used) = table.ids.get(id).filter(|(peer, _)| peer.here.is_some())?;
         Some(Record::Found { key: peer.key.clone(), newest: *used })
     }
 
-    /// A peer is at another node, and has come to its `newest`th id.
+    /// Records that a peer is on another node and has reached the id with the counter `newest`.
     pub(super) fn learn(&self, key: PeerKey, newest: u32, now: Instant) {
         let mut table = self.table.write();
         match table.peers.get(&key.registration()).cloned() {
@@ -305,7 +306,7 @@ impl Registrations {
         }
     }
 
-    /// A peer has registered at another node as this subject: it is not here any more, if it is his.
+    /// Hands a peer over to the node at which it is registering as `subject`. Refuses if another subject owns it.
     pub(super) fn give(&self, id: &RegistrationId, subject: NameId, now: Instant) -> Record {
         let mut table = self.table.write();
         let known = table.peers.get(id).cloned();
@@ -319,7 +320,7 @@ impl Registrations {
         Record::Taken { newest: peer.window().1.saturating_sub(IDS_AHEAD) }
     }
 
-    /// Lets those go that are at another node by now, and returns them.
+    /// Drops the local registrations of peers that have moved to another node, and returns their ids.
     pub(super) fn leave(&self, is_elsewhere: impl Fn(&RegistrationId) -> bool, now: Instant) -> Vec<RegistrationId> {
         let has_left = |peer: &&Arc<Peer>| peer.here.is_some() && is_elsewhere(&peer.id);
         let left: Vec<_> = self.table.read().peers.values().filter(has_left).cloned().collect();
@@ -334,7 +335,7 @@ impl Registrations {
         left.iter().map(|peer| peer.id).collect()
     }
 
-    /// Ends what was silent for too long; returns those that were here.
+    /// Removes idle and expired peers. Returns those that were registered here.
     pub(super) fn expire(&self, now: Instant) -> Vec<RegistrationId> {
         let now_ms = self.ms(now);
         let is_over = |peer: &Peer| match &peer.here {
@@ -348,14 +349,14 @@ impl Registrations {
         };
         let mut table = self.table.write();
         table.ended.retain(|_, (_, until)| *until > now);
-        // Somebody may have come back in between.
+        // A peer may have sent or registered again between the two locks.
         let over: Vec<_> = over.into_iter().filter(|peer| is_over(peer) && table.is_current(peer)).collect();
         over.iter().for_each(|peer| table.end(peer, now));
         table.tenants.retain(|_, tenant| !tenant.is_gone(now));
         over.iter().filter(|peer| peer.here.is_some()).map(|peer| peer.id).collect()
     }
 
-    /// Whoever seems to be silent may have sent by ways of the kernel.
+    /// Extends the deadline of a peer that seems idle if XDP has forwarded its packets.
     fn hear_kernel(&self, table: &Table, peer: &Peer, now: Instant) {
         let Some(here) = &peer.here else { return };
         let heard = table.ways.silence(&here.place.address).and_then(|silence| now.checked_sub(silence));

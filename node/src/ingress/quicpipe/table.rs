@@ -1,4 +1,5 @@
-//! All ids that hold, and whose they are. Only this file changes which do: a copy of them elsewhere, such as in the kernel, has to follow it alone.
+//! The table of valid connection ids and their peers. Only this file adds or removes ids, so any copy of them, such as
+//! the XDP map, must be updated from here.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,25 +16,25 @@ use super::peer::{Grant, Peer, Registered};
 use super::verdict::Refusal;
 use super::ways::{Meters, Way, Ways};
 
-/// Ended registrations remembered.
+/// Maximum number of ended registrations that are remembered.
 const ENDED_MAX: usize = 100_000;
-/// So long after its end a registration still belongs to whoever had it.
+/// How long an ended registration stays reserved for its owner.
 pub(super) const MEMORY: Duration = Duration::from_secs(600);
 
-/// The peers of a node by everything that they are looked up by.
+/// A node's peers, indexed by registration, connection id and source address.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) peers: HashMap<RegistrationId, Arc<Peer>>,
     pub(super) ids: Ids,
-    /// Several, if a program registers more than one key at one socket.
+    /// An address has several registrations if a program registers more than one key on one socket.
     pub(super) sources: HashMap<SocketAddr, Vec<Arc<Registered>>>,
-    /// Registrations, all together and of each subject.
+    /// The number of local registrations, in total and by subject.
     pub(super) here: usize,
     pub(super) subjects: HashMap<Arc<str>, usize>,
     pub(super) tenants: HashMap<NameId, Tenant>,
-    /// Whose those were that have ended, and until when that counts.
+    /// The owners of ended registrations, and when each reservation expires.
     pub(super) ended: HashMap<RegistrationId, (Arc<str>, Instant)>,
-    /// What the kernel knows of all that.
+    /// The XDP flow entries.
     pub(super) ways: Ways,
 }
 
@@ -70,7 +71,7 @@ impl Table {
                     there.remove();
                 }
             }
-            // Forgotten later: whoever comes back at once has spent what it has spent.
+            // The tenant is dropped later, so that registering again at once does not refill its budget.
             self.tenants.entry(here.grant.tenant).or_default().registrations -= 1;
             if let Entry::Occupied(mut count) = self.subjects.entry(Arc::clone(&here.grant.subject)) {
                 *count.get_mut() -= 1;
@@ -87,8 +88,8 @@ impl Table {
         self.ways.end(id);
     }
 
-    /// What the tenant of somebody who registers may send. Limits that his token names hold from now on, also if there is no room under them. The
-    /// kernel enforces no limit, so it lets go of those who have got one.
+    /// Returns the budget of a registering peer's tenant. The token's tenant limits apply from now on, even if they
+    /// refuse this registration. XDP enforces no limits, so a tenant that becomes limited loses its flow entries.
     pub(super) fn tenant(&mut self, grant: &Grant, is_new: bool, now: Instant) -> Result<Arc<Budget>, Refusal> {
         let tenant = self.tenants.entry(grant.tenant).or_default();
         let was_limited = tenant.budget.is_limited();
@@ -109,7 +110,8 @@ impl Table {
         ended.iter().for_each(|to| self.ways.end(to));
     }
 
-    /// The way by which the kernel may pass on what comes from `from` to our address `at`, for this id. None leads past a rate.
+    /// Builds the XDP flow entry for packets from `from` to the local address `at` with this id. Returns `None` if the
+    /// sender or the receiver has a rate limit.
     pub(super) fn way(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) -> Option<(Way, Meters)> {
         let (receiver, _) = self.ids.get(to)?;
         let here = receiver.here.as_ref().filter(|here| !here.is_limited())?;
@@ -118,13 +120,13 @@ impl Table {
         Some((way, [sender, here].map(|end| Arc::clone(&end.membership.meter))))
     }
 
-    /// A peer is at another node now. What is still on its way here follows it.
+    /// Marks a peer as registered at another node, so that packets still in flight are forwarded there.
     pub(super) fn leave(&mut self, peer: &Arc<Peer>, now_ms: u64) {
         self.remove(peer);
         self.insert(Arc::new(Peer::new(peer.key.clone(), peer.ids_behind, peer.window(), None, now_ms)));
     }
 
-    /// A peer has come to its `used`th id: newer ones hold from now on, and the oldest ones no more.
+    /// Advances a peer's window to the id with the counter `used`: adds newer ids and removes the oldest.
     pub(super) fn advance(&mut self, peer: &Arc<Peer>, used: u32) {
         let (oldest, newest) = peer.window();
         let Some((first, last)) = peer.advanced(used).filter(|_| self.is_current(peer)) else { return };

@@ -1,4 +1,4 @@
-//! TLS of the connections by which peers register: the node's certificate, and who vouches for those that peers show.
+//! TLS for registration connections: the node's certificate, and the CAs that verify client certificates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::base::lifecycle::job::Job;
 
-/// From the first packet of a connection to its last answer.
+/// Time limit for a whole registration connection, from its first packet to its last response.
 pub(super) const CONNECTION_TIME: Duration = Duration::from_secs(10);
 
 /// The flow control window of a connection, in bytes.
 const WINDOW: u32 = 32 * 1024;
 
-/// How often the file is looked at.
+/// How often the CA file is checked for changes.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
-/// What the relay shows peers, and whose certificates it takes.
+/// The relay's certificate, and the CAs that it trusts for client certificates.
 #[derive(Debug)]
 pub(super) struct Tls {
     pub(super) certificate: Arc<dyn ResolvesServerCert>,
@@ -56,7 +56,8 @@ impl Tls {
         Ok(server)
     }
 
-    /// Takes up the file whenever it changes from what it was at `read`. Who is registered stays until that ends.
+    /// Reloads the CA file whenever it changes. `read` is the version already loaded. Existing registrations stay
+    /// until they expire.
     pub(super) async fn follow(self, endpoint: Endpoint, mut read: Option<FileStamp>, job: Job) {
         let mut ticks = interval(LOOK_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -84,13 +85,13 @@ impl Tls {
         }
     }
 
-    /// The version of the file that is there now.
+    /// The current version of the CA file.
     pub(super) fn stamp(&self) -> Option<FileStamp> {
         self.client_ca_file.as_deref().map(FileStamp::of)
     }
 }
 
-/// Takes certificates under the authorities in this file, and whoever shows none.
+/// Builds a verifier that accepts certificates from the CAs in this file, and clients without a certificate.
 pub(super) fn clients(file: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
     const WANTED: &str = "expected PEM CA certificates";
     let pem = input::read(file, input::BUNDLE).map(text::pem).with_context(|| format!("{}: cannot read", file.display()))?;

@@ -1,6 +1,6 @@
-//! Why packets are lost, and why somebody is not registered.
+//! Reasons for dropping a packet or refusing a registration.
 
-/// Why somebody is not registered.
+/// Why a registration is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("this key is registered by another client")]
@@ -13,23 +13,24 @@ pub(super) enum Refusal {
     Full,
 }
 
-/// Why a packet goes nowhere; each is a value of a metric's label.
+/// Why a packet is dropped. Each variant is a value of a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lost {
-    /// Nobody is known by this id.
+    /// No known peer has this id.
     UnknownId,
-    /// The same, and no other node was asked: whoever sends it, or his network, has asked for many.
+    /// The id is unknown, and the sender or its network has exceeded the rate of searches on other
+    /// nodes.
     Unsought,
-    /// Whoever sends it is not registered.
+    /// The sender is not registered.
     UnknownSource,
-    /// These two may not talk.
+    /// The receiver does not accept packets from this sender.
     NotAllowed,
-    /// More than the sender or the receiver may have.
+    /// The sender or the receiver has exceeded its rate limit.
     Rate,
-    /// More than all peers of a tenant, or all clients of a network, may have.
+    /// A tenant or a network has exceeded its rate limit.
     TenantRate,
     /// The node's egress budget is spent.
     Throttled,
-    /// It has gone through too many nodes.
+    /// The packet has passed through too many nodes.
     Hops,
 }

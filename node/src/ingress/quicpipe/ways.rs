@@ -1,5 +1,5 @@
-//! The ways that the kernel passes datagrams on by (`quicpipe.md` section 7): who sends to which id, and how that leaves. Only the table of
-//! peers changes them.
+//! The flow entries ("ways") by which the XDP program forwards datagrams (`quicpipe.md` section 7). An entry maps a
+//! connection id to its expected sender and to the outgoing addresses. Only the peer table changes the entries.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,52 +15,52 @@ use nix::time::ClockId;
 use super::peer::Place;
 use crate::dataplane::networks::{Direction, Meter};
 
-/// `struct way` of `xdp/forward.c`.
+/// One flow entry, in the layout of `struct way` in `xdp/forward.c`.
 pub(super) type Way = [u8; 88];
 
 /// The offsets of its fields `used_ns` and `bytes`.
 const USED_AT: usize = 72;
 const BYTES_AT: usize = 80;
 
-/// Of a flow's sender and of its receiver.
+/// The meters of a flow's sender and receiver.
 pub(super) type Meters = [Arc<Meter>; 2];
 
 #[derive(Debug)]
 struct Flow {
     from: SocketAddr,
     meters: Meters,
-    /// How many of its bytes the meters have.
+    /// How many of the flow's bytes have been added to the meters.
     metered: AtomicU64,
 }
 
-/// The kernel's copy, by ids.
+/// The eBPF map of flow entries, keyed by connection id.
 pub(super) type KernelWays = KernelMap<MapData, [u8; size_of::<ConnectionId>()], Way>;
 
-/// A way that nothing has gone for so long makes room for others of its sender.
+/// A flow entry that has been idle for this long may be evicted when its sender adds another.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Each sender may keep so many without anybody looking whether he needs them.
+/// A sender's entries are not checked for eviction until it has this many.
 const WAYS_MIN: usize = 8;
 
 #[derive(Debug)]
 struct Kernel {
     ways: KernelWays,
     most: usize,
-    /// The relay's.
+    /// The relay's UDP port.
     port: u16,
 }
 
-/// All ways. Without a kernel that takes them there are none.
+/// All flow entries. Empty if the XDP program is not attached.
 #[derive(Debug, Default)]
 pub(super) struct Ways {
     kernel: Option<Kernel>,
-    /// Who sends to an id: one at a time, or the other one's datagrams go through the node.
+    /// The flow to each id. An id has one flow at a time, and datagrams from other senders go through user space.
     senders: HashMap<ConnectionId, Flow, KeyHash>,
     ids: HashMap<SocketAddr, Vec<ConnectionId>>,
 }
 
 impl Ways {
-    /// For a relay at `port`; `ways` takes `most`.
+    /// Creates the table for a relay on `port`. The map `ways` holds at most `most` entries.
     pub(super) fn new(ways: KernelWays, most: usize, port: u16) -> Self {
         Self { kernel: Some(Kernel { ways, most, port }), ..Self::default() }
     }
@@ -69,18 +69,19 @@ impl Ways {
         self.senders.len()
     }
 
-    /// Ids, and who sends to them.
+    /// The id and the sender of each flow.
     pub(super) fn all(&self) -> impl Iterator<Item = (&ConnectionId, &SocketAddr)> {
         self.senders.iter().map(|(to, flow)| (to, &flow.from))
     }
 
-    /// Whether the kernel could take a way from there to this id, and has none.
+    /// Whether the map has room, and has no entry from this address to this id.
     pub(super) fn lacks(&self, from: SocketAddr, to: &ConnectionId) -> bool {
         self.kernel.as_ref().is_some_and(|kernel| self.count() < kernel.most)
             && self.senders.get(to).is_none_or(|flow| flow.from != from)
     }
 
-    /// The way of what comes from `from` to our address `at`, and leaves for `place`. None leads from IPv4 to IPv6.
+    /// Builds the entry for packets that come from `from` to the local address `at` and leave for `place`. Returns
+    /// `None` if the addresses mix IPv4 and IPv6.
     pub(super) fn way(&self, from: SocketAddr, at: IpAddr, place: Place) -> Option<Way> {
         let port = self.kernel.as_ref()?.port;
         let ends = [(from.ip(), from.port()), (at, port), (place.ours?, port), (place.address.ip(), place.address.port())];
@@ -98,7 +99,7 @@ impl Ways {
         way.try_into().ok()
     }
 
-    /// Lets the kernel take this way.
+    /// Adds a flow entry to the map, replacing any other for this id.
     pub(super) fn add(&mut self, from: SocketAddr, to: ConnectionId, way: Way, meters: Meters) {
         self.end(&to);
         self.make_room(from);
@@ -112,7 +113,8 @@ impl Ways {
         }
     }
 
-    /// A connection uses one id after another: the old ways go now and then, so that looking for them costs little.
+    /// Evicts a sender's idle entries, which accumulate as its connections change ids. To keep this cheap, it runs only
+    /// when their number is a power of two.
     fn make_room(&mut self, from: SocketAddr) {
         let Some(ids) = self.ids.get(&from).filter(|ids| ids.len() >= WAYS_MIN && ids.len().is_power_of_two()) else { return };
         let unused = |to: &&ConnectionId| self.silence_of(to).is_none_or(|silence| silence > SILENCE_MAX);
@@ -120,7 +122,7 @@ impl Ways {
         unused.iter().for_each(|to| self.end(to));
     }
 
-    /// Nothing goes to this id any more.
+    /// Removes the flow entry for this id.
     pub(super) fn end(&mut self, to: &ConnectionId) {
         let Some(from) = self.forget(to) else { return };
         if let Some(ids) = self.ids.get_mut(&from) {
@@ -131,7 +133,7 @@ impl Ways {
         }
     }
 
-    /// Nobody sends from there any more.
+    /// Removes all flow entries of this sender.
     pub(super) fn end_from(&mut self, from: &SocketAddr) {
         for to in self.ids.remove(from).unwrap_or_default() {
             self.forget(&to);
@@ -169,7 +171,7 @@ impl Ways {
         way[offset..].first_chunk().map(|bytes| u64::from_ne_bytes(*bytes))
     }
 
-    /// For how long the kernel has passed on nothing from there; `None` if it would not.
+    /// The time since XDP last forwarded a packet from this address, or `None` if the address has no flow entry.
     pub(super) fn silence(&self, from: &SocketAddr) -> Option<Duration> {
         self.ids.get(from)?.iter().filter_map(|to| self.silence_of(to)).min()
     }
@@ -181,7 +183,7 @@ impl Ways {
 
 #[cfg(test)]
 impl Ways {
-    /// As [`Self::add`], with meters that nobody reads.
+    /// Like [`Self::add`], with dummy meters.
     pub(super) fn add_unmetered(&mut self, from: SocketAddr, to: ConnectionId, way: Way) {
         let membership = crate::dataplane::networks::Networks::default().exempt(crate::dataplane::networks::Client::other(
             super::NAME,
@@ -196,12 +198,12 @@ impl Ways {
     }
 }
 
-/// The kernel's time.
+/// The time on the clock that the XDP program uses.
 fn now() -> Duration {
     ClockId::CLOCK_MONOTONIC.now().map_or(Duration::ZERO, Duration::from)
 }
 
-/// An IPv4 address is the one of IPv6 that stands for it.
+/// Returns an address as 16 bytes, with IPv4 in its IPv4-mapped form.
 fn octets(ip: IpAddr) -> [u8; 16] {
     match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),

@@ -1,5 +1,5 @@
-//! The kernel's part in passing on (`quicpipe.md` section 7): the program `xdp/forward.c`, at the network interfaces that the configuration
-//! names. Which ways it knows is up to the table of peers.
+//! Loads the XDP program `xdp/forward.c` and attaches it to the configured network interfaces (`quicpipe.md` section
+//! 7). The peer table manages its flow entries.
 
 use std::path::Path;
 
@@ -18,52 +18,53 @@ use super::ways::{KernelWays, Ways};
 /// `xdp/forward.c`, compiled by `xdp/build`.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("xdp/forward.o");
 
-/// The first one where a program leaves its interface together with the process that put it there.
+/// The first version that detaches an XDP program when the process that attached it exits.
 const LINUX: KernelVersion = KernelVersion::new(5, 9, 0);
 
-/// Ways for each registration that the node takes: a few connections in both directions. They take memory when they are used.
+/// Flow entries for each allowed registration: enough for a few connections in both directions. Only entries in use
+/// take memory.
 const WAYS_EACH: usize = 4;
 
-/// What the program counts, in its order.
+/// The names of the program's counters, in the order of its array.
 const COUNTS: [&str; 4] = ["forwarded", "forwarded_bytes", "new_way", "no_exit"];
 
-/// Who runs the program.
+/// The XDP attach mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The driver where it can, else the kernel.
+    /// Native if the drivers support it, otherwise generic.
     #[default]
     Auto,
-    /// The driver.
+    /// In the network driver.
     Native,
-    /// The kernel, for any driver.
+    /// In the kernel's network stack, which works with any driver.
     Generic,
 }
 
-/// Where the kernel takes part, and how.
+/// Where and how to attach the XDP program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct XdpSettings {
-    /// None: nowhere.
+    /// Empty if XDP is disabled.
     pub(super) interfaces: Vec<String>,
     pub(super) mode: Mode,
 }
 
-/// What became of the settings.
+/// The result of attaching the XDP program.
 #[derive(Debug)]
 pub(super) enum Xdp {
-    /// The kernel has no part, and why.
+    /// The program is not attached, for this reason.
     Off(String),
-    /// It has.
+    /// The program is attached.
     On(Attached),
 }
 
-/// The program at its interfaces.
+/// The attached program.
 pub(super) struct Attached {
     interfaces: Vec<String>,
     is_native: bool,
     counts: PerCpuArray<MapData, u64>,
-    /// Datagrams and bytes of which the metrics know.
+    /// Datagrams and bytes already reported to the metrics.
     told: Mutex<[u64; 2]>,
-    /// The program stays as long as these do.
+    /// Dropping these detaches the program.
     _links: Vec<FdLink>,
 }
 
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Attached {
 }
 
 impl Xdp {
-    /// Lets the kernel take part if it is to and can, for a relay at `port` that takes so many registrations.
+    /// Attaches the program, if configured and possible, for a relay on `port` that allows this many registrations.
     pub(super) fn start(settings: &XdpSettings, port: u16, registrations: usize) -> (Self, Ways) {
         if settings.interfaces.is_empty() {
             return (Self::Off("quicpipe.xdp lists no network interface".to_owned()), Ways::default());
@@ -95,7 +96,7 @@ impl Xdp {
         }
     }
 
-    /// What the kernel does, in words.
+    /// Describes the state of XDP for operators.
     pub(super) fn state(&self) -> String {
         let Attached { interfaces, is_native, .. } = match self {
             Self::Off(why) => return format!("off: {why}"),
@@ -113,7 +114,7 @@ impl Xdp {
         state
     }
 
-    /// What the program has counted.
+    /// The program's counters by name.
     pub(super) fn counts(&self) -> impl Iterator<Item = (String, u64)> {
         let attached = match self {
             Self::Off(_) => None,
@@ -122,7 +123,7 @@ impl Xdp {
         attached.into_iter().flat_map(|attached| (0..).zip(COUNTS).map(|(at, name)| (name.to_owned(), attached.count(at))))
     }
 
-    /// Datagrams and their bytes that the kernel has passed on since this was asked before.
+    /// Returns the datagrams and bytes that XDP has forwarded since the last call.
     pub(super) fn news(&self) -> [u64; 2] {
         let Self::On(attached) = self else { return [0; 2] };
         let mut told = attached.told.lock();
@@ -138,7 +139,7 @@ impl Attached {
     }
 }
 
-/// Whether the kernel looks for the ways out of what comes in at an interface.
+/// Whether IP forwarding is enabled on an interface. The program's route lookup fails without it.
 fn may_forward(family: &str, interface: &str) -> bool {
     let option = input::read_string(format!("/proc/sys/net/{family}/conf/{interface}/forwarding"));
     option.is_ok_and(|option| option.trim() != "0")
@@ -179,7 +180,8 @@ fn attach(settings: &XdpSettings, port: u16, ways_max: usize) -> anyhow::Result<
     Ok((attached, Ways::new(ways, ways_max, port)))
 }
 
-/// Puts the program at all interfaces in one mode, for a driver that does not run it sends nothing for one that does. Tells whether drivers do.
+/// Attaches the program to all interfaces in the same mode, because a driver that does not run the program does not
+/// transmit frames redirected by one that does. Also returns whether the mode is native.
 fn attach_at(program: &mut programs::Xdp, names: &[String], mode: Mode) -> anyhow::Result<(Vec<FdLink>, bool)> {
     let mut at_all = |mode| {
         let links = names.iter().map(|name| {
@@ -188,7 +190,7 @@ fn attach_at(program: &mut programs::Xdp, names: &[String], mode: Mode) -> anyho
         });
         links.collect::<anyhow::Result<Vec<FdLink>>>()
     };
-    // A cable between two namespaces has a driver that loses what the program sends, unless the other end has a program as well.
+    // In native mode, a veth pair drops the frames that the program sends unless its other end also has a program.
     let is_device = |name: &String| Path::new("/sys/class/net").join(name).join("device").exists();
     match mode {
         Mode::Native => return Ok((at_all(XdpMode::Driver)?, true)),
@@ -201,7 +203,7 @@ fn attach_at(program: &mut programs::Xdp, names: &[String], mode: Mode) -> anyho
     Ok((at_all(XdpMode::Skb)?, false))
 }
 
-/// Names and numbers of VLANs, and the interfaces that they are on top of.
+/// Parses `/proc/net/vlan/config` into the name, VLAN id and parent interface of each VLAN.
 fn vlans_of(config: &str) -> impl Iterator<Item = (&str, u32, &str)> {
     config.lines().filter_map(|line| {
         let mut columns = line.split('|').map(str::trim);
@@ -209,10 +211,10 @@ fn vlans_of(config: &str) -> impl Iterator<Item = (&str, u32, &str)> {
     })
 }
 
-/// By which interface a frame leaves that goes by another one, and with which VLAN; 0 is none.
+/// Maps each interface that a route may name to the interface that transmits the frame and the VLAN id (0 for none).
 ///
-/// Drivers may take the tag off a frame, and the kernel remembers it. In generic mode it is put on again whatever the program does, so where there
-/// are VLANs, frames that show none are left alone.
+/// A driver may strip a frame's VLAN tag, which the kernel remembers. In generic mode the kernel restores the tag
+/// whatever the program does, so frames without a visible tag are left to user space if there are VLANs.
 fn exits_of(interfaces: &[u32], vlans: &[(u32, u32, u32)], is_native: bool) -> Vec<(u32, [u32; 2])> {
     let vlans: Vec<_> = vlans.iter().filter(|(_, _, below)| interfaces.contains(below)).collect();
     let plain = interfaces.iter().filter(|_| is_native || vlans.is_empty()).map(|interface| (*interface, [*interface, 0]));

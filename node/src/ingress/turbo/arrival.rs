@@ -1,4 +1,4 @@
-//! From an accepted socket to the session that it carries (`turbo.md` section 2).
+//! Accepts a carrier connection and attaches it to its session (`turbo.md` section 2).
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,17 +31,17 @@ use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 /// How long TLS and the first bytes may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a connection is kept whose session is not here. Stock clients would dial again at once, and without end.
+/// How long a connection stays open while its session is not found. Upstream clients would redial at once, and forever.
 const UNKNOWN_MAX: Duration = Duration::from_secs(60);
 
-/// Room made for one read.
+/// Buffer space reserved for each read.
 const READ_LEN: usize = 2048;
 
-/// Takes connections.
+/// Accepts carrier connections.
 pub(super) struct Arrival {
-    /// `None`: the stock dialect, which has neither TLS nor keys.
+    /// `None` in the "stock" dialect, which has neither TLS nor keys.
     pub(super) tls: Option<TlsAcceptor>,
-    /// What HTTP answers from.
+    /// The settings for handling HTTP requests.
     pub(super) site: Arc<Site>,
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) sessions: Arc<Sessions>,
@@ -113,13 +113,14 @@ async fn read_hello(io: &mut Transport, received: &mut BytesMut, remote: SocketA
     }
 }
 
-/// Where the session of a connection is.
+/// Where a connection's session is.
 enum Way {
     Here(Carriers),
     Elsewhere(Box<PeerStream>),
 }
 
-/// Gives the connection to its session, wherever that is, or opens one, and waits for its end.
+/// Attaches a connection to its session on this node or another, or opens a new session. Returns when the connection
+/// closes.
 pub(super) async fn carry(
     sessions: &Arc<Sessions>,
     mut io: Box<dyn Io>,
@@ -140,8 +141,9 @@ pub(super) async fn carry(
     }
 }
 
-/// Looks for the session again whenever others tell of theirs, and whenever a packet comes: the client may be faster than they are. Only the packet
-/// that opens a session does so here, if nobody has it. To any other nothing is said: whoever acknowledged it would have to deliver it.
+/// Finds a connection's session. The lookup is repeated whenever other nodes claim sessions and whenever a packet
+/// arrives, because the client may be faster than the claim. If no node has the session, only an opening packet creates
+/// it here. Other packets are dropped without an acknowledgement, which would promise delivery.
 async fn find_way(
     sessions: &Arc<Sessions>,
     io: &mut Box<dyn Io>,
@@ -170,7 +172,7 @@ async fn find_way(
     }
 }
 
-/// The packet that comes next, which stays in `received`. Cancel safe.
+/// Waits for the next packet, and leaves it in `received`. Cancel safe.
 async fn next_packet<'a>(io: &mut Box<dyn Io>, received: &'a mut BytesMut) -> Result<&'a [u8], Refused> {
     while peek(received).map_err(|_| Refused::Packet)?.is_none() {
         read_more(io, received).await.map_err(|_| Refused::UnknownSession)?;

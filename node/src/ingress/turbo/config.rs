@@ -1,4 +1,4 @@
-//! `[turbo]`.
+//! The `[turbo]` configuration section and its validation.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ use crate::base::config::{Check, Cidr, Section, section};
 /// Most connections and sessions that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
-/// The service that sends back what it gets. It has no `HOST:PORT`.
+/// The name of the built-in echo service, which has no `HOST:PORT`.
 pub(super) const ECHO: &str = "echo";
 
-/// What stands for all clients.
+/// The entry of `turbo.clients` that admits all clients.
 const EVERYBODY: &str = "everybody";
 
 const MIB: u64 = 1 << 20;
@@ -70,42 +70,42 @@ section! {
     }
 }
 
-/// What is spoken around KCP and smux.
+/// The protocol variant around KCP and smux.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Dialect {
-    /// Keys over TLS, and services by name.
+    /// TLS, client keys and named services.
     Causeway,
-    /// Nothing.
+    /// Plain KCP and smux, as in the upstream Go modules.
     Stock,
 }
 
-/// The door.
+/// The validated settings of the Turbo Tunnel listener.
 #[derive(Debug, Clone)]
 pub struct Turbo {
     /// TCP address.
     pub listen: SocketAddr,
     /// The load balancers in front of it.
     pub balancers: Vec<Cidr>,
-    /// What is spoken there.
+    /// The protocol variant that the listener speaks.
     pub dialect: Dialect,
-    /// Bytes that may wait in all sessions together.
+    /// Maximum bytes buffered in all sessions together.
     pub buffer_bytes_total: usize,
-    /// What a running node can change.
+    /// The settings that a reload can change.
     pub live: Live,
 }
 
-/// What holds until the configuration is read again.
+/// The settings that a reload can change.
 #[derive(Debug, Clone)]
 pub struct Live {
-    /// `HOST:PORT` by name.
+    /// The `HOST:PORT` of each service, by name.
     pub(super) services: Arc<BTreeMap<String, String>>,
-    /// Who may use them; `None`: everybody.
+    /// The clients that may use the services. `None` admits all.
     pub(super) clients: Option<Arc<HashSet<ClientId>>>,
     pub(super) is_on_derp_port: bool,
-    /// Connections, all together.
+    /// Maximum connections in total.
     pub connections: usize,
-    /// Those of one source.
+    /// Maximum connections from one source.
     pub connections_per_source: usize,
     pub(super) sessions: usize,
     pub(super) sessions_per_client: usize,
@@ -116,7 +116,7 @@ pub struct Live {
 }
 
 impl Section for TurboSection {
-    /// `None` is off.
+    /// `None` if `turbo.listen` is not set.
     type Settings = Option<Turbo>;
 
     fn settings(&self, check: &mut Check) -> Option<Turbo> {

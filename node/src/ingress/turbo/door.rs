@@ -1,4 +1,4 @@
-//! The door of Turbo Tunnel: its listener, and what it is told by the node.
+//! The Turbo Tunnel listener: binds the port, starts its tasks, and handles reloads and drains.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,29 +20,29 @@ use crate::server::listener::tcp::{BindError, Listener};
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// What the door needs of the configuration.
+/// The configuration that the Turbo Tunnel listener needs.
 #[derive(Debug)]
 pub struct TurboSettings {
     /// `[turbo]`.
     pub section: Turbo,
     /// Whether `turbo.listen` is set.
     pub has_listener: bool,
-    /// `[limits]`, for the connections of this door.
+    /// `[limits]`, which applies to carrier connections.
     pub connections: ConnectionLimits,
 }
 
-/// The door, bound.
+/// The Turbo Tunnel listener, bound but not yet serving.
 #[derive(Debug)]
 pub struct TurboDoor {
-    /// `None`: it is served on the DERP port only.
+    /// `None` if Turbo Tunnel is served on the DERP port only.
     listener: Option<Listener>,
     settings: TurboSettings,
 }
 
-/// The door, open.
+/// The running Turbo Tunnel listener.
 pub struct OpenTurboDoor {
     arrival: Arc<Arrival>,
-    /// Whether the listener takes connections.
+    /// Whether the listener accepts connections.
     listening: Arc<Gate>,
 }
 
@@ -72,7 +72,7 @@ impl Door for TurboDoor {
             fleet: node.fleet(),
             networks: Arc::clone(&node.networks),
         });
-        // Asks for it, so that it is allowed before the first session comes.
+        // Request the key space now, so that claims are allowed before the first session opens.
         if let Err(why) = node.claims.may_claim(KeySpace::Session) {
             tracing::debug!(%why, "cannot claim turbo sessions yet; they are reachable through this node only");
         }
@@ -94,7 +94,8 @@ impl Door for TurboDoor {
         if let Some(derp) = &arrival.sessions.derp {
             derp.mount(WEBSOCKET_PATH, Arc::<Arrival>::downgrade(&arrival));
         }
-        // Sessions that are here may be carried while new ones are refused.
+        // The listener has its own gate, because existing sessions still need carriers while the
+        // node refuses new sessions.
         let listening = Arc::<Gate>::default();
         if let Some(listener) = listener {
             let address = reached_at(listener.local_addr(), &node.advertise.host_name);

@@ -1,4 +1,4 @@
-//! Sessions and carriers at different nodes (`turbo.md` section 6).
+//! Forwards a carrier connection to the node that holds its session (`turbo.md` section 6).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +16,17 @@ use tokio::time::{interval, timeout};
 use super::metrics::Refused;
 use super::sessions::{Sessions, key};
 
-/// The protocol of the mesh port by which carriers are passed on.
+/// The mesh protocol that forwards carriers.
 pub(super) const CARRIER: Alpn = Alpn("causeway-turbo-carrier/1");
 
-/// How long another node may take to say whose its carrier is, and whether it has the session.
+/// How long another node may take to send a request or to answer one.
 pub(super) const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Between attempts to tell the fleet of sessions that it takes no claims on yet.
+/// Interval between attempts to claim sessions while the fleet does not yet accept such claims.
 const CLAIM_PAUSE: Duration = Duration::from_millis(500);
 
 impl Sessions {
-    /// A way to the session at the node that has it: what is written there, the session hears. `None`: no node that answers has it.
+    /// Opens a stream to the session on the node that holds it. Returns `None` if no reachable node has the session.
     pub(super) async fn reach(&self, hello: &Hello) -> Option<PeerStream> {
         let key = key(&hello.session);
         while let Some(owner) = self.fleet.elsewhere(&key) {
@@ -39,14 +39,14 @@ impl Sessions {
             };
             match ask(&mut stream, &hello.to_bytes()).await? {
                 Answer::Taken => return Some(stream),
-                // Perhaps another one has it.
+                // The claim is stale. Try the next one.
                 Answer::Refused => self.fleet.view.hide(key, owner),
             }
         }
         None
     }
 
-    /// Takes a carrier that ended at another node.
+    /// Accepts a carrier that another node forwards.
     pub(super) fn take_carrier(self: &Arc<Self>, mut stream: PeerStream) {
         let sessions = Arc::clone(self);
         self.tasks.spawn_on(&self.packet, async move {
@@ -63,7 +63,8 @@ impl Sessions {
         });
     }
 
-    /// Keeps up with the other nodes: a session that was opened elsewhere later is theirs, and carriers may wait for one.
+    /// Follows presence changes. Aborts local sessions that were since opened on another node, and wakes the carriers
+    /// that are waiting for their session.
     pub(super) async fn follow(self: Arc<Self>) {
         let (mut events, mut pause) = (self.fleet.view.subscribe(), interval(CLAIM_PAUSE));
         loop {
@@ -90,7 +91,7 @@ impl Sessions {
         }
     }
 
-    /// Sessions that others may have claimed; `None` if it is not about any.
+    /// Returns the sessions that other nodes may have claimed in `events`, or `None` if the events concern no session.
     fn claimed_in(&self, events: &[PresenceEvent]) -> Option<Vec<SessionName>> {
         if events.iter().any(|event| matches!(event, PresenceEvent::OwnerBack { .. })) {
             return Some(self.names());
@@ -105,7 +106,7 @@ impl Sessions {
     }
 }
 
-/// Asks another node; `None` if nothing that makes sense comes back in time.
+/// Sends a request to another node. Returns `None` unless a valid answer arrives in time.
 pub(super) async fn ask(stream: &mut PeerStream, question: &[u8]) -> Option<Answer> {
     let asked = async {
         say(stream, question).await?;
@@ -114,7 +115,7 @@ pub(super) async fn ask(stream: &mut PeerStream, question: &[u8]) -> Option<Answ
     timeout(ANSWER_DEADLINE, asked).await.ok()?
 }
 
-/// What another node asks; `None` if it does not come in time.
+/// Reads another node's request. Returns `None` if it does not arrive in time.
 pub(super) async fn listen<const N: usize>(stream: &mut PeerStream) -> Option<[u8; N]> {
     let mut question = [0; N];
     timeout(ANSWER_DEADLINE, stream.read_exact(&mut question)).await.ok()?.ok()?;
@@ -126,7 +127,8 @@ pub(super) async fn say(stream: &mut PeerStream, bytes: &[u8]) -> Option<()> {
     stream.flush().await.ok()
 }
 
-/// Passes on what a carrier brings, and what it gets, until either side ends: then it is worth nothing to the other.
+/// Copies bytes between a carrier and its session's node. Stops as soon as either side closes, since a half-open
+/// carrier is useless.
 pub(super) async fn pass_on(carrier: Box<dyn Io>, received: BytesMut, mut stream: PeerStream) {
     if say(&mut stream, &received).await.is_none() {
         return;

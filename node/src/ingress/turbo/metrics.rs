@@ -1,4 +1,4 @@
-//! `causeway_turbo_*`.
+//! The `causeway_turbo_*` metrics.
 
 use causeway_client::turbo::SessionEnd;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -13,27 +13,27 @@ use crate::server::listener::refusal::RefusalReason;
 /// Why a connection was closed before it carried a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// A limit on connections.
+    /// A connection limit was reached.
     Limit(connections::Refusal),
     /// Refused by the acceptor.
     Accept(RefusalReason),
-    /// What a carrier begins with did not come in time, or the connection ended before.
+    /// The carrier's hello did not arrive in time, or the connection closed first.
     Silent,
     /// The TLS handshake failed.
     TlsFailed,
-    /// An HTTP request for something else than a carrier.
+    /// An HTTP request that does not open a carrier.
     Http,
-    /// What followed is no packet.
+    /// The hello was followed by an invalid packet.
     Packet,
-    /// It belongs to a session that no node has, and opened none.
+    /// No node has the connection's session, and the connection did not open one.
     UnknownSession,
     /// There are too many sessions.
     Sessions,
     /// The client has too many sessions.
     SessionsOfClient,
-    /// A session of another node that makes no sense here.
+    /// The state of a migrating session is invalid on this node.
     State,
-    /// The node takes no more clients.
+    /// The node is not accepting new clients.
     Ending,
 }
 
@@ -61,16 +61,16 @@ impl Refused {
     }
 }
 
-/// What became of a stream that a client opened.
+/// The outcome of a stream that a client opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It reached its service.
+    /// The stream was connected to its service.
     Joined,
-    /// The client has no service of that name.
+    /// The service does not exist, or the client may not use it.
     Unknown,
     /// The service does not answer.
     Unreachable,
-    /// It named none in time.
+    /// The client did not name a service in time.
     Silent,
 }
 
@@ -84,7 +84,7 @@ struct Became {
     outcome: &'static str,
 }
 
-/// All of them. Cheap to clone.
+/// The Turbo Tunnel metrics. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TurboMetrics {
     pub(super) sessions: Gauge,

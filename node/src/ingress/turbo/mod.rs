@@ -1,16 +1,16 @@
 //! Turbo Tunnel: byte streams that outlive the TCP connections carrying them (`turbo.md`).
 //!
-//! | module | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`config`] | the options |
-//! | `door` | the listener, and letting everybody go |
-//! | `arrival` | from an accepted socket to the session that it carries |
-//! | `websocket` | carriers that come through proxies which end TLS |
-//! | `sessions` | who is here, and for how long |
-//! | `elsewhere` | sessions and carriers at different nodes |
-//! | `moving` | sessions that go to other nodes when this one ends |
-//! | `services` | where the streams of a session go |
-//! | `metrics` | what is counted |
+//! | [`config`] | the `[turbo]` options |
+//! | `door` | the listener: start, reload and drain |
+//! | `arrival` | attaches accepted connections (carriers) to their sessions |
+//! | `websocket` | carriers that come through proxies which terminate TLS |
+//! | `sessions` | the table of sessions, and their lifetime |
+//! | `elsewhere` | carriers whose session is on another node |
+//! | `moving` | migration of sessions during a drain or shutdown |
+//! | `services` | connects streams to services |
+//! | `metrics` | Prometheus metrics |
 
 mod arrival;
 pub mod config;

@@ -1,5 +1,5 @@
-//! Sessions that go to other nodes when this one ends (`turbo.md` section 6). The connections of their streams to services stay here as long as they
-//! may, and are joined with the session from here.
+//! Migrates sessions to other nodes during a drain or shutdown (`turbo.md` section 6). Connections to services stay on
+//! this node until the drain deadline, and the session's new node reaches them over the mesh.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,26 +20,26 @@ use super::services::join_stock;
 use super::sessions::{Sessions, key};
 use crate::dataplane::mesh::streams::STREAMS_PER_NODE_MAX;
 
-/// The protocols of the mesh port by which sessions move, and by which their streams reach who is left behind.
+/// The mesh protocols that migrate a session, and that reconnect its streams to their services on the old node.
 pub(super) const SESSION: Alpn = Alpn("causeway-turbo-session/1");
 pub(super) const STREAM: Alpn = Alpn("causeway-turbo-stream/1");
 
-/// Sessions on their way to one node at a time.
+/// Maximum concurrent migrations to one node.
 const AT_ONCE_MAX: usize = 8;
 
-/// Longest state of a session that moves. Others hold more only if `turbo.session_buffer_bytes` is set so.
+/// Maximum size of a migrating session's state. Only a raised `turbo.session_buffer_bytes` lets a session exceed it.
 const STATE_LEN_MAX: usize = 32 << 20;
 
-/// What is to be given away.
+/// The progress of a migration.
 struct Leaving {
     waiting: Mutex<Vec<SessionName>>,
-    /// Streams left behind so far.
+    /// The number of streams in the sessions offered so far.
     streams: AtomicUsize,
     by: Instant,
 }
 
 impl Sessions {
-    /// Gives sessions away until none is left that another node takes, to nodes of this region if there are any.
+    /// Migrates every session that another node accepts, preferring nodes in this region.
     pub(super) async fn move_away(&self, by: Instant) {
         let leaving = Leaving { waiting: Mutex::new(self.names()), streams: AtomicUsize::new(0), by };
         for mut nodes in self.fleet.others() {
@@ -47,13 +47,14 @@ impl Sessions {
                 let at_once = AT_ONCE_MAX.min(leaving.waiting.lock().len());
                 let ways = nodes.iter().flat_map(|node| std::iter::repeat_n(*node, at_once));
                 let done = join_all(ways.map(|node| self.move_to(node, &leaving))).await;
-                // What one could not take, the others may.
+                // Drop the nodes that failed, and offer the remaining sessions to the others.
                 nodes.retain(|node| !done.contains(&Err(*node)));
             }
         }
     }
 
-    /// Gives sessions to a node. An error names it if it takes no more, or if the time is over.
+    /// Migrates sessions to one node. Returns that node as the error if it accepts no more, or if the deadline has
+    /// passed.
     async fn move_to(&self, node: NodeId, leaving: &Leaving) -> Result<(), NodeId> {
         let opened = timeout_at(leaving.by, self.fleet.streams.open(node, SESSION)).await;
         let mut stream = opened.map_err(|_| node)?.map_err(|_| node)?;
@@ -67,10 +68,11 @@ impl Sessions {
         Err(node)
     }
 
-    /// Offers one session. If it is refused, it goes on here. `None`: the other node does not answer.
+    /// Offers one session, which continues here if it is refused. Returns `None` if the other node does not answer.
     async fn offer(&self, stream: &mut PeerStream, session: SessionName, leaving: &Leaving) -> Option<()> {
         let known = self.table.lock().get(&session).and_then(|entry| Some((entry.carriers.clone(), entry.hello, entry.claim?)));
-        // Whom nobody knows nobody would find elsewhere.
+        // Skip a session that has ended or has no claim. Without a claim, its carriers could not find it on another
+        // node.
         let Some((carriers, hello, claim)) = known else { return Some(()) };
         let Some(standing) = carriers.stand_still().await else { return Some(()) };
         let (state, streams) = (standing.state(), standing.streams());
@@ -83,7 +85,7 @@ impl Sessions {
             return Some(());
         }
         let Some(away) = standing.give_away() else { return say(stream, &[Answer::Refused as u8]).await };
-        // From here on it is the other node's, or nobody's.
+        // From here on, the session either continues on the other node or is lost.
         self.away.lock().insert(session, away);
         self.table.lock().remove(&session);
         let told = timeout(ANSWER_DEADLINE, say(stream, &[Answer::Taken as u8])).await.ok().flatten();
@@ -95,7 +97,7 @@ impl Sessions {
         Some(())
     }
 
-    /// Takes sessions that `from` gives away.
+    /// Accepts sessions that migrate from the node `from`.
     pub(super) fn take_sessions(self: &Arc<Self>, mut stream: PeerStream, from: NodeId) {
         let sessions = Arc::clone(self);
         self.spawn(async move { while sessions.take_session(&mut stream, from).await.is_some() {} });
@@ -133,20 +135,21 @@ impl Sessions {
         Some(())
     }
 
-    /// Joins a stream with its service by way of the node that had the session before.
+    /// Reconnects a migrated stream to its service through the session's previous node.
     async fn join_left(self: Arc<Self>, mut stream: Stream, left: Left, from: NodeId) {
         let Ok(mut service) = self.fleet.streams.open(from, STREAM).await else { return };
         if ask(&mut service, &left.to_bytes()).await != Some(Answer::Taken) {
             return;
         }
-        // The frames of a checked stream pass through, so its ends notice a cut.
+        // The frames of a checked stream pass through unchanged, so its endpoints detect truncation.
         match self.dialect {
             Dialect::Causeway => drop(copy_bidirectional(&mut stream, &mut service).await),
             Dialect::Stock => drop(join_stock(stream, service).await),
         }
     }
 
-    /// Takes a node's way to a stream that its session has left here.
+    /// Accepts a mesh stream from a migrated session's new node, and connects it to the service connection that stayed
+    /// here.
     pub(super) fn take_stream(self: &Arc<Self>, mut stream: PeerStream) {
         let sessions = Arc::clone(self);
         self.spawn(async move {
@@ -159,7 +162,8 @@ impl Sessions {
         });
     }
 
-    /// Passes everything on between a service here and the session, also if the service has gone or must go.
+    /// Copies between a local service and a migrated session. The service's output is delivered in full even if the
+    /// service has closed or the drain deadline has passed.
     async fn pass(&self, here: DuplexStream, session: PeerStream) {
         let ((mut from_service, mut to_service), (mut from_session, mut to_session)) = (split(here), split(session));
         let forth = async {
@@ -167,7 +171,7 @@ impl Sessions {
             let copied = ending.run_until_cancelled(copy(&mut from_session, &mut to_service)).await;
             drop(to_service.shutdown().await);
             if !matches!(copied, Some(Ok(_))) {
-                // To leave it unread would make the end a reset, which overtakes what the service said.
+                // Closing with unread data would send a reset, which could overtake the service's last output.
                 drop(copy(&mut from_session, &mut sink()).await);
             }
         };

@@ -1,4 +1,5 @@
-//! Where a stream goes: by the name that it begins with, or, in the stock dialect, to the only service.
+//! Connects each stream to the service that it names in its first bytes, or in the "stock" dialect to the
+//! only service.
 
 use std::io;
 use std::sync::Arc;
@@ -21,13 +22,13 @@ use crate::base::lifecycle::descriptors::Descriptor;
 use crate::dataplane::networks::{Client, Metered};
 use crate::dataplane::transport::Transport;
 
-/// How long a stream may take to name its service: it may lie behind others.
+/// How long a stream may take to name its service. The name may be queued behind the data of other streams.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long a service may take to be connected to.
+/// Timeout for connecting to a service.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What an echo holds of a client that does not read.
+/// Bytes that the echo service buffers for a client that does not read.
 const ECHO_LEN: usize = 64 * 1024;
 
 impl Live {
@@ -56,7 +57,7 @@ impl Service {
         Ok(Self::Socket(socket, descriptors))
     }
 
-    /// The service sees a reset unless both directions end in order.
+    /// The service sees a reset unless both directions close gracefully.
     async fn forward(self, channel: Channel<Metered<Stream>>) -> io::Result<()> {
         match self {
             Self::Echo => {
@@ -127,7 +128,7 @@ impl Sessions {
         })
     }
 
-    /// Waits until `turbo.clients` no longer has the client.
+    /// Waits until the client is removed from `turbo.clients`.
     async fn removed(&self, client: Option<&ClientId>) {
         loop {
             let reloaded = self.reloaded.notified();
@@ -170,7 +171,8 @@ async fn read_name(stream: &mut Stream) -> io::Result<String> {
     String::from_utf8(name).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-/// Older clients take one end of a stream for both, so the service's end is the end, as with stock servers.
+/// Older clients do not support half-close, so the stream closes when the service closes, as with upstream
+/// servers.
 pub(super) async fn join_stock(stream: impl AsyncRead + AsyncWrite, service: impl AsyncRead + AsyncWrite) -> io::Result<()> {
     let (mut from_client, mut to_client) = split(stream);
     let (from_service, mut to_service) = split(service);

@@ -1,4 +1,4 @@
-//! The sessions of the door: who is here, whose they are, and how they end.
+//! The Turbo Tunnel sessions on this node: opening, claiming, limiting and closing them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -35,42 +35,42 @@ pub(super) const fn key(session: &SessionName) -> ClaimKey {
     ClaimKey::new(KeySpace::Session, *session.as_bytes())
 }
 
-/// How long clients have to take the last that they are told, and services to say it.
+/// How long services and clients have to deliver and read their last data after the drain deadline.
 const FAREWELL_TIME: Duration = Duration::from_secs(1);
 
-/// How long sessions may take at least to go to other nodes.
+/// Minimum time allowed for migrating sessions to other nodes.
 const MOVING_TIME: Duration = Duration::from_secs(2);
 
-/// What sessions need of the node.
+/// The settings and node services that [`Sessions`] needs.
 pub(super) struct SessionsParts {
     pub(super) dialect: Dialect,
     pub(super) live: Live,
     pub(super) buffer_bytes_total: usize,
-    /// Where streams to the DERP door go.
+    /// The DERP server, which serves streams to the `derp` service.
     pub(super) derp: Option<Arc<Frontend>>,
-    /// Whether new sessions are taken.
+    /// Whether the node accepts new sessions.
     pub(super) accepting: Arc<Gate>,
-    /// Where sessions run.
+    /// The runtime on which sessions run.
     pub(super) packet: Handle,
     pub(super) tasks: Tasks,
     pub(super) fleet: Fleet,
     pub(super) networks: Arc<Networks>,
 }
 
-/// Whose sessions are counted together.
+/// The key by which sessions count towards `turbo.sessions_per_client`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Holder {
     Client(ClientId),
-    /// Of a client that has no key.
+    /// The source address of a client that has no key.
     Source(IpAddr),
 }
 
 pub(super) struct Entry {
     conversation: u32,
     pub(super) carriers: Carriers,
-    /// Of the carrier that opened it.
+    /// The hello of the carrier that opened the session.
     pub(super) hello: Hello,
-    /// By which other nodes know of it.
+    /// The presence claim by which other nodes find the session.
     pub(super) claim: Option<Rank>,
 }
 
@@ -90,17 +90,17 @@ pub(super) struct Sessions {
     pub(super) tasks: Tasks,
     pub(super) fleet: Fleet,
     pub(super) networks: Arc<Networks>,
-    /// Other nodes have told of sessions.
+    /// Notified when other nodes claim sessions.
     pub(super) news: Notify,
-    /// What other nodes have now.
+    /// Sessions that have migrated to other nodes.
     pub(super) away: Mutex<HashMap<SessionName, Away>>,
     /// Counts sessions and streams.
     running: TaskTracker,
     /// Counts streams alone, including those that only pass through.
     pub(super) streams: TaskTracker,
-    /// The configuration has changed.
+    /// Notified when the configuration is reloaded.
     pub(super) reloaded: Notify,
-    /// Ends streams that other nodes' sessions have here. Another one when sessions are taken again.
+    /// Closes the streams that migrated sessions have left here. Replaced when the node accepts sessions again.
     pub(super) ending: ArcSwap<CancellationToken>,
 }
 
@@ -154,12 +154,13 @@ impl Sessions {
         self.table.lock().get(session).map(|entry| entry.carriers.clone())
     }
 
-    /// All that are here.
+    /// The names of all sessions on this node.
     pub(super) fn names(&self) -> Vec<SessionName> {
         self.table.lock().keys().copied().collect()
     }
 
-    /// The session that a connection's packet opens. Another one of the same name is over.
+    /// Opens a session, or returns it if this conversation is already open. An older session with the same name is
+    /// aborted.
     pub(super) fn open(self: &Arc<Self>, hello: &Hello, conversation: u32) -> Result<Carriers, Refused> {
         let table = self.table.lock();
         if let Some(same) = table.get(&hello.session).filter(|before| before.conversation == conversation) {
@@ -171,7 +172,7 @@ impl Sessions {
         Ok(self.begin(table, hello, session, driver, place))
     }
 
-    /// A place for another session.
+    /// Reserves a slot for a session, within the limits.
     pub(super) fn place(&self, table: &Table, hello: &Hello) -> Result<Slot<Holder>, Refused> {
         let live = self.live.load();
         if !self.accepting.is_for_clients() {
@@ -184,7 +185,7 @@ impl Sessions {
         self.places.enter(holder, live.sessions_per_client).ok_or(Refused::SessionsOfClient)
     }
 
-    /// Has a session from now on.
+    /// Claims a new or migrated session, adds it to the table and starts its tasks.
     pub(super) fn begin(
         self: &Arc<Self>,
         mut table: MutexGuard<'_, Table>,
@@ -194,7 +195,7 @@ impl Sessions {
         place: Slot<Holder>,
     ) -> Carriers {
         let (conversation, carriers) = (driver.conversation(), session.carriers());
-        // Under the lock, so that the newest session has the newest claim; and before the client hears anything.
+        // Claim under the lock, so that the newest session has the newest claim, and before replying to the client.
         let claim = self.fleet.claim(key(&hello.session));
         let before = table.insert(hello.session, Entry { conversation, carriers: carriers.clone(), hello: *hello, claim });
         drop(table);
@@ -208,7 +209,7 @@ impl Sessions {
         carriers
     }
 
-    /// Tells the fleet of sessions that it took no claims on before.
+    /// Retries the claims that the fleet has not accepted yet.
     pub(super) fn claim_rest(&self) {
         let mut table = self.table.lock();
         for (session, entry) in table.iter_mut().filter(|(_, entry)| entry.claim.is_none()) {
@@ -219,7 +220,8 @@ impl Sessions {
         }
     }
 
-    /// Gives a connection to a session that is here, and waits for its end. A client may begin anew under the identifier that it had.
+    /// Attaches a connection to a local session until the connection closes. The client may open a new session under
+    /// the same identifier.
     pub(super) async fn carry(
         self: &Arc<Self>,
         mut here: Carriers,
@@ -236,13 +238,13 @@ impl Sessions {
         Ok(())
     }
 
-    /// Does it where packets move.
+    /// Runs a future on the packet runtime and waits for it.
     pub(super) async fn run_apart(&self, what: impl Future<Output = ()> + Send + 'static) {
         let cancel = self.tasks.cancel.clone();
         let task = self.tasks.spawn_on(&self.packet, async move {
             cancel.run_until_cancelled(what).await;
         });
-        // A panic is reported where it happens.
+        // The task reports its own panic.
         drop(task.await);
     }
 
@@ -259,7 +261,7 @@ impl Sessions {
     async fn run(self: Arc<Self>, driver: Driver, session: SessionName, conversation: u32, place: Slot<Holder>) {
         let end = self.tasks.cancel.run_until_cancelled(driver).await.unwrap_or(SessionEnd::Closed);
         let mut table = self.table.lock();
-        // Another one may have its name by now.
+        // A newer session may have taken this name.
         if table.get(&session).is_some_and(|entry| entry.conversation == conversation)
             && let Some(Entry { claim: Some(claim), .. }) = table.remove(&session)
         {
@@ -278,7 +280,7 @@ impl Sessions {
         }
     }
 
-    /// Does it where packets move. When the node ends, it is waited for.
+    /// Spawns a task on the packet runtime. A drain or shutdown waits for it.
     pub(super) fn spawn(&self, what: impl Future<Output = ()> + Send + 'static) {
         let cancel = self.tasks.cancel.clone();
         let what = async move {
@@ -287,8 +289,8 @@ impl Sessions {
         self.tasks.spawn_on(&self.packet, self.running.track_future(what));
     }
 
-    /// Gives sessions to other nodes. Their streams, and sessions that nobody takes, may go on until the deadline; then they are ended.
-    /// Returns how many streams that cut.
+    /// Drains the node by migrating its sessions. Their streams, and the sessions that no node accepts, may continue
+    /// until the deadline and are then closed. Returns the number of streams that were cut.
     pub(super) async fn let_go(self: &Arc<Self>, plan: DrainPlan) -> usize {
         let by = Instant::now() + plan.time_for_streams(self.live.load().drain);
         self.move_away(by.max(Instant::now() + MOVING_TIME)).await;
@@ -315,7 +317,7 @@ impl Sessions {
         streams
     }
 
-    /// Takes sessions again after they were let go.
+    /// Accepts sessions again after a drain.
     pub(super) fn take_again(&self) {
         self.ending.store(Arc::default());
         self.running.reopen();

@@ -1,4 +1,4 @@
-//! Carriers in WebSockets: a proxy that ends TLS passes nothing else on.
+//! Carriers inside WebSockets, for clients behind a proxy that terminates TLS and forwards only HTTP.
 
 use std::net::SocketAddr;
 
@@ -14,14 +14,14 @@ use crate::server::http::Site;
 use crate::server::http::response::Response;
 use crate::server::protocol::websocket::Upgrade;
 
-/// How a request begins. No identifier of a session does.
+/// The first bytes of an HTTP request. No session identifier starts with them.
 const GET: &[u8] = b"GET ";
 
-/// Room made for one read.
+/// Buffer space reserved for each read.
 const READ_LEN: usize = 2048;
 
-/// The byte stream that carries, with what was read of it: inside a WebSocket if the client asks for one, else `io` itself. Also says who the
-/// client is, which a trusted proxy tells.
+/// Returns the carrier's byte stream, the client's address and the bytes already read. The stream is a WebSocket if the
+/// client requests one, otherwise `io` itself. A trusted proxy may supply the address.
 pub(super) async fn unwrap(
     mut io: Transport,
     remote: SocketAddr,
@@ -63,7 +63,7 @@ async fn read_more(io: &mut Transport, received: &mut BytesMut) -> Result<(), Re
     }
 }
 
-/// Tells whoever speaks HTTP what is wrong.
+/// Sends an HTTP error response and closes the connection.
 async fn refuse<T>(mut io: Transport, site: &Site, response: Response) -> Result<T, Refused> {
     let answer = response.encode(false, Some("close"), (site.clock)());
     if io.write_all(&answer).await.is_ok() {

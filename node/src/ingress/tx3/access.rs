@@ -42,12 +42,12 @@ pub struct AccessSettings {
     pub tokens: Option<TokenKeys>,
 }
 
-/// Why a target may be registered.
+/// The authorisation of a target's registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grant {
-    /// It has no credential.
+    /// The target has no credential.
     Anonymous(Port),
-    /// The hash of its invitation's secret.
+    /// The hash of the secret of the target's invitation.
     Invitation([u8; 32]),
     /// A quicpipe token, and when that expires.
     Token(Instant),
@@ -55,10 +55,10 @@ pub(super) enum Grant {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Invitations {
-    /// The node does not have the state of a fleet yet.
+    /// The node has not received the fleet's state yet.
     Unknown,
     Disabled,
-    /// By the hash of their secret.
+    /// The valid invitations, by the hash of their secret.
     Enabled(HashMap<[u8; 32], Invitation>),
 }
 
@@ -108,7 +108,7 @@ impl Policy {
     }
 }
 
-/// The expiry of one invitation, as it changes.
+/// Watches the expiry time of one invitation.
 pub(super) struct ExpiryWatch {
     policy: watch::Receiver<Policy>,
     grant: Grant,
@@ -116,7 +116,7 @@ pub(super) struct ExpiryWatch {
 }
 
 impl ExpiryWatch {
-    /// Waits for another expiry. `None`: the relay has stopped. Cancel safe.
+    /// Waits until the expiry time changes. Returns `None` if the relay has stopped. Cancel safe.
     pub(super) async fn changed(&mut self) -> Option<()> {
         let differs = |policy: &Policy| policy.invitation(self.grant).is_some_and(|current| current.expires_at_us != self.at_us);
         let policy = self.policy.wait_for(differs).await.ok()?;
@@ -125,7 +125,7 @@ impl ExpiryWatch {
     }
 }
 
-/// The relay's access policy, as it changes.
+/// The relay's current access policy.
 #[derive(Debug)]
 pub(super) struct Access(watch::Sender<Policy>);
 
@@ -142,7 +142,7 @@ impl Access {
     pub(super) async fn follow(&self, mut tunnels: TunnelWatch) {
         let mut settings = None;
         loop {
-            // While a node reloads the fleet's state, the last known settings stay in force.
+            // While a node reloads the fleet's state, the last known settings still apply.
             settings = tunnels.current().or(settings);
             let (now_us, mut next_expiry) = (wall_clock_us(), None);
             if let Some(settings) = &mut settings {

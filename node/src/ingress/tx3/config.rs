@@ -1,4 +1,4 @@
-//! `[tx3]`.
+//! The `[tx3]` configuration section and its validation.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use super::access::open_listener_warning;
 use super::rules::Limits;
 use crate::base::config::{Check, Cidr, Section, optional_path, section};
 
-/// Most targets, callers and streams that one process can serve.
+/// Most targets, initiators and streams that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// Longest time that an option may ask for, in seconds.
@@ -74,58 +74,58 @@ section! {
     }
 }
 
-/// Of stock programs.
+/// The protocol variant of upstream tx3 programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StockDialect {
     /// The published crate.
     A,
-    /// Its repository.
+    /// The crate's Git repository.
     B,
 }
 
-/// The relay.
+/// The validated settings of the tx3 relay.
 #[derive(Debug, Clone)]
 pub struct Tx3 {
     /// TCP address.
     pub listen: SocketAddr,
     /// The load balancers in front of it.
     pub balancers: Vec<Cidr>,
-    /// How clients reach it, if not by the node's name and the bound port.
+    /// The address that clients dial, if it differs from the node's name and the bound port.
     pub advertise: Option<Place>,
-    /// Where the certificate of this node alone is kept, if it has one.
+    /// The file with this node's own certificate, if the node uses one.
     pub identity_file: Option<PathBuf>,
     /// That certificate, if it exists already.
     pub identity: Option<Identity>,
-    /// Whether there is a fleet to share one with: this node has a mesh key.
+    /// Whether the node shares a certificate with its fleet, which requires a mesh key.
     pub shares: bool,
-    /// What stock targets are told by.
+    /// The protocol variant used with upstream targets.
     pub dialect: Dialect,
-    /// What a running node can change.
+    /// The settings that a reload can change.
     pub live: Live,
 }
 
-/// What holds until the configuration is read again.
+/// The settings that a reload can change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Live {
-    /// Who may register.
+    /// The targets that may register without an invitation.
     pub(super) allow: Admitted,
-    /// Connections, all together.
+    /// Maximum connections in total.
     pub connections: usize,
     pub(super) limits: Limits,
-    /// How long a target may take to come for a caller.
+    /// How long a target may take to accept a waiting initiator.
     pub(super) claim: Duration,
-    /// Of one stream; 0: no limit.
+    /// Rate limit of one stream. 0 means no limit.
     pub(super) splice_bytes_per_second: u64,
-    /// Of all streams of a target; 0: no limit.
+    /// Rate limit of all streams of a target together. 0 means no limit.
     pub(super) target_bytes_per_second: u64,
-    /// Zero: never.
+    /// The idle timeout of a stream. Zero disables it.
     pub(super) idle: Duration,
     pub(super) drain: Duration,
 }
 
 impl Section for Tx3Section {
-    /// `None` is off.
+    /// `None` if `tx3.listen` is not set.
     type Settings = Option<Tx3>;
 
     fn settings(&self, check: &mut Check) -> Option<Tx3> {
@@ -156,7 +156,7 @@ impl Tx3Section {
         let (advertise, allow) = (self.advertise(check), self.allow(check));
         let balancers = check.networks("tx3.proxy_protocol", &self.proxy_protocol);
         let identity_file = self.identity_path(&check.data_dir);
-        // A missing file is made at start.
+        // A missing file is created at startup.
         let identity = if check.files.exists(&identity_file) {
             let loaded = check.files.load(&identity_file, Identity::load);
             loaded.map_err(|why| check.wrong("tx3.identity_file", why)).ok()

@@ -1,4 +1,4 @@
-//! One target's control stream, from the all-clear to its end (`tx3.md` section 3.3).
+//! Serves the control stream of one registered target (`tx3.md` section 3.3).
 
 use std::io;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use super::metrics::ControlEnd;
 use super::overview::Updates;
 use crate::dataplane::transport::Transport;
 
-/// A target that takes nothing for so long is given up.
+/// A target that reads nothing for this long is disconnected.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// A target of our dialect is asked for a sign of life when it said nothing for this long, and given up after as long again.
+/// A target that speaks Causeway's dialect is pinged after this much silence, and disconnected after twice as much.
 const QUIET_MAX: Duration = Duration::from_secs(20);
 
-/// Bytes read at once. Nobody has much to say here.
+/// Bytes read at once. Control messages are small.
 const READ_LEN: usize = 256;
 
-/// Closes a stream whose target is not registered; in our dialect with the reason.
+/// Closes the stream of a refused target. Causeway's dialect also sends the reason.
 pub(super) async fn refuse(mut tls: Box<TlsStream<Transport>>, dialect: Dialect, code: RefusalCode) {
     let mut output = BytesMut::new();
     if dialect == Dialect::C {
         output.put_u8(REFUSED);
         dialect.encode(&Record::Refused(code), &mut output);
     }
-    // Whoever does not take it learns it by the end of the connection.
+    // A target that misses the refusal still sees the connection close.
     drop(end(&mut tls, &mut output).await);
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Control {
     decoder: ControlDecoder,
     input: BytesMut,
     output: BytesMut,
-    /// Only invited targets get these.
+    /// Status reports, which only invited targets receive.
     updates: Option<Updates>,
 }
 
@@ -91,7 +91,7 @@ impl Control {
                 read = self.tls.read_buf(&mut self.input) => {
                     match read {
                         Ok(0) => return Err(ControlEnd::Closed),
-                        // Most programs that end do not say so.
+                        // Most programs exit without a TLS `close_notify`.
                         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(ControlEnd::Closed),
                         Err(_) => return Err(ControlEnd::Io),
                         Ok(_) => {}
@@ -110,7 +110,7 @@ impl Control {
         }
     }
 
-    /// Targets of stock dialects have nothing to say.
+    /// Handles received records. Targets of the upstream dialects must not send any.
     fn hear(&mut self) -> Result<(), ControlEnd> {
         if self.dialect != Dialect::C {
             return Err(ControlEnd::Spoke);
@@ -139,7 +139,7 @@ async fn send(tls: &mut TlsStream<Transport>, output: &mut BytesMut) -> io::Resu
     tls.flush().await
 }
 
-/// Says the last, and closes.
+/// Sends the remaining output and closes the stream.
 async fn end(tls: &mut TlsStream<Transport>, output: &mut BytesMut) -> io::Result<()> {
     let last = async {
         send(tls, output).await?;

@@ -1,4 +1,4 @@
-//! The door of tx3: its listener, and what it is told by the node.
+//! The tx3 listener: binds the port, starts the relay's tasks, and handles reloads and drains.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,30 +33,30 @@ use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 /// How often the relays' conditions are evaluated. They also change when nothing arrives, so there is no event to wait for.
 const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the door needs of the configuration.
+/// The configuration that the tx3 listener needs.
 #[derive(Debug)]
 pub struct Tx3Settings {
     /// `[tx3]`.
     pub section: Tx3,
-    /// Who may register, besides what `[tx3]` says.
+    /// Access settings, including those from outside `[tx3]`.
     pub access: AccessSettings,
     /// `advertise.host_name`.
     pub host_name: String,
-    /// `[limits]`, for the connections of this door.
+    /// `[limits]`, which applies to tx3 connections.
     pub connections: ConnectionLimits,
 }
 
-/// The door, bound.
+/// The tx3 listener, bound but not yet serving.
 #[derive(Debug)]
 pub struct Tx3Door {
     /// `None`: the relay is served on the DERP port only.
     listener: Option<Listener>,
-    /// Of this node alone.
+    /// This node's own certificate.
     own: Option<Identity>,
     settings: Tx3Settings,
 }
 
-/// The door, open.
+/// The running tx3 listener.
 #[derive(Debug)]
 pub struct OpenTx3Door(Arc<Relay>);
 
@@ -154,7 +154,7 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps what clients learn about the relays current.
+/// Keeps the overview of relays that clients receive up to date.
 async fn follow_nodes(relay: &Relay, nodes: watch::Receiver<Arc<NodeSet>>, status: Status) {
     loop {
         relay.access.until_on_derp_port().await;
@@ -167,7 +167,7 @@ async fn follow_nodes(relay: &Relay, nodes: watch::Receiver<Arc<NodeSet>>, statu
 }
 
 fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {
-    // Asks for it, so that it is allowed before the first target comes.
+    // Request the key space now, so that claims are allowed before the first target registers.
     if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
         tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
     }
@@ -178,7 +178,7 @@ fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {
 }
 
 impl Tx3Settings {
-    /// Where clients reach the relay.
+    /// The address at which clients reach the relay.
     fn place(&self, bound: SocketAddr) -> Result<Place, AddressError> {
         let own = || Place::new(Stack::Relay, &host_of(bound, &self.host_name), bound.port());
         self.section.advertise.clone().map_or_else(own, Ok)

@@ -1,4 +1,4 @@
-//! Targets and initiators on different nodes (`tx3.md` section 5.1).
+//! Connects initiators to targets that are registered on other nodes (`tx3.md` section 5.1).
 
 use std::io;
 
@@ -57,7 +57,7 @@ pub(super) enum HandoverError {
     Stale,
 }
 
-/// What a target is claimed by.
+/// The key under which a target is claimed.
 pub(super) const fn key(target: &CertDigest) -> ClaimKey {
     ClaimKey::certificate(*target.as_bytes())
 }

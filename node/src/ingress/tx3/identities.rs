@@ -13,29 +13,29 @@ use zeroize::Zeroizing;
 use super::relay::Relay;
 use super::served::Served;
 
-/// Between attempts to give the fleet a certificate.
+/// Interval between attempts to store a shared certificate in the fleet.
 const OFFER_PAUSE: Duration = Duration::from_millis(500);
 
-/// Between attempts to load or create the node's own certificate.
+/// Interval between attempts to load or create the node's own certificate.
 const FILE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Attempts that may fail before operators hear of it: a fleet that has just formed needs a moment.
+/// Failed attempts before the problem is reported to operators. A fleet that has just formed needs a moment.
 const FAILURES_QUIET: u32 = 20;
 
 /// Why the relay has no certificate, for operators.
 pub(super) type Missing = Arc<Mutex<Option<String>>>;
 
-/// Keeps the relay's certificates as the fleet has them.
+/// Keeps the relay's certificates in sync with those that the fleet stores.
 pub(super) struct Identities<Publish> {
     pub(super) relay: Arc<Relay>,
-    /// Of this node alone.
+    /// This node's own certificate.
     pub(super) own: Option<Identity>,
     /// Where `own` is created once it is needed.
     pub(super) own_file: Option<PathBuf>,
     /// `None` on a node without a mesh key.
     pub(super) fleet: Option<Secrets>,
     pub(super) missing: Missing,
-    /// Tells by which one the relay is to be named from now on.
+    /// Publishes the digest that identifies the relay from now on.
     pub(super) publish: Publish,
 }
 
@@ -64,7 +64,7 @@ impl<Publish: Fn(CertDigest)> Identities<Publish> {
     /// Serves this node's own certificate and the `shared` ones.
     pub(super) fn serve(&self, shared: &[Identity]) {
         self.relay.serve_as(self.own.iter().chain(shared).map(Served::new).filter_map(Result::ok).collect());
-        // The newest is the one that is to stay.
+        // Publish the newest certificate, which is the one that remains after a rotation.
         if let Some(named) = shared.last().or(self.own.as_ref()) {
             (self.publish)(named.digest());
             *self.missing.lock() = None;
@@ -75,7 +75,7 @@ impl<Publish: Fn(CertDigest)> Identities<Publish> {
         *self.missing.lock() = Some(format!("the tx3 relay has no certificate, so no target can register: {why}"));
     }
 
-    /// Serves whatever the fleet has, and gives it a certificate if it has none.
+    /// Serves the fleet's certificates, and stores one if the fleet has none.
     async fn follow(&self, mut fleet: Secrets) {
         let mut failures = 0;
         loop {

@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 /// Queued notices per target. Further connections to the target are refused.
 const NOTICES_MAX: usize = 1024;
 
-/// Why the relay ends a control stream.
+/// Why the relay closes a control stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Farewell {
-    /// The target has registered anew.
+    /// The target has registered again.
     Replaced,
     /// Its certificate may not register any more.
     NotAllowed,
@@ -24,9 +24,9 @@ pub(super) enum Farewell {
     Unconfirmed,
     /// Tunnels are disabled.
     Disabled,
-    /// An operator sent the target away.
+    /// An operator disconnected the target.
     Kicked,
-    /// The relay ends; streams may go on for so long.
+    /// The relay is draining or shutting down. Open streams may continue for this long.
     GoAway(Duration),
 }
 

@@ -1,4 +1,4 @@
-//! `causeway_tx3_*`.
+//! The `causeway_tx3_*` metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -12,16 +12,16 @@ use super::splice::Parted;
 use crate::dataplane::limits::connections;
 use crate::server::listener::refusal::RefusalReason;
 
-/// Why a connection was closed before it was a target's or joined.
+/// Why a connection was closed before it registered a target or was spliced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// A limit on connections.
+    /// A connection limit was reached.
     Limit(connections::Refusal),
     /// Refused by the acceptor.
     Accept(RefusalReason),
-    /// The first 32 bytes did not come in time, or the connection ended before.
+    /// The first 32 bytes did not arrive in time, or the connection closed first.
     Silent,
-    /// Nobody here is known by them.
+    /// The first 32 bytes match no relay certificate, target or token.
     Unknown,
     /// The TLS handshake of a target failed.
     TlsFailed,
@@ -33,23 +33,23 @@ pub(super) enum Refused {
     Credential,
     /// The invitation is not valid here, but this node may have missed its creation or extension.
     Unconfirmed,
-    /// The target has none, and needs one.
+    /// The target needs a credential and has none.
     NoCredential,
     /// The target has an invitation, but tunnels are disabled.
     Disabled,
     /// The initiator is on the DERP port, and the target registered on `tx3.listen` or may have.
     PrivateTarget,
-    /// The target's network has as many connections as it may.
+    /// The target's network has reached its connection limit.
     NetworkFull,
-    /// A rule of the relay.
+    /// The relay's rules refused the connection.
     Rule(Refusal),
-    /// The target does not take what it is told.
+    /// The target's queue of notices is full.
     Deaf,
     /// The node that has the target does not answer.
     Unreachable,
-    /// The caller was refused there, or waited in vain.
+    /// The target's node refused the initiator, or the target did not accept it in time.
     Elsewhere,
-    /// The node takes no more clients.
+    /// The node is not accepting new clients.
     Ending,
 }
 
@@ -86,20 +86,20 @@ impl Refused {
     }
 }
 
-/// How a control stream ended; each is a value of a metric's label.
+/// How a control stream ended. Each variant is a value of a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ControlEnd {
     /// The target closed it.
     Closed,
-    /// The target said something that its dialect does not have.
+    /// The target sent data that is invalid in its dialect.
     Spoke,
-    /// It does not answer.
+    /// The target did not answer a ping.
     Silent,
-    /// It does not read.
+    /// The target stopped reading.
     Stalled,
     /// The connection broke.
     Io,
-    /// We said farewell.
+    /// The relay closed the stream.
     Farewell(Farewell),
 }
 
@@ -120,14 +120,14 @@ impl ControlEnd {
     }
 }
 
-/// What became of a caller who waited.
+/// The outcome for an initiator that waited for its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Waited {
-    /// His target came.
+    /// The target accepted the connection.
     Joined,
-    /// It did not come in time.
+    /// The target did not accept it in time.
     Expired,
-    /// It has gone.
+    /// The target disconnected.
     TargetGone,
 }
 
@@ -146,7 +146,7 @@ struct To {
     to: &'static str,
 }
 
-/// All of them. Cheap to clone.
+/// The tx3 metrics. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tx3Metrics {
     pub(super) targets: Gauge,
@@ -196,13 +196,13 @@ impl Tx3Metrics {
             Some(Parted::Finished) => "finished",
             Some(Parted::Io) => "io",
             Some(Parted::Idle) => "idle",
-            // By a drain, a shutdown, a kick or a revocation.
+            // Cut by a drain, a shutdown, a kick or a revocation.
             None => "cut",
         };
         self.splices_ended.get_or_create(&Reason { reason }).inc();
     }
 
-    /// Bytes to targets, and to callers.
+    /// The counters of bytes sent to targets and to initiators.
     pub(super) fn bytes(&self) -> [Counter; 2] {
         ["target", "caller"].map(|to| self.bytes.get_or_create(&To { to }).clone())
     }

@@ -1,19 +1,19 @@
 //! tx3: a relay for byte streams to services behind a NAT (`tx3.md`).
 //!
-//! | module | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`config`] | the options, and the relay's certificate |
-//! | `door` | the listener, and letting everybody go |
-//! | `relay` | from an accepted socket to what it is for |
+//! | [`config`] | the `[tx3]` options, and the relay's certificate |
+//! | `door` | the listener: start, reload and drain |
+//! | `relay` | accepts connections, registers targets and connects initiators to them |
 //! | `access` | who may register: allow list, invitations and tokens |
-//! | `rules` | who is registered, waits, and may be joined: pure |
-//! | `admin` | what operators do |
+//! | `rules` | registered targets, waiting initiators and their limits (pure) |
+//! | `admin` | access for the operator API |
 //! | `identities` | the relay's certificates |
-//! | `fleet` | targets and callers at other nodes |
-//! | `control`, `mailbox` | one target's control stream, and what it is to say |
+//! | `fleet` | targets and initiators on other nodes |
+//! | `control`, `mailbox` | one target's control stream and its outgoing queue |
 //! | `overview` | what clients learn about the relays and their invitation |
-//! | `splice`, `pipe` | two connections joined, by the kernel where it can, and how fast |
-//! | `metrics` | what is counted |
+//! | `splice`, `pipe` | rate-limited copying between two connections, in the kernel where possible |
+//! | `metrics` | Prometheus metrics |
 
 mod access;
 mod admin;

@@ -1,4 +1,4 @@
-//! Bytes moved from one socket to another inside the kernel, by `splice(2)`. Measured, that takes half of the CPU that copying takes
+//! Moves bytes between two sockets inside the kernel with `splice(2)`. This takes half the CPU time of copying
 //! (`benchmarks.md`).
 
 use std::io;
@@ -14,19 +14,19 @@ use crate::base::lifecycle::descriptors::Descriptor;
 /// Most bytes moved at once. A pipe takes less if they came in many small packets.
 const MOVE_LEN: usize = 256 * 1024;
 
-/// Empty pipes that are kept. More are in use only while readers are slow.
+/// Maximum empty pipes kept for reuse. More are in use only while readers are slow.
 const KEPT_MAX: usize = 16;
 
 const FLAGS: SpliceFlags = SpliceFlags::MOVE.union(SpliceFlags::NONBLOCK);
 
-/// What bytes go through from one socket to the next.
+/// The kernel buffer between the two sockets.
 struct Pipe {
     out: OwnedFd,
     into: OwnedFd,
     _reserved: (Descriptor, Descriptor),
 }
 
-/// Empty ones, for whoever moves bytes next: streams are many, and most of them wait.
+/// The pool of empty pipes. Streams share them, because most streams are idle at any time.
 static EMPTY: Mutex<Vec<Pipe>> = Mutex::new(Vec::new());
 
 impl Pipe {
@@ -47,8 +47,8 @@ impl Pipe {
     }
 }
 
-/// Waits until bytes are there, moves them, and waits until the other socket has taken them all. 0: `from` has ended; `None`: there are no files
-/// left for a pipe.
+/// Waits for bytes on `from`, and moves them all to `to`. Returns their number, 0 at the end of the stream, or `None`
+/// if no file descriptors are left for a pipe.
 pub(super) async fn pass(from: &TcpStream, to: &TcpStream) -> io::Result<Option<usize>> {
     loop {
         from.readable().await?;

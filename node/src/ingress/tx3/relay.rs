@@ -40,25 +40,25 @@ use crate::server::protocol::contract::DrainPlan;
 /// How long the first bytes and the TLS handshake of a target may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long targets have to take the last that they are told.
+/// How long targets have to read their last control message.
 const FAREWELL_TIME: Duration = Duration::from_millis(500);
 
-/// How long streams outlive their target's access, so that the target can close its sessions in order.
+/// How long streams outlive their target's access, so that the target can close its sessions gracefully.
 const WITHDRAWAL_GRACE: Duration = Duration::from_secs(1);
 
 /// How often to check whether a target has registered at another node.
 const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What the relay is made of.
+/// The settings and node services that a [`Relay`] needs.
 pub(super) struct RelayParts {
-    /// What stock targets are told by.
+    /// The protocol variant used with upstream targets.
     pub(super) dialect: Dialect,
     pub(super) acceptor: Acceptor,
     pub(super) live: Live,
     pub(super) access: AccessSettings,
     /// See [`Relay::ephemeral`].
     pub(super) ephemeral: Served,
-    /// The way to other nodes.
+    /// Presence, and streams to other nodes.
     pub(super) fleet: Fleet,
     pub(super) only_port: OnlyPort,
     pub(super) networks: Arc<Networks>,
@@ -70,7 +70,7 @@ pub(super) struct Connection {
     io: Transport,
     permit: Permit,
     port: Port,
-    /// Its ends reconnect by themselves, so a shutdown need not wait for it.
+    /// Whether the endpoints reconnect by themselves, so that a shutdown need not wait for the stream.
     is_resumable: bool,
 }
 
@@ -79,17 +79,17 @@ pub(super) struct Connection {
 struct Target {
     mailbox: MailboxSender,
     grant: Grant,
-    /// Where it registered.
+    /// The port on which the target registered.
     port: Port,
     meter: Arc<Meter>,
     since_us: u64,
 }
 
-/// A caller that waits. He is not read from: what he has sent stays in the kernel.
+/// A waiting initiator. The relay does not read from it, so its data stays in the kernel's buffer.
 #[derive(Debug)]
 pub(super) enum Caller {
     Here(Connection),
-    /// On this port of the node at the other end.
+    /// An initiator that another node forwards, and the port on which it arrived there.
     Elsewhere(Box<PeerStream>, Port),
 }
 
@@ -101,7 +101,7 @@ impl Caller {
         }
     }
 
-    /// Splices it to its target until the stream ends.
+    /// Splices the initiator to its target until the stream ends.
     async fn join(self, target: Leg, flow: &Flow) -> Parted {
         match self {
             Self::Here(Connection { io, permit: _permit, .. }) => splice(target, io.into(), flow).await,
@@ -113,7 +113,7 @@ impl Caller {
     }
 }
 
-/// End streams during a drain.
+/// The cancellation tokens that cut streams during a drain.
 struct Cuts {
     resumable: CancellationToken,
     all: CancellationToken,
@@ -129,7 +129,7 @@ impl Cuts {
 /// The relay of a node.
 pub(super) struct Relay {
     dialect: Dialect,
-    /// Its certificates. A few at most.
+    /// The relay's certificates. There are only a few.
     served: ArcSwap<Vec<Served>>,
     /// The certificate of this process. The DERP port announces it to targets that know only the node's name.
     ephemeral: Served,
@@ -140,7 +140,7 @@ pub(super) struct Relay {
     acceptor: Arc<Acceptor>,
     rules: Mutex<Rules<Target, Caller>>,
     live: ArcSwap<Live>,
-    /// The next deadline may have changed.
+    /// Notified when an initiator starts to wait, which may change the next deadline.
     called: Notify,
     metrics: Tx3Metrics,
     tasks: Tasks,
@@ -151,7 +151,7 @@ pub(super) struct Relay {
     controls: TaskTracker,
     /// Counts the streams that a drain waits for.
     splices: TaskTracker,
-    /// Replaced when targets are taken again.
+    /// Replaced when the relay accepts targets again after a drain.
     cuts: ArcSwap<Cuts>,
 }
 
@@ -188,7 +188,7 @@ impl Relay {
         })
     }
 
-    /// Goes on with these certificates. Targets that are registered stay.
+    /// Replaces the relay's certificates. Registered targets stay connected.
     pub(super) fn serve_as(&self, served: Vec<Served>) {
         self.served.store(Arc::new(served));
     }
@@ -211,7 +211,7 @@ impl Relay {
         self.live.store(Arc::new(live));
     }
 
-    /// Ends a target's registration and its streams. Whether it was registered.
+    /// Closes a target's registration and its streams. Returns whether it was registered.
     pub(super) fn kick(&self, target: &CertDigest) -> bool {
         self.rules.lock().kick(target).inspect(|target| target.mailbox.close(Farewell::Kicked)).is_some()
     }
@@ -225,7 +225,7 @@ impl Relay {
         self.rules.lock().registered().filter_map(describe).collect()
     }
 
-    /// Lets a caller wait for his target where that is: here, or at another node.
+    /// Queues an initiator for its target, on this node or on the node that holds the target.
     async fn call(self: &Arc<Self>, call: &Call, is_here: bool, mut caller: Connection) -> Result<(), Refused> {
         if !is_here && self.fleet.elsewhere(&key(&call.target)).is_none() {
             return Err(Refused::Unknown);
@@ -240,7 +240,7 @@ impl Relay {
                     self.pass_on(stream, caller);
                     return Ok(());
                 }
-                // Perhaps another one has it.
+                // The claim was stale. Try the next one.
                 Ok(Err(HandoverError::Stale)) => {}
                 Ok(Err(HandoverError::MayBePrivate)) => return Err(Refused::PrivateTarget),
                 Ok(Err(HandoverError::Unreachable(error))) => {
@@ -286,7 +286,7 @@ impl Relay {
         });
     }
 
-    /// Lets a caller wait for a target that is here. No task stays with him.
+    /// Queues an initiator for a local target, and notifies the target. A waiting initiator needs no task.
     fn park(&self, call: &Call, caller: Caller) -> Result<(), Refused> {
         let until = Instant::now() + self.live.load().claim;
         let mut rules = self.rules.lock();
@@ -374,13 +374,13 @@ impl Relay {
         });
     }
 
-    /// Returns what cuts a stream during a drain, and what makes the drain wait for it.
+    /// Returns the token that cuts a stream during a drain, and the token that makes the drain wait for the stream.
     fn drain_handles(&self, is_resumable: bool) -> (CancellationToken, TaskTrackerToken) {
         let cuts = self.cuts.load();
         (if is_resumable { &cuts.resumable } else { &cuts.all }.clone(), self.splices.token())
     }
 
-    /// Closes callers whose target does not come. One task for all of them.
+    /// Closes initiators whose target does not accept them in time. One task serves all deadlines.
     pub(super) async fn keep_time(self: Arc<Self>) {
         loop {
             let next = self.rules.lock().next_deadline();
@@ -431,7 +431,7 @@ impl Relay {
         streams
     }
 
-    /// Takes targets again after they were let go.
+    /// Accepts targets again after a drain.
     pub(super) fn take_again(&self) {
         self.cuts.store(Cuts::new(&self.tasks));
         self.splices.reopen();
@@ -445,7 +445,7 @@ impl Relay {
     }
 }
 
-/// Gives the place of a stream back on drop.
+/// Releases a stream's slot on drop.
 struct Joined {
     relay: Arc<Relay>,
     target: CertDigest,

@@ -1,7 +1,7 @@
-//! The rules of a relay: who is registered, who waits for whom, who may be joined. Pure: the time is given in, and what a connection is made of is
-//! none of its business.
+//! The tx3 relay's bookkeeping: registered targets, waiting initiators, and the limits on both. The logic is pure: the
+//! caller passes in the time, and connections are opaque.
 //!
-//! `T` is how a target is told, `C` is a caller's connection while it waits.
+//! `T` is the handle through which a target is notified, and `C` is the connection of a waiting initiator.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -16,57 +16,57 @@ use tokio_util::sync::CancellationToken;
 use crate::dataplane::limits::shared_rate::SharedRate;
 use crate::dataplane::limits::slots::source_of;
 
-/// Numbers of the rules; each is an option of `[tx3]`.
+/// The relay's limits. Each is an option of `[tx3]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Targets that are registered.
+    /// Maximum registered targets.
     pub(super) targets: usize,
-    /// Those of one source.
+    /// Maximum registered targets from one source.
     pub(super) targets_per_source: usize,
-    /// Callers that wait for one target.
+    /// Maximum initiators waiting for one target.
     pub(super) waiting_per_target: usize,
-    /// Those of one source, once half of the places of a target are taken.
+    /// Maximum waiting initiators from one source, once half of a target's slots are in use.
     pub(super) waiting_per_source: usize,
-    /// Streams of one target.
+    /// Maximum streams of one target.
     pub(super) splices_per_target: usize,
 }
 
-/// Why somebody is sent away; each is a value of a metric's label.
+/// Why a target or an initiator is refused. Each variant is a value of a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// The relay has too many targets.
     Targets,
     /// The source has too many targets.
     TargetsOfSource,
-    /// Too many wait for this target.
+    /// Too many initiators are waiting for this target.
     WaitingForTarget,
-    /// Too many of this source wait for this target.
+    /// Too many initiators from this source are waiting for this target.
     WaitingOfSource,
     /// The target has too many streams.
     Splices,
-    /// Nobody waits, or no longer; or the target has gone.
+    /// No initiator is waiting for this token, or the target is not registered.
     Unknown,
 }
 
-/// A target that is registered now.
+/// The result of registering a target.
 #[derive(Debug)]
 pub(super) struct Registration<T> {
-    /// Tells this registration from earlier and later ones of the same target.
+    /// Distinguishes this registration from earlier and later ones of the same target.
     pub(super) generation: u64,
-    /// The one before, which is to be closed.
+    /// The previous registration, which must be closed.
     pub(super) replaced: Option<T>,
-    /// Who waits already, and may have been told to the one before only.
+    /// Notices for the initiators that are already waiting. Only the previous registration may have received them.
     pub(super) missed: Vec<Notice>,
 }
 
-/// A caller whose target has come for him.
+/// An initiator that its target has accepted.
 #[derive(Debug)]
 pub(super) struct Claimed<C> {
     pub(super) target: CertDigest,
     pub(super) caller: C,
-    /// What all streams of the target share.
+    /// The rate limit that all streams of the target share.
     pub(super) pace: Arc<SharedRate>,
-    /// Ends them all.
+    /// Cuts all streams of the target.
     pub(super) cut: CancellationToken,
 }
 
@@ -77,7 +77,8 @@ struct Registered<T> {
     told: T,
 }
 
-/// Stays as long as it is registered or has streams, so that the streams of all its registrations count together.
+/// A target's state. It is kept while the target is registered or has streams, so that the streams of all its
+/// registrations count together.
 #[derive(Debug)]
 struct Target<T> {
     registered: Option<Registered<T>>,
@@ -104,7 +105,7 @@ pub(super) struct Rules<T, C> {
     registered: usize,
     targets: HashMap<CertDigest, Target<T>>,
     waiting: HashMap<Token, Waiting<C>>,
-    /// One entry for each who waits, and none for anybody else.
+    /// Exactly one entry for each waiting initiator.
     deadlines: BTreeSet<(Instant, Token)>,
 }
 
@@ -121,42 +122,42 @@ impl<T, C> Rules<T, C> {
         }
     }
 
-    /// Holds for whoever comes from now on.
+    /// Sets the limits for future registrations and connections.
     pub(super) const fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// What a connection is for that begins with these bytes, which may be a digest of the relay.
+    /// Classifies a connection by its first bytes. `is_relay` says whether they are the digest of a relay certificate.
     pub(super) fn opening(&self, first: [u8; OPENING_LEN], is_relay: bool) -> Option<Opening> {
         let is_target = |digest: &CertDigest| self.told(digest).is_some();
         Opening::of(first, |_| is_relay, is_target, |token| self.waiting.contains_key(token))
     }
 
-    /// How to tell this target, while it is registered.
+    /// The handle of this target, if it is registered.
     pub(super) fn told(&self, target: &CertDigest) -> Option<&T> {
         Some(&self.targets.get(target)?.registered.as_ref()?.told)
     }
 
-    /// Whether no other registration of this target has come since.
+    /// Whether `generation` is the target's current registration.
     pub(super) fn is_newest(&self, target: &CertDigest, generation: u64) -> bool {
         let registered = self.targets.get(target).and_then(|target| target.registered.as_ref());
         registered.is_some_and(|registered| registered.generation == generation)
     }
 
-    /// Cuts a target's streams, and returns how to tell it, if it is registered.
+    /// Cuts a target's streams, and returns its handle if it is registered.
     pub(super) fn kick(&mut self, target: &CertDigest) -> Option<&T> {
         let target = self.targets.get_mut(target)?;
         std::mem::take(&mut target.cut).cancel();
         Some(&target.registered.as_ref()?.told)
     }
 
-    /// All who are registered.
+    /// All registered targets.
     pub(super) fn registered(&self) -> impl Iterator<Item = (&CertDigest, &T)> {
         self.targets.iter().filter_map(|(digest, target)| Some((digest, &target.registered.as_ref()?.told)))
     }
 
-    /// Registers a target. The newest one wins, and takes over who waits. One that comes back takes no second place.
-    /// Without a `source`, the limit per source does not apply.
+    /// Registers a target. The newest registration wins, and inherits the slot and the waiting initiators of the
+    /// previous one. Without a `source`, the limit per source does not apply.
     pub(super) fn register(
         &mut self,
         digest: CertDigest,
@@ -194,7 +195,8 @@ impl<T, C> Rules<T, C> {
         Ok(Registration { generation, replaced, missed })
     }
 
-    /// A registration has ended: whoever waits for it waits in vain and is returned, to be closed. One that was replaced changes nothing.
+    /// Removes a registration, and returns its waiting initiators, which must be closed. Does nothing if the
+    /// registration has been replaced.
     pub(super) fn ended(&mut self, digest: &CertDigest, generation: u64) -> Vec<C> {
         if !self.is_newest(digest, generation) {
             return Vec::new();
@@ -207,7 +209,7 @@ impl<T, C> Rules<T, C> {
         tokens.into_iter().filter_map(|token| Some(self.take(&token)?.caller)).collect()
     }
 
-    /// Lets a caller wait for `target` until then; the target is to be told of the token.
+    /// Queues an initiator for a target until the deadline `until`. Returns the token to send to the target.
     pub(super) fn call(&mut self, digest: CertDigest, origin: SocketAddr, caller: C, until: Instant) -> Result<Token, Refusal> {
         let limits = self.limits;
         let target = self.targets.get_mut(&digest).filter(|target| target.registered.is_some()).ok_or(Refusal::Unknown)?;
@@ -231,7 +233,7 @@ impl<T, C> Rules<T, C> {
         Ok(token)
     }
 
-    /// A target has come for a caller: they are to be joined. A token is good for one claim, whatever comes of it.
+    /// Redeems a token for the waiting initiator, which is then to be spliced. The token is consumed even on failure.
     pub(super) fn claim(&mut self, token: &Token, now: Instant) -> Result<Claimed<C>, Refusal> {
         let Waiting { target: digest, until, caller, .. } = self.take(token).ok_or(Refusal::Unknown)?;
         let target = self.targets.get_mut(&digest).filter(|_| now < until).ok_or(Refusal::Unknown)?;
@@ -242,7 +244,7 @@ impl<T, C> Rules<T, C> {
         Ok(Claimed { target: digest, caller, pace: Arc::clone(&target.pace), cut: target.cut.clone() })
     }
 
-    /// A stream of `target` has ended.
+    /// Records that a stream of this target has ended.
     pub(super) fn parted(&mut self, digest: &CertDigest) {
         if let Some(target) = self.targets.get_mut(digest) {
             target.splices -= 1;
@@ -250,7 +252,7 @@ impl<T, C> Rules<T, C> {
         self.forget(digest);
     }
 
-    /// Whoever has waited long enough, to be closed.
+    /// Removes and returns the initiators whose deadline has passed, which must be closed.
     pub(super) fn expired(&mut self, now: Instant) -> Vec<C> {
         let mut expired = Vec::new();
         while let Some((until, token)) = self.deadlines.first().cloned()
@@ -261,17 +263,17 @@ impl<T, C> Rules<T, C> {
         expired
     }
 
-    /// When somebody has waited long enough next.
+    /// The earliest deadline of a waiting initiator.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(until, _)| *until)
     }
 
-    /// How many are registered, and how many wait.
+    /// The numbers of registered targets and of waiting initiators.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.registered, self.waiting.len())
     }
 
-    /// Takes somebody out who waits, with all that is known of him.
+    /// Removes a waiting initiator, and returns its connection.
     pub(super) fn give_up(&mut self, token: &Token) -> Option<C> {
         self.take(token).map(|waiting| waiting.caller)
     }

@@ -1,4 +1,4 @@
-//! TLS of the relay, by each of its certificates.
+//! The TLS server configurations for each of the relay's certificates.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use causeway_proto::tunnel::CREDENTIAL_ALPN;
 use causeway_proto::tx3::control::ALPN;
 use rustls::ServerConfig;
 
-/// A certificate that targets may name, and TLS with it.
+/// A certificate that targets may select by its digest, with its TLS configurations.
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) digest: CertDigest,
-    /// For targets that speak our dialect, and for others.
+    /// The configurations for Causeway's dialect and for the upstream dialects.
     pub(super) tls: [Arc<ServerConfig>; 2],
 }
 

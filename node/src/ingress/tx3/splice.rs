@@ -1,4 +1,4 @@
-//! Two connections joined: bytes go both ways in one task, and nobody looks at them.
+//! Splices two connections: one task copies bytes in both directions without inspecting them.
 
 use std::io;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use crate::dataplane::limits::shared_rate::SharedRate;
 use crate::dataplane::networks::{Direction, Egress, Meter};
 use crate::dataplane::transport::Transport;
 
-/// Bytes that are on the way in one direction, beside what the kernel holds. Nothing more is read until they are written.
+/// The copy buffer of one direction. Nothing more is read until its contents are written.
 const BUFFER_LEN: usize = 32 * 1024;
 
-/// The same while little moves: most streams are silent most of the time, and hold no more memory then.
+/// The copy buffer while traffic is light. Most streams are idle most of the time, and then need only this much memory.
 const SMALL_BUFFER_LEN: usize = 1024;
 
-/// What holds for one stream; by default nothing.
+/// The limits and counters of one stream. The default has no limits.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
-    /// Of this stream alone.
+    /// The rate limit of this stream.
     pub(super) own: SharedRate,
-    /// Of all streams of its target.
+    /// The rate limit that all streams of the target share.
     pub(super) target: Arc<SharedRate>,
-    /// It ends when nothing moves for so long; zero: never.
+    /// The idle timeout. Zero disables it.
     pub(super) idle: Duration,
-    /// Bytes written to the target, and to the caller.
+    /// Bytes written to the target, and to the initiator.
     pub(super) written: [Counter; 2],
-    /// Of the target, if that is registered here.
+    /// The target's meter, if the target is registered here.
     pub(super) meter: Option<Arc<Meter>>,
     /// Counts the bytes if there is no meter.
     pub(super) egress: Option<Arc<Egress>>,
@@ -53,20 +53,20 @@ impl Flow {
     }
 }
 
-/// How a stream ended; each is a value of a metric's label.
+/// How a stream ended. Each variant is a value of a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Parted {
-    /// Both sides had said all they had.
+    /// Both sides closed gracefully.
     Finished,
     /// A connection broke.
     Io,
-    /// Nothing moved for too long.
+    /// The idle timeout expired.
     Idle,
 }
 
 /// One of the two connections of a stream.
 pub(super) enum Leg {
-    /// The kernel can move its bytes.
+    /// A plain socket, which `splice(2)` can use.
     Socket(TcpStream),
     /// A WebSocket, or a stream to another node.
     Layered(Box<dyn Io>),
@@ -100,14 +100,15 @@ impl From<Transport> for Leg {
     }
 }
 
-/// Joins them until both have ended, or one has broken. What one side has ended the other one learns, and may go on.
+/// Copies in both directions until both have closed or a connection fails. A half-close is forwarded, and the other
+/// direction continues.
 pub(super) async fn splice(mut target: Leg, mut caller: Leg, flow: &Flow) -> Parted {
     join(target.halves(), caller.halves(), flow).await
 }
 
-/// A stream's end, and the socket that it is if nothing lies between.
+/// The read or write half of a connection.
 trait End: Unpin {
-    /// Bytes from or to it can stay in the kernel.
+    /// Returns the socket if the connection is plain TCP, so that its bytes can stay in the kernel.
     fn socket(&self) -> Option<&TcpStream> {
         None
     }
@@ -125,7 +126,7 @@ impl End for WriteHalf<'_> {
     }
 }
 
-/// A stream to another node is encrypted: what comes from there is the kernel's business no more.
+/// Layered connections, such as encrypted streams to other nodes, must be copied in user space.
 impl<S> End for tokio::io::ReadHalf<S> {}
 impl<S> End for tokio::io::WriteHalf<S> {}
 
@@ -138,7 +139,7 @@ impl<L: End, R: End> End for Either<L, R> {
     }
 }
 
-/// As [`splice`], of any connections in halves.
+/// Like [`splice`], for any two connections that are already split into halves.
 async fn join<R1, W1, R2, W2>(target: (R1, W1), caller: (R2, W2), flow: &Flow) -> Parted
 where
     R1: AsyncRead + End,
@@ -159,7 +160,8 @@ where
     }
 }
 
-/// One direction to its end. What is little is copied; the kernel moves the rest by itself, where both ends are its own.
+/// Copies one direction until it closes. Light traffic goes through a buffer. Bulk traffic stays in the kernel if both
+/// ends are plain sockets.
 async fn one_way<R, W>(mut from: R, mut to: W, flow: &Flow, moved: &Moved, direction: Direction) -> io::Result<()>
 where
     R: AsyncRead + End,
@@ -182,7 +184,7 @@ where
             let buffer = if large.is_empty() { &mut small[..] } else { &mut large[..] };
             let len = from.read(buffer).await?;
             to.write_all(&buffer[..len]).await?;
-            // TLS to another node may keep some of it back.
+            // TLS to another node may buffer part of the data.
             to.flush().await?;
             len
         };
@@ -198,7 +200,7 @@ where
     }
 }
 
-/// When bytes moved last, in either direction.
+/// The time of the last traffic in either direction.
 struct Moved {
     start: Instant,
     last_ms: AtomicU64,
@@ -213,7 +215,7 @@ impl Moved {
         self.last_ms.store(self.start.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Ends when nothing has moved for so long; never for zero.
+    /// Completes after `idle` without traffic. Never completes if `idle` is zero.
     async fn nothing_for(&self, idle: Duration) {
         if idle.is_zero() {
             std::future::pending::<()>().await;
@@ -280,7 +282,7 @@ mod tests {
         }
     }
 
-    /// Joined in memory, where the clock can be moved.
+    /// Splices two in-memory connections, so that the test can advance the clock.
     fn in_memory(flow: &Flow) -> (DuplexStream, DuplexStream, impl Future<Output = Parted>) {
         let [(target, for_target), (caller, for_caller)] = [duplex(BUFFER_LEN), duplex(BUFFER_LEN)];
         (target, caller, join(split(for_target), split(for_caller), flow))
@@ -334,7 +336,7 @@ mod tests {
     async fn a_connection_that_breaks_ends_the_other_one() {
         let (target, for_target) = pair().await;
         let (mut caller, for_caller) = pair().await;
-        // Without waiting for what is still to be sent: a reset.
+        // A zero linger time makes the close a reset.
         socket2::SockRef::from(&target).set_linger(Some(Duration::ZERO)).expect("set");
         drop(target);
         let flow = flow(0, 0, HOUR);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-3-Clause OR GPL-2.0-only
 
-// Passes on datagrams of quicpipe where they come in, at the network interface (`quicpipe.md` section 7).
+// Forwards quicpipe datagrams at the network interface (`quicpipe.md` section 7).
 //
-// It decides nothing. A datagram either goes a way that the node has written down, because it sent one there itself, or it goes on to the
-// node as if this program were not there. `build` compiles it.
+// The program makes no policy decisions. The node adds a flow entry (`struct way`) after it has forwarded a datagram
+// itself. A datagram that matches no entry is passed to the node unchanged. The script `build` compiles this file.
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -16,19 +16,19 @@
 #include <bpf/bpf_helpers.h>
 
 #define ID_LEN 12
-// Shortest datagram with a short header that an end reacts to (RFC 9000, section 10.3).
+// Shortest datagram with a short header that an endpoint reacts to (RFC 9000, section 10.3).
 #define SHORT_LEN_MIN 21
 
 #define AF_INET 2
 #define AF_INET6 10
 
-// Between whom a datagram goes. An IPv4 address is the one of IPv6 that stands for it, so that both are treated alike.
+// The addresses and ports of a datagram. IPv4 addresses are IPv4-mapped, so that both families are treated alike.
 struct ends {
 	__be32 source[4], destination[4];
 	__be16 source_port, destination_port;
 };
 
-// As the node writes it: `ways.rs`.
+// A flow entry. The layout must match `ways.rs`.
 struct way {
 	struct ends in, out;
 	__u64 used_ns;
@@ -36,7 +36,7 @@ struct way {
 	__u64 bytes;
 };
 
-// How a datagram leaves that goes by an interface: VLANs are interfaces of their own, on top of another one.
+// The device and VLAN id for an interface that a route names. A VLAN is an interface on top of another one.
 struct exit {
 	__u32 interface;
 	__u32 vlan;
@@ -46,7 +46,7 @@ struct vlan_header {
 	__be16 tag, protocol;
 };
 
-// As `COUNTS` in `xdp.rs`.
+// The order must match `COUNTS` in `xdp.rs`.
 enum { FORWARDED, FORWARDED_BYTES, NEW_WAY, NO_EXIT, COUNTS };
 
 struct {
@@ -71,7 +71,7 @@ struct {
 	__type(value, __u64);
 } counts SEC(".maps");
 
-// The relay's.
+// The relay's UDP port, set by the loader.
 const volatile __be16 relay_port = 0;
 
 static __always_inline void count(__u32 what, __u64 by)
@@ -99,13 +99,13 @@ static __always_inline __u16 fold(__u64 sum)
 	return (sum & 0xffff) + (sum >> 16);
 }
 
-// A checksum after a change of what it is about (RFC 1624).
+// Updates a checksum incrementally (RFC 1624).
 static __always_inline __u16 changed(__u16 check, __s64 change)
 {
 	return ~fold((__u16)~check + (__u64)(__u32)change);
 }
 
-// Whoever is on the same machine, or on its neighbour, may leave it to a network card to finish the checksum.
+// Detects a partial checksum, which a sender on this machine or a virtual neighbour left for offloading.
 static __always_inline int is_unfinished(const struct udphdr *udp, struct ends *seen)
 {
 	__u32 rest = bpf_htons(IPPROTO_UDP) + udp->len;
@@ -136,7 +136,7 @@ int forward(struct xdp_md *ctx)
 		protocol = header->protocol;
 	}
 
-	// Whatever is unusual goes on to the node: options, fragments, the end of a long journey.
+	// Leave unusual packets to the node: IP options, fragments and an expiring TTL.
 	if (protocol == bpf_htons(ETH_P_IP)) {
 		ip4 = at;
 		at = ip4 + 1;
@@ -170,7 +170,7 @@ int forward(struct xdp_md *ctx)
 		return XDP_PASS;
 	if (len < sizeof(*udp) + SHORT_LEN_MIN || bpf_ntohs(udp->len) != len)
 		return XDP_PASS;
-	// A short header, and an id of a peer.
+	// Only short-header packets with a peer's connection id are forwarded.
 	if ((quic[0] & 0xc0) != 0x40 || quic[1] & 0x80)
 		return XDP_PASS;
 	seen.source_port = udp->source;
@@ -181,7 +181,7 @@ int forward(struct xdp_md *ctx)
 		count(NEW_WAY, 1);
 		return XDP_PASS;
 	}
-	// IPv4 alone may go without a checksum.
+	// Only IPv4 may omit the UDP checksum.
 	if (udp->check ? is_unfinished(udp, &seen) : !ip4)
 		return XDP_PASS;
 
@@ -209,12 +209,12 @@ int forward(struct xdp_md *ctx)
 	if (udp->check) {
 		__s64 change = bpf_csum_diff((__be32 *)&way->in, sizeof(way->in), (__be32 *)&way->out, sizeof(way->out), 0);
 		__u16 check = changed(udp->check, change);
-		// 0 says that there is none.
+		// 0 would mean that there is no checksum.
 		udp->check = check ? check : 0xffff;
 	}
 	udp->source = way->out.source_port;
 	udp->dest = way->out.destination_port;
-	// Of the class of service only what tells of congestion goes from end to end.
+	// Keep the ECN bits and clear the DSCP.
 	if (ip4) {
 		struct iphdr sent = *ip4;
 		sent.tos &= 3;
@@ -239,5 +239,5 @@ int forward(struct xdp_md *ctx)
 	return exit->interface == ctx->ingress_ifindex ? XDP_TX : bpf_redirect(exit->interface, 0);
 }
 
-// By these words the kernel knows that it may be used with its own helpers.
+// The kernel allows its GPL-only helpers only to programs with a compatible licence.
 char _license[] SEC("license") = "Dual BSD/GPL";

@@ -59,7 +59,7 @@ impl Relay {
         };
         let opening = self.rules.lock().opening(first, named.is_some());
         if let (Some(Opening::Control), Some(tls)) = (&opening, named) {
-            // Boxed, so that claims need little memory.
+            // Boxed, so that the futures of other connections stay small.
             return Box::pin(self.serve_target(connection, &tls, remote, by)).await;
         }
         connection.io.socket().map_or(Ok(()), tolerate_outages).map_err(|_| Refused::Silent)?;

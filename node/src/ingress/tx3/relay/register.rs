@@ -38,10 +38,10 @@ use crate::dataplane::transport::Transport;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(7);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Between attempts to claim a target while the fleet takes no such claims yet.
+/// Interval between attempts to claim a target while the fleet does not yet accept such claims.
 const CLAIM_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a target has presented.
+/// A target that has completed its TLS handshake, with its credential.
 struct Applicant {
     tls: Box<TlsStream<Transport>>,
     dialect: Dialect,
@@ -57,7 +57,7 @@ impl Relay {
         remote: SocketAddr,
         by: Instant,
     ) -> Result<(), Refused> {
-        // Boxed, because it needs more memory than what follows, which lasts.
+        // Boxed, because the handshake needs more memory than the long-lived remainder of this future.
         let shaken = timeout_at(by, Box::pin(self.shake_hands(io, tls))).await.map_err(|_| Refused::TlsTimeout)?;
         let Applicant { tls, dialect, digest: target, credential } = shaken.map_err(|error| {
             tracing::debug!(%remote, %error, "TLS handshake of a tx3 target failed");
@@ -87,7 +87,7 @@ impl Relay {
         }
     }
 
-    /// A target that offers our dialect gets it. Other ALPN names are ignored.
+    /// Performs the TLS handshake, in Causeway's dialect if the target offers it. Other ALPN names are ignored.
     async fn shake_hands(&self, io: Transport, [ours, stock]: &[Arc<ServerConfig>; 2]) -> io::Result<Applicant> {
         io.socket().map_or(Ok(()), detect_dead_peer)?;
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await?;
@@ -167,7 +167,7 @@ struct Registered {
     grant: Grant,
     mailbox: MailboxSender,
     generation: u64,
-    /// By which other nodes know of it.
+    /// The presence claim by which other nodes find the target.
     claim: Option<Rank>,
     _counted: TaskTrackerToken,
     _membership: Membership,
