@@ -21,14 +21,14 @@ use super::{Applicant, STRANGER, digest};
 use crate::base::lifecycle::clock::now;
 use entry::Entry;
 
-/// Keys per source. Beyond this, the oldest quarter is forgotten.
+/// The most keys stored per source. Beyond this, the oldest quarter is evicted.
 const KEYS_MAX: usize = 262_144;
 const SOURCES_MAX: usize = 2_048;
-/// A node that has missed more changes gets everything again.
+/// A node that has missed more changes than this receives all answers again.
 const JOURNAL_LEN: usize = 65_536;
 /// Answers per page. All at once would take more memory than the tables.
 const PAGE_LEN: usize = 8_192;
-/// For a source that this node does not use, or not yet.
+/// How long to keep the answers of a source that this node does not use, or not yet.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The only key of the table that records whether a source compares only keys.
 const FLAG: NodePublic = NodePublic::from_bytes([0; 32]);
@@ -107,7 +107,7 @@ impl State {
         }
     }
 
-    /// Takes an approval from elsewhere. If it was overruled here, the denial is published instead.
+    /// Imports an approval from another node or from disk. If this node has a later denial, it publishes that instead.
     fn import_approval(&mut self, source: u64, key: NodePublic, address: IpAddr, at: Time) {
         let denied_at = self.get(source, &key).and_then(Entry::denied_at).max(self.strangers.find(&(source, key)));
         if let Some(denied_at) = denied_at.filter(|denied_at| *denied_at >= at) {
@@ -144,7 +144,7 @@ impl Approvals {
         millis(now().saturating_duration_since(self.started))
     }
 
-    /// The answers of the source that has this `identity` on every node. Its approvals count for `lifetime`.
+    /// The answers of the source that `identity` names on every node. Its approvals are valid for `lifetime`.
     pub(super) fn of(self: &Arc<Self>, identity: &[&str], lifetime: Duration) -> SourceAnswers {
         let source = digest(identity);
         self.state.lock().retention.insert(source, lifetime.max(withdrawal::WINDOW));
@@ -161,8 +161,8 @@ impl Approvals {
         self.state.lock().publish(None);
     }
 
-    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all that it knows, or one
-    /// `page` of that.
+    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all stored answers, or one
+    /// `page` of them.
     pub(crate) fn export(&self, after: u64, page: Option<&AnswerCursor>) -> AdmissionState {
         let state = self.state.lock();
         let now = self.now();
@@ -196,7 +196,8 @@ impl Approvals {
         })
     }
 
-    /// Takes answers that were exported between `delay.start` and `delay.end` ago. In doubt, a denial is the newer one.
+    /// Imports answers that were exported between `delay.start` and `delay.end` ago. If the order is uncertain, a denial counts
+    /// as newer than an approval.
     pub(crate) fn import(&self, answers: &[Answer], delay: std::ops::Range<Duration>) {
         let now = self.now();
         for Answer { source, key, address, age_ms } in answers {
@@ -263,7 +264,7 @@ impl SourceAnswers {
         }
     }
 
-    /// `None` unless a node has found it to be so, now or earlier.
+    /// Whether the source compares only keys. `None` if no node has found out yet.
     pub(super) fn is_key_only(&self) -> Option<bool> {
         let table = self.key_only.as_ref()?;
         let holds = table.approval(Applicant { key: FLAG, source: Applicant::ANYWHERE }).is_some();
@@ -292,7 +293,7 @@ impl SourceAnswers {
         }
     }
 
-    /// The age of the applicant's approval, if it still counts.
+    /// The age of the applicant's approval, if it is still valid.
     pub(super) fn approval(&self, applicant: Applicant) -> Option<Duration> {
         let is_key_only = self.is_key_only() == Some(true);
         let state = self.all.state.lock();
@@ -335,7 +336,7 @@ impl SourceAnswers {
         tally
     }
 
-    /// Whether any approval still counts.
+    /// Whether any approval is still valid.
     pub(super) fn has_approvals(&self) -> bool {
         let (state, oldest) = (self.all.state.lock(), self.all.now() - millis(self.lifetime));
         let entries = state.tables.get(&self.source).into_iter().flat_map(BTreeMap::values);

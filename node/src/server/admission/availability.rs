@@ -9,7 +9,7 @@ use super::source::Failure;
 
 const PROBE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Probes that fail for this long are an outage, so a quick restart of the service is none.
+/// Probes must fail for this long to count as an outage, so that a quick restart of the service does not.
 const OUTAGE_AFTER: Duration = Duration::from_secs(10);
 
 /// The same for a service that has never answered. It is probably misconfigured, which a rollout must notice.
@@ -61,7 +61,7 @@ impl State {
             return;
         };
         let is_lasting = since.elapsed() >= if self.has_answered { OUTAGE_AFTER } else { OUTAGE_AFTER_AT_START };
-        // Errors that alternate do not reword the finding each time.
+        // Alternating errors must not change the text of the finding each time.
         if is_lasting && (self.outage.is_none() || *previous == failure) {
             self.outage = Some(failure.clone());
         }

@@ -1,6 +1,7 @@
-//! Remembers what a source decided: answers for a while, an old yes while the source is away, one question at a time per applicant.
+//! Caches the decisions of an admission source, reuses a stale approval during an outage, and merges concurrent queries about one
+//! applicant.
 //!
-//! What is known of those who were let in and of those who were not is kept apart, so that strangers cannot push members out.
+//! Approvals and denials are cached separately, so that unknown clients cannot evict the entries of admitted ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,26 +22,26 @@ use super::withdrawal::Withdrawal;
 use super::{Applicant, Decision, Denial};
 use crate::base::lifecycle::clock::now;
 
-/// Questions on their way to one source.
+/// The most concurrent queries to one source.
 const ASKING_MAX: usize = 256;
 
 /// A source that has decided within this time is not probed.
 const IDLE_BEFORE_PROBE: Duration = Duration::from_secs(10);
 
-/// How long decisions are remembered.
+/// How long decisions are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetimes {
-    /// Until the source is asked again about a client that was let in.
+    /// How long an approval is cached.
     pub allow: Duration,
-    /// Until it is asked again about one that was not.
+    /// How long a denial is cached.
     pub deny: Duration,
-    /// How old a yes may be to count while the source does not answer.
+    /// The maximum age of an approval that is reused while the source is unavailable.
     pub stale: Duration,
 }
 
 type Question = Shared<BoxFuture<'static, Decision>>;
 
-/// A source with a memory.
+/// An admission source with a cache in front of it.
 pub struct Cached<S> {
     shared: Arc<Inner<S>>,
 }
@@ -60,12 +61,12 @@ struct Inner<S> {
 /// What the source's recent answers show about it.
 #[derive(Clone, Copy, Default)]
 struct Answers {
-    /// When it last allowed or denied any key.
+    /// When the source last allowed or denied any key.
     decided_at: Option<Instant>,
     /// The client that it last allowed on this node.
     allowed: Option<Applicant>,
     withdrawal: Option<Withdrawal>,
-    /// It has failed to decide on a login, and has not decided on an allowed client since.
+    /// The source has failed to decide on a login, and has not decided on an allowed client since.
     is_suspect: bool,
 }
 
@@ -84,12 +85,12 @@ impl<S> std::fmt::Debug for Cached<S> {
 struct Memory {
     allowed: Generations<Applicant, Instant>,
     denied: Generations<Applicant, (Denial, Instant)>,
-    /// An entry goes when its question ends or nobody waits for it any more.
+    /// The queries in progress. An entry is removed when its query completes or has no waiters left.
     questions: HashMap<Applicant, WeakShared<BoxFuture<'static, Decision>>>,
 }
 
 impl<S: Source> Cached<S> {
-    /// Nothing is known yet.
+    /// Wraps `source` in an empty cache.
     pub fn new(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics) -> Self {
         Self::with_stored(source, lifetimes, metrics, SourceAnswers::detached(lifetimes.stale))
     }
@@ -105,7 +106,7 @@ impl<S: Source> Cached<S> {
         Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability, stored }) }
     }
 
-    /// What is remembered, or else what the source says.
+    /// Returns the cached decision, or else queries the source.
     pub async fn decide(&self, applicant: Applicant) -> Decision {
         let question = {
             let mut memory = self.shared.memory.lock();
@@ -126,10 +127,10 @@ impl<S: Source> Cached<S> {
         question.await
     }
 
-    /// What the source says now. Nothing is remembered of it.
+    /// Queries the source without reading or updating the cache.
     ///
     /// # Errors
-    /// It failed to decide.
+    /// The source failed to decide.
     pub async fn ask(&self, applicant: Applicant) -> Result<Decision, Failure> {
         self.shared.answer(applicant).await
     }
@@ -152,7 +153,7 @@ impl<S: Source> Cached<S> {
     /// As [`Self::probe`], however recently the source has decided.
     pub(super) async fn probe_now(&self, stranger: Applicant) -> Result<(), Failure> {
         let inner = &self.shared;
-        // It does not queue behind logins.
+        // A probe does not queue behind logins.
         let ask = |applicant| inner.within_deadline(inner.source.ask(applicant));
         let Err(failure) = ask(stranger).await else { return Ok(()) };
         // Some services answer unknown keys with an error status, which derper accepts as a denial.
@@ -164,7 +165,7 @@ impl<S: Source> Cached<S> {
         Err(failure)
     }
 
-    /// Whether the source allows the client now, or `None` if it fails to decide. Nothing is remembered of it.
+    /// Whether the source allows the client now, or `None` if it fails to decide. The answer is not cached.
     pub(super) async fn allows_now(&self, client: Applicant) -> Option<bool> {
         self.ask(client).await.ok().map(|decision| decision == Decision::Allow)
     }
@@ -217,7 +218,7 @@ impl<S: Source> Cached<S> {
         &self.shared.source
     }
 
-    /// Its field in the configuration.
+    /// The name of the source's field in the configuration.
     pub fn label(&self) -> &'static str {
         self.shared.source.label()
     }
@@ -262,7 +263,7 @@ impl<S: Source> Inner<S> {
                     (answers.allowed, answers.is_suspect) = (Some(applicant), false);
                 }
                 Ok(Decision::Deny(_)) => {}
-                // A refusal by an error status says nothing against the service.
+                // A refusal by an error status does not indicate that the service is failing.
                 Err(failure) => inner.answers.lock().is_suspect |= failure.otherwise != Decision::Deny(Denial::UrlStatus),
             }
             let decision = inner.memory.lock().take_in(applicant, &answer, &inner.stored, now());
@@ -282,7 +283,7 @@ const fn came(answer: &Result<Decision, Failure>, decision: Decision) -> Came {
     }
 }
 
-/// Ends the entry of a question, however that ends.
+/// Removes a query's entry when dropped, whether the query completed or was cancelled.
 struct Forget<S> {
     inner: Arc<Inner<S>>,
     applicant: Applicant,

@@ -1,4 +1,5 @@
-//! `[admission]`: sources in order, each with what it needs; list files are read here, so that a bad one is told before the start.
+//! The `[admission]` section: the ordered sources and their settings. List files are read during validation, so that an invalid
+//! one is reported before the node starts.
 
 mod networks;
 mod of_policy;
@@ -22,7 +23,7 @@ use networks::NetworkList;
 pub(crate) use networks::NetworkSection;
 use of_policy::embedded;
 
-/// Longest time that a decision is remembered or that passes until the next one, in seconds.
+/// The upper limit on the cache lifetimes and the recheck interval, in seconds.
 const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
@@ -83,13 +84,13 @@ section! {
     }
 }
 
-/// Who decides on a login, as the file names him.
+/// A kind of admission source, as named in the configuration file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SourceName {
     /// A list of the keys that may log in.
     AllowFile,
-    /// A list of keys that may not.
+    /// A list of the keys that may not log in.
     DenyFile,
     /// A URL that is asked about each client.
     VerifyUrl,
@@ -99,16 +100,16 @@ pub enum SourceName {
     TailscaleApi,
 }
 
-/// Who may log in.
+/// The validated admission settings.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// Asked in this order; all must admit. None: everybody may.
+    /// The sources, queried in this order. All must admit a client. If there are none, any client may log in.
     pub sources: Vec<AdmissionSource>,
-    /// An admission URL that does not answer lets in.
+    /// Whether to admit clients while the admission URL is unreachable.
     pub fail_open: bool,
-    /// How long decisions of sources that are asked over a connection are remembered.
+    /// How long the decisions of remote sources are cached.
     pub lifetimes: Lifetimes,
-    /// How often connected clients are decided on again.
+    /// How often connected clients are rechecked.
     pub recheck: Duration,
     /// The named networks, and the limits of the default one.
     pub networks: NetworkList,
@@ -120,7 +121,7 @@ impl Admission {
         self.sources.is_empty() && !self.networks.is_default_closed
     }
 
-    /// These rules, without admitting anybody.
+    /// A copy of these settings that admits no client.
     pub(crate) fn closed(&self) -> Self {
         Self { sources: Vec::new(), networks: NetworkList { is_default_closed: true, ..NetworkList::default() }, ..self.clone() }
     }
@@ -132,23 +133,23 @@ impl Admission {
     }
 }
 
-/// One who decides on logins.
+/// A source of admission decisions.
 #[derive(Debug, Clone)]
 pub enum AdmissionSource {
-    /// Only these keys.
+    /// Admits only the listed keys.
     AllowFile(Arc<KeyList>),
-    /// Not these keys.
+    /// Refuses the listed keys.
     DenyFile(Arc<KeyList>),
-    /// Whom a URL admits.
+    /// Admits the clients that an HTTP service approves.
     VerifyUrl {
         /// `https`, or `http` where that is allowed.
         url: Uri,
-        /// Whom to trust for `https`.
+        /// The TLS configuration for `https`, with the trusted CAs.
         tls: Arc<ClientConfig>,
     },
-    /// Whom the Tailscale daemon behind this socket knows.
+    /// Admits the peers of the Tailscale daemon at this socket.
     Tailscaled(PathBuf),
-    /// The devices of a tailnet.
+    /// Admits the devices of a tailnet.
     TailscaleApi(DeviceApi),
 }
 
@@ -190,7 +191,7 @@ impl AdmissionSection {
         sources
     }
 
-    /// What is set must be in use: a forgotten name in the list would let everybody in.
+    /// Checks that each configured source is listed in `sources`, because an omission would silently skip its check.
     fn check_use(&self, at: &str, check: &mut Check) {
         for (field, value, named, name) in [
             ("admission.allow_file", &self.allow_file, SourceName::AllowFile, "allow_file"),
@@ -288,7 +289,7 @@ fn client_tls(url: &Uri, field: &str, ca_file: &str, check: &mut Check) -> Optio
     } else if !ca_file.is_empty() || url.scheme_str() == Some("https") {
         check.files.trust(optional_path(ca_file).as_deref())
     } else {
-        // Never used.
+        // Unused, because the URL is plain HTTP.
         Trust::insecure_for_tests().map_err(|error| error.to_string())
     };
     trust.map(|trust| trust.client_config()).map_err(|why| check.unusable(field, why)).ok()

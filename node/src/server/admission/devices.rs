@@ -35,7 +35,7 @@ use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{Expiry, Machine, Roster, SharedRoster};
 
-/// The least pause between two fetches, however many unknown keys log in.
+/// The minimum interval between two fetches, however many unknown keys log in.
 const FETCH_PAUSE: Duration = Duration::from_secs(3);
 
 /// The longest pause after a failed fetch.
@@ -86,7 +86,7 @@ impl ClientSecret {
     }
 }
 
-/// The last fetch that has ended.
+/// The last completed fetch.
 #[derive(Clone, Debug)]
 struct Fetched {
     started_at: Instant,
@@ -95,7 +95,7 @@ struct Fetched {
 
 struct FetchError {
     why: String,
-    /// Of a response that reports an error.
+    /// The HTTP status, if the API responded with an error.
     status: Option<StatusCode>,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Devices {
     client: HttpClient,
     /// The devices that may log in.
     pub(super) roster: SharedRoster,
-    /// Those and the expired ones, which operators still look up by name.
+    /// The roster plus the expired devices, which operators still look up by name.
     pub(super) names: SharedRoster,
     /// When the roster was fetched.
     valid_at: Mutex<Option<Instant>>,
@@ -158,7 +158,7 @@ struct Device {
 }
 
 impl Device {
-    /// `None` if it is not authorised.
+    /// `None` if the device is not authorised.
     fn into_entry(self, now: SystemTime) -> Option<(NodePublic, Machine)> {
         // A key without an expiry has an empty time or one in year 1, and neither parses.
         let expiry = self.expires.and_then(|expires| humantime::parse_rfc3339_weak(&expires).ok());
@@ -223,7 +223,7 @@ impl Devices {
         self.fetched.borrow().as_ref()?.result.clone().err()
     }
 
-    /// Fetches the list for as long as it is polled, and calls `changed` whenever that differs.
+    /// Fetches the list for as long as it is polled, and calls `changed` whenever the list changes.
     pub(super) async fn keep_fetching(&self, changed: impl Fn()) {
         let (mut token, mut backoff) = (None, Duration::ZERO);
         loop {
@@ -295,7 +295,7 @@ impl Devices {
         if status != StatusCode::OK {
             return Err(FetchError { status: Some(status), ..failed(&refusal(status, &body)) });
         }
-        // It may be long. The parser's error is left out, because it can quote a token.
+        // Parsing a long list would block the runtime. The parser's error is left out, because it can quote a token.
         let parsed = spawn_blocking(move || serde_json::from_slice(&body).ok()).await;
         parsed.ok().flatten().ok_or_else(|| failed(&"the response is not the JSON of Tailscale's API"))
     }

@@ -1,12 +1,14 @@
-//! The map behind the caches of admission.
+//! The bounded map that the admission caches use.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// Decisions remembered of each kind. A generation just fits a hash table of 65,536 slots, which doubles beyond 7/8.
+/// The most cached decisions of each kind. A generation just fits a hash table of 65,536 slots, which doubles beyond
+/// 7/8.
 pub(super) const REMEMBERED_MAX: usize = 114_688;
 
-/// A bounded map that forgets what was not looked for lately: two generations, the older one dropped whole.
+/// A bounded map that evicts entries that have not been used recently. It keeps two generations, and drops the older
+/// one as a whole.
 #[derive(Debug)]
 pub(super) struct Generations<K, V> {
     pub(super) recent: HashMap<K, V>,

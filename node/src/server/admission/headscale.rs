@@ -1,6 +1,7 @@
 //! Recognises a `verify_url` as Headscale's, whose approvals hold at any address because it compares only the key.
 //!
-//! The server is asked, so no configuration has to say so. The result is stored and shared with the approvals.
+//! The node detects this by querying the server, so it needs no setting. The result is stored and shared with the
+//! approvals.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::{Applicant, Decision, Denial, STRANGER};
 use crate::base::http_client::{drain, read_body};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Between two tests. After one without a result, the pause grows to this.
+/// The interval between tests. After an inconclusive test, the backoff grows up to this value.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// Every client fetches the server's key here. Headscale refuses only protocol versions that are too old.
 const KEY_PATH: &str = "/key?v=9999";
@@ -53,7 +54,7 @@ fn record(service: &Cached<VerifyUrl>, is_headscale: bool) {
     service.stored().set_key_only(is_headscale);
 }
 
-/// It lacks the query, which may hold a secret.
+/// The URL of the server's public key. It omits the query of `verify_url`, which may hold a secret.
 fn key_url(verify_url: &Uri) -> Option<Uri> {
     let base = verify_url.path().strip_suffix("/verify")?;
     format!("{}://{}{base}{KEY_PATH}", verify_url.scheme_str()?, verify_url.authority()?).parse().ok()
@@ -78,7 +79,7 @@ async fn is_headscale(service: &Cached<VerifyUrl>, key_url: &Uri) -> Option<bool
     }
 }
 
-/// `None` if the server fails.
+/// Whether the server serves a control server's public key. `None` if the request fails.
 async fn serves_key(service: &VerifyUrl, key_url: &Uri) -> Option<bool> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

@@ -1,6 +1,7 @@
 //! A list of client keys, from a file or from the fleet's policy. A deny list may also name apps.
 //!
-//! When a file changes, its valid lines apply at once. A key that an invalid line may stand for stays listed, with a warning.
+//! When a file changes, its valid lines apply at once. A key that an invalid line may have been meant to name stays listed, with
+//! a warning.
 
 mod bad_lines;
 
@@ -24,16 +25,16 @@ use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 use bad_lines::BadLines;
 
-/// Most keys of a list.
+/// The most keys in a list.
 pub const LIST_KEYS_MAX: usize = 1 << 20;
 
-/// Largest list that is read: so many keys, and as much again in comments.
+/// The largest file that is read: the maximum number of keys, and as many bytes again in comments.
 pub(super) const FILE_LEN_MAX: usize = 160 << 20;
 
 /// An unreadable file is tried again after this long, because a fix such as `chmod` does not show as a change.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// A list cannot be used, or not all of it. Never echoes a line: it may hold a private key put into the wrong file.
+/// A list is wholly or partly unusable. The message never quotes a line, which may hold a misplaced private key.
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
     /// The file cannot be read.
@@ -41,10 +42,10 @@ pub enum ListError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A line is no key.
+    /// A line is not a valid key.
     #[error(
         "{}, line {line}: expected a client's public key (`nodekey:` and 64 hex digits) or a comment starting with `#`{}",
         path.display(),
@@ -53,22 +54,22 @@ pub enum ListError {
     Line {
         /// The file.
         path: PathBuf,
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What the line is instead.
+        /// Why the line is not a key.
         why: TypedKeyError,
-        /// Further lines like it.
+        /// The number of further invalid lines.
         more: usize,
     },
-    /// The file is no text.
+    /// The file is not text.
     #[error("{}: {source}", path.display())]
     NotText {
         /// The file.
         path: PathBuf,
-        /// What it is instead.
+        /// What the file contains instead.
         source: NotText,
     },
-    /// A list lost all it held, and says nothing in its place.
+    /// A list that had entries is now empty, without a comment to confirm it.
     #[error("{}: the file is empty: restore its keys, or write a comment such as `# nobody` to confirm an empty list", path.display())]
     Emptied {
         /// The file.
@@ -94,20 +95,20 @@ fn hint(why: TypedKeyError, more: usize) -> String {
 /// What being on a list means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListKind {
-    /// Let in.
+    /// Listed keys are admitted.
     Allow,
-    /// Kept out.
+    /// Listed keys are refused.
     Deny,
 }
 
-/// A file and the keys that count.
+/// A list of keys, and the file that it was read from.
 pub struct KeyList {
     path: PathBuf,
     kind: ListKind,
     keys: ArcSwap<HashSet<NodePublic>>,
     apps: ArcSwap<HashSet<String>>,
     digest: Mutex<u64>,
-    /// Of the keys that have a name beside them.
+    /// The names that the file gives beside its keys.
     pub(super) names: SharedRoster,
     /// `None` for a list of the policy, which has no file.
     seen: Option<Mutex<FileStamp>>,
@@ -133,18 +134,19 @@ impl KeyList {
         Self::load_as(path, ListKind::Deny)
     }
 
-    /// Reads a file at the start of a node. Without a former version nobody knows for whom a bad line stands. In a deny list that is an error, for
-    /// he would be let in; an allow list counts without the line, as long as there is any key in it: all others would be locked out.
+    /// Reads a file when the node starts. There is no previous version to show which key an invalid line was meant to name. In a
+    /// deny list such a line is an error, because that client would be admitted. An allow list skips the line if it has any valid
+    /// key, because otherwise all other clients would be locked out.
     ///
     /// # Errors
     /// [`ListError`].
     pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
-        // Before the content: a file that changes meanwhile is read again.
+        // Take the stamp before reading, so that a file that changes meanwhile is read again.
         let seen = FileStamp::of(path);
         Self::of(path, kind, read(path, kind)?, Some(seen))
     }
 
-    /// Reads a list of the policy. It must have no fault, because the operator is there to correct it.
+    /// Reads a list of the policy. Any invalid line is an error, because the operator can correct it at once.
     pub(super) fn embedded(name: &Path, bytes: &[u8], kind: ListKind) -> Result<Self, ListError> {
         Self::of(name, kind, decode(name, bytes, kind)?, None)
     }
@@ -180,7 +182,7 @@ impl KeyList {
         self.seen.is_some() && other.seen.is_some() && (self.kind, &self.path) == (other.kind, &other.path)
     }
 
-    /// Tells lists with different entries apart, whatever their order.
+    /// A digest of the entries, independent of their order.
     pub(super) fn digest(&self) -> u64 {
         *self.digest.lock()
     }
@@ -196,13 +198,13 @@ impl KeyList {
         self.apps.load().contains(name)
     }
 
-    /// How many keys it holds.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.keys.load().len()
     }
 
-    /// Whether it holds none.
+    /// Whether the list has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -214,7 +216,7 @@ impl KeyList {
         &self.path
     }
 
-    /// What is wrong with the file as it is now. Blocks.
+    /// Reads the file and returns its error, if any. Blocks.
     pub(super) fn fault(&self) -> Option<ListError> {
         self.seen.as_ref()?;
         match read(&self.path, self.kind) {
@@ -228,7 +230,7 @@ impl KeyList {
         self.warning.lock().clone()
     }
 
-    /// The valid lines that may not do what their author meant, such as keys in comments.
+    /// Remarks on valid lines that may not do what their author meant, such as keys in comments.
     pub(crate) fn remarks(&self) -> Vec<String> {
         self.with_path(&self.remarks.lock().sentences())
     }
@@ -273,7 +275,8 @@ impl KeyList {
         }
         let in_file = keys.len();
         if let Some(bad) = &bad {
-            // In doubt a key is refused, unless the file is no list at all.
+            // If it is unclear which key a line names, err towards refusing. An allow list without any valid key keeps its old
+            // keys.
             let keeps_all = bad.is_truncated || (bad.is_vague && (self.kind == ListKind::Deny || keys.is_empty()));
             let kept: Vec<NodePublic> =
                 before.iter().filter(|key| !keys.contains(*key) && (keeps_all || bad.resembles(key))).copied().collect();
@@ -296,7 +299,7 @@ fn digest_of(keys: &HashSet<NodePublic>, apps: &HashSet<String>) -> u64 {
     words.chain(apps.iter().map(|app| super::digest([app]))).fold(0, u64::wrapping_add)
 }
 
-/// What a file holds.
+/// The parsed contents of a file.
 #[derive(Default)]
 struct Content {
     keys: HashSet<NodePublic>,
@@ -304,7 +307,7 @@ struct Content {
     roster: Roster,
     bad: Option<BadLines>,
     remarks: Remarks,
-    /// There is a key or a comment.
+    /// Whether the file has any key or comment.
     says_anything: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What is counted about admission.
+//! The admission metrics: `causeway_admission_*`.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -34,16 +34,16 @@ const fn reload(good: bool) -> &'static str {
     if good { "ok" } else { "refused" }
 }
 
-/// How a decision of a source came about.
+/// How a source's decision was obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Came {
-    /// It was remembered.
+    /// The decision was cached.
     Remembered,
-    /// The source let the client in.
+    /// The source admitted the client.
     Allowed,
-    /// The source did not.
+    /// The source refused the client.
     Denied,
-    /// The source failed to decide, and an old yes counted.
+    /// The source failed to decide, and a stale approval was used.
     Stale,
     /// The source failed to decide.
     Failed,
@@ -90,7 +90,7 @@ impl Default for AdmissionMetrics {
 }
 
 impl AdmissionMetrics {
-    /// Declares everything under `causeway_admission_`.
+    /// Registers the metrics under `causeway_admission_`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_admission_refused", "Logins denied by admission control", self.refused.clone());
         registry.register(
@@ -134,19 +134,19 @@ impl AdmissionMetrics {
         self.refused.get_or_create(&Reason { reason: denial.label() }).get()
     }
 
-    /// How many changed lists could be used, or could not.
+    /// The number of list reloads that succeeded (`good`) or failed.
     #[must_use]
     pub fn reloads_that_were(&self, good: bool) -> u64 {
         self.reloads.get_or_create(&Outcome { outcome: reload(good) }).get()
     }
 
-    /// How many connected clients were decided on again.
+    /// The number of rechecks of connected clients.
     #[must_use]
     pub fn rechecks(&self) -> u64 {
         self.rechecked.get()
     }
 
-    /// How many decisions of a source came about so.
+    /// The number of decisions of `source` with the outcome `came`.
     #[must_use]
     pub fn questions_to(&self, source: &'static str, came: Came) -> u64 {
         self.questions.get_or_create(&Asked { source, outcome: came.label() }).get()

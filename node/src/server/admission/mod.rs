@@ -1,8 +1,9 @@
-//! Who may log in: decides on a proven key before it is registered, and again while it is connected (`derp.md` section 10).
+//! Admission control: decides whether an authenticated key may log in, and rechecks it while the client is connected (`derp.md`
+//! section 10).
 //!
 //! [`policy`] holds the configured networks, `placement` chooses among them, and `rules` asks the sources of one. The sources are
 //! [`list`], and behind [`cache`] also [`verify_url`], [`tailscaled`] and `devices`. [`watch`] follows changes of the sources,
-//! and rechecks the clients that are connected. `approvals` keeps the answers that count during an outage.
+//! and rechecks the clients that are connected. `approvals` keeps the answers that are reused during an outage.
 
 pub(crate) mod approvals;
 mod availability;
@@ -38,64 +39,64 @@ use sha2::{Digest, Sha256};
 
 pub use policy::Policy;
 
-/// A login, or a client that is connected, to decide on.
+/// A client to decide on, at login or at a recheck.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Applicant {
-    /// Key that the login proved.
+    /// The key that the client authenticated with.
     pub key: NodePublic,
-    /// Where it comes from, IPv4 unmapped.
+    /// The client's address. An IPv4-mapped address is converted to IPv4.
     pub source: IpAddr,
 }
 
 impl Applicant {
     const ANYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-    /// For a source that is asked about keys alone, so that one answer holds wherever a client comes from.
+    /// The same key with a placeholder address, for a source that checks only keys, so that one answer covers all addresses.
     const fn anywhere(self) -> Self {
         Self { source: Self::ANYWHERE, ..self }
     }
 }
 
-/// What was decided.
+/// An admission decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Let in.
+    /// The client is admitted.
     Allow,
-    /// Closed without a word.
+    /// The connection is closed without an explanation.
     Deny(Denial),
 }
 
 impl Decision {
-    /// Whether it is a denial for another reason than an outage.
+    /// Whether this is a denial that an outage did not cause.
     const fn is_refusal(self) -> bool {
         matches!(self, Self::Deny(denial) if !denial.is_outage())
     }
 }
 
-/// Why a client is not let in; each is a value of the metric label `reason`.
+/// Why a client is not admitted. Each variant is a value of the metric label `reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Denial {
     /// Not in the allow list.
     NotListed,
     /// In the deny list.
     Listed,
-    /// The admission URL says no.
+    /// The admission URL denies the client.
     UrlDenied,
-    /// The admission URL answers with another status than 200, below 500.
+    /// The admission URL answers with a status below 500 other than 200.
     UrlStatus,
     /// The admission URL answers with a status of 500 or more.
     UrlFailing,
-    /// The admission URL answers with something else than the JSON object that is wanted.
+    /// The response of the admission URL is not the expected JSON object.
     UrlAnswer,
     /// The admission URL does not answer.
     UrlUnreachable,
     /// The local Tailscale daemon does not know the key.
     DaemonUnknown,
-    /// The local Tailscale daemon answers with another status than 200 or 404.
+    /// The local Tailscale daemon answers with a status other than 200 or 404.
     DaemonStatus,
     /// The local Tailscale daemon does not answer.
     DaemonUnreachable,
-    /// The local Tailscale daemon is not connected to its network, and knows nobody.
+    /// The local Tailscale daemon is not connected to its network, and so knows no peers.
     DaemonNotRunning,
 }
 
@@ -133,7 +134,7 @@ impl Denial {
         }
     }
 
-    /// The reason in words.
+    /// A description of the reason, for operators.
     pub(crate) const fn cause(self) -> &'static str {
         match self {
             Self::NotListed => "the key is not in `allow_file`, or not among the tailnet's valid devices",
@@ -150,7 +151,7 @@ impl Denial {
         }
     }
 
-    /// Whether whoever decides was asked in vain: that is no reason to close a client that is connected. Only a clear no is.
+    /// Whether the source failed to give an answer. Only an explicit denial disconnects a connected client; an outage does not.
     #[must_use]
     pub const fn is_outage(self) -> bool {
         !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown)
@@ -182,9 +183,9 @@ impl From<Denial> for Denied {
     }
 }
 
-/// Decides on logins. Stock derpers, which know the DERP mesh key, are not asked about.
+/// Decides on logins. Upstream derpers that present the DERP mesh key are not checked.
 pub trait Admission: Send + Sync {
-    /// Decides within the login deadline; whoever takes longer has denied.
+    /// Decides on a login. A decision that misses the login deadline counts as a denial.
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision>;
 
     /// As [`Self::decide`], with the network that admits the client.
@@ -198,8 +199,8 @@ pub trait Admission: Send + Sync {
         })
     }
 
-    /// Which of those who decide cannot at the moment, and why, in sentences: each is asked about `key`, which is nobody's. Nothing is
-    /// remembered of it.
+    /// Probes each source with `key`, which belongs to no client, and describes those that cannot decide. The answers are not
+    /// cached.
     fn faults(&self, key: NodePublic) -> BoxFuture<'_, Vec<String>> {
         let _nobodys = key;
         Box::pin(std::future::ready(Vec::new()))
@@ -216,13 +217,13 @@ pub trait Admission: Send + Sync {
         false
     }
 
-    /// Another number after each change by which a decision may differ from the last one.
+    /// A counter that changes whenever earlier decisions may have become outdated.
     fn generation(&self) -> u64 {
         0
     }
 }
 
-/// Lets in whoever proves a key.
+/// Admits every client that authenticates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Open;
 

@@ -1,7 +1,8 @@
 //! Assigns a client to the first network that admits it, without letting one network's outage hold up the clients of the others.
 //!
-//! Networks are asked in order, so a source normally learns only the keys that no earlier network admits. One that is slow is
-//! overtaken. If it admits the client later, `watch` disconnects the client, which then logs in to the right network.
+//! Networks are asked in order, so a source normally learns only the keys that no earlier network admits. If a network is slow,
+//! the next one is asked without waiting. If the slow one admits the client later, `watch` disconnects the client, which then
+//! logs in to the right network.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 use super::rules::{NetworkRules, Occasion};
 use super::{Applicant, Decision, Denial, Denied};
 
-/// How long a network has to itself before the next one is asked as well.
+/// How long to wait for a network before the next one is asked as well.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// What the networks have answered so far.
@@ -22,7 +23,7 @@ struct Answers<'a> {
     networks: &'a [Arc<NetworkRules>],
     /// The position of the network that the client was last assigned to.
     previous: Option<usize>,
-    /// Of those that were asked. `None`: no answer yet.
+    /// The decision of each network that has been asked. `None`: no answer yet.
     decisions: Vec<Option<Decision>>,
 }
 
@@ -38,7 +39,7 @@ impl Answers<'_> {
         (is_known_there || self.decisions[..winner].iter().all(Option::is_some)).then_some(winner)
     }
 
-    /// An outage if there was one, because that network might have admitted the client.
+    /// The denial to report. An outage takes precedence, because that network might have admitted the client.
     fn denial(&self) -> Denied {
         let denials = self.networks.iter().zip(&self.decisions).filter_map(|(network, decision)| {
             let Some(Decision::Deny(denial)) = *decision else { return None };
@@ -72,13 +73,13 @@ pub(super) async fn place(
             }
         };
         match previous {
-            // Its own network is never overtaken: during an outage it has the old approval.
+            // Always wait for the client's previous network, which can use its stale approval during an outage.
             Some(previous) if previous == index => answered.await,
             // Only a cached answer is taken.
             Some(previous) if previous > index => drop(timeout(Duration::ZERO, answered).await),
             _ => drop(timeout(HEAD_START, answered).await),
         }
-        // An outage of its own network must not move the client to a later one.
+        // An outage of the client's previous network must not move the client to a later one.
         let is_stranded = previous == Some(index) && !answers.decisions[index].is_some_and(Decision::is_refusal);
         if is_stranded || answers.first_approval().is_some() {
             break;

@@ -29,10 +29,10 @@ use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Networks;
 
-/// Lines in the log about clients that were not admitted.
+/// The rate limit on log lines about refused clients.
 const REFUSAL_LINES: Rate = Rate { per_second: 1, burst: 10 };
 
-/// Who may log in, as configured.
+/// The current admission rules of all networks.
 #[derive(Debug)]
 pub struct Policy {
     rules: watch::Sender<Arc<Rules>>,
@@ -40,7 +40,7 @@ pub struct Policy {
     /// The network that each client was last assigned to. Unused while there is only one.
     assigned: Mutex<Generations<NodePublic, NetworkId>>,
     pub(crate) approvals: Arc<Approvals>,
-    /// Raised whenever a decision may differ from the last one.
+    /// Incremented whenever earlier decisions may have become outdated.
     generation: watch::Sender<u64>,
     refusals: Mutex<Refusals>,
     metrics: AdmissionMetrics,
@@ -52,9 +52,9 @@ pub struct Policy {
 pub(super) struct Rules {
     /// The networks that admit DERP clients, in the order in which they are asked.
     pub(super) networks: Vec<Arc<NetworkRules>>,
-    /// Its deny list applies to all networks, even if it is not among them.
+    /// The default network. Its deny list applies to all networks, even if it is not in `networks`.
     default: Option<Arc<NetworkRules>>,
-    /// How often connected clients are decided on again.
+    /// How often connected clients are rechecked.
     pub(super) recheck: Duration,
 }
 
@@ -65,7 +65,7 @@ struct Refusals {
 }
 
 impl Policy {
-    /// Asks the sources of `config`; what that needs runs on `runtime`.
+    /// Creates the policy for `config`. Queries to its sources run on `runtime`.
     #[must_use]
     pub fn new(config: &config::Admission, runtime: Handle, tasks: Tasks) -> Arc<Self> {
         Self::with_networks(config, Arc::default(), runtime, tasks)
@@ -106,7 +106,7 @@ impl Policy {
         self.rules.send_replace(Arc::new(rules));
     }
 
-    /// The rules of `config`, which share their unchanged sources with those in force.
+    /// The rules of `config`, which share their unchanged sources with the current rules.
     pub(super) fn build(&self, config: &config::Admission, approvals: &Arc<Approvals>) -> Rules {
         let (networks_in_use, lists_in_use) = (&self.rules().all().cloned().collect::<Vec<_>>(), &self.lists());
         let (Self { metrics, runtime, tasks, .. }, list) = (self, &config.networks);
@@ -129,13 +129,13 @@ impl Policy {
         self.rules().digests()
     }
 
-    /// Whether anybody is let in.
+    /// Whether some network admits every client.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.rules().networks.iter().any(|network| !network.has_sources())
     }
 
-    /// This area's metrics.
+    /// The admission metrics.
     #[must_use]
     pub const fn metrics(&self) -> &AdmissionMetrics {
         &self.metrics
@@ -187,8 +187,8 @@ impl Policy {
         self.choose_network(client, "").await.is_ok()
     }
 
-    /// Merges, in both directions, which URLs answer for unknown keys with status 200. Their 403 is then an outage after a restart
-    /// too. Returns whether `stored` has changed.
+    /// Synchronises with `stored`, in both directions, the set of URLs that answer for unknown keys with status 200. A 403 from
+    /// such a URL then counts as an outage after a restart too. Returns whether `stored` has changed.
     pub(crate) fn merge_conforming_urls(&self, stored: &mut BTreeSet<String>) -> bool {
         let rules = self.rules();
         let urls = rules.networks.iter().flat_map(|network| network.urls());
@@ -215,7 +215,7 @@ impl Policy {
         Ok(network)
     }
 
-    /// A decision may differ from now on.
+    /// Signals that earlier decisions may be outdated.
     pub(super) fn changed(&self) {
         self.generation.send_modify(|generation| *generation += 1);
         self.approvals.announce();

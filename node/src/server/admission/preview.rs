@@ -56,7 +56,7 @@ impl Tally {
     }
 }
 
-/// The start of the client's key.
+/// The first eight bytes of the client's key.
 fn id_of(client: &ClientConnection) -> u64 {
     u64::from_be_bytes(client.facts().key.as_bytes().as_chunks().0[0])
 }
@@ -110,7 +110,7 @@ async fn count(rules: &Rules, clients: &[Arc<ClientConnection>], tally: &mut Tal
     }
 }
 
-/// A network that is `failing` already is asked only about its own clients.
+/// Predicts the outcome for one client. A network in `failing` is asked only about its own clients.
 async fn fate(rules: &Rules, failing: &[NetworkId], client: &ClientConnection) -> Fate {
     let (applicant, app_name, mut fate) = (applicant(client), &client.software.app_name, Fate::Refused);
     if rules.bans(&applicant.key) || rules.bans_app(app_name) {

@@ -1,4 +1,4 @@
-//! Leaves a service alone for as long as its `Retry-After` header asks.
+//! Pauses requests to a service for as long as its `Retry-After` header asks.
 
 use std::time::Duration;
 

@@ -54,7 +54,7 @@ pub(super) enum Occasion {
 /// What sources are built from.
 pub(super) struct RuleParts<'a> {
     pub(super) lifetimes: Lifetimes,
-    /// Lists that stay configured are kept, because they know more than a file that is invalid just now.
+    /// Lists that stay configured are reused, because they hold the last valid contents of a file that may be invalid now.
     pub(super) lists_in_use: &'a [Arc<KeyList>],
     /// Networks whose services, with their caches, are kept if they stay configured.
     pub(super) networks_in_use: &'a [Arc<NetworkRules>],
@@ -70,16 +70,16 @@ pub(super) struct NetworkRules {
     pub(super) name: String,
     pub(super) peers: Vec<String>,
     definition: Option<Definition>,
-    /// Whether it took over the services of the rules before it.
+    /// Whether this network reuses the services of the previous rules.
     pub(super) is_continued: bool,
-    /// Whether its approval shows that a client is one of its own. An open network approves of anybody.
+    /// Whether an approval shows that the client belongs to this network. An open network approves every client.
     pub(super) identifies_clients: bool,
     sources: Vec<Rule>,
     /// Clients that were assigned to a later network before this one had decided.
     undecided: Mutex<HashSet<NodePublic>>,
-    /// The keys that it has admitted and not refused since. They outlast approvals, and admit nobody.
+    /// The keys that this network has admitted and not refused since. These records outlast approvals, but do not admit a client.
     members: SourceAnswers,
-    /// For each later network that admits clients of this one, such a client.
+    /// For each later network that admits clients of this one, the name of one such client.
     pub(super) overlaps: Mutex<BTreeMap<String, String>>,
 }
 
@@ -98,7 +98,7 @@ impl NetworkRules {
             kept.cloned().unwrap_or_else(|| Rule::new(source, fail_open, &settings.key, parts))
         };
         let (sources, definition) = match old.filter(|_| definition.is_some_and(|new| !new.unusable.is_empty())) {
-            // The sources in use know more than a file that is unusable just now.
+            // Keep the working sources rather than replace them with ones whose file is unusable.
             Some(old) => (old.sources.clone(), old.definition.clone()),
             None => (sources.iter().map(rule).collect(), definition.cloned()),
         };
@@ -121,7 +121,7 @@ impl NetworkRules {
         }
     }
 
-    /// Why it admits nobody for now.
+    /// The unusable file, if any, that keeps this network from admitting clients.
     fn unusable_file(&self) -> Option<&Problem> {
         self.definition.as_ref()?.unusable.first()
     }
@@ -134,7 +134,7 @@ impl NetworkRules {
         self.deny_lists().count() == self.sources.len() && self.unusable_file().is_none()
     }
 
-    /// The same on nodes that admit the same clients to it. Paths and credentials may differ.
+    /// A digest that is equal on nodes that admit the same clients to this network. Paths and credentials may differ.
     pub(super) fn digest(&self) -> u64 {
         let url = self.definition.as_ref().and_then(|definition| definition.section.verify_url.split('?').next());
         let sources = self.sources.iter().map(|rule| match rule {
@@ -147,12 +147,12 @@ impl NetworkRules {
         sources.chain(self.peers.iter().map(|peer| digest([peer]))).fold(self.id.0.into(), u64::wrapping_add)
     }
 
-    /// Whether it has admitted the client, on any node, and not refused it since.
+    /// Whether this network has admitted the client, on any node, and not refused it since.
     pub(super) fn has_member(&self, applicant: Applicant) -> bool {
         self.members.approval(applicant.anywhere()).is_some()
     }
 
-    /// Whether it may admit the client, as far as that is known without asking a service.
+    /// Whether this network may admit the client, as far as that is known without asking a service.
     pub(super) fn knows(&self, applicant: Applicant) -> bool {
         let lists = |rule: &Rule| match rule {
             Rule::List(kind, list) => *kind == ListKind::Allow && list.contains(&applicant.key),
@@ -213,7 +213,7 @@ impl NetworkRules {
         self.deny_lists().any(|list| list.has_app(app_name))
     }
 
-    /// The names that its sources have. Those with machine IDs come first.
+    /// The machine names that the sources know. Rosters with machine IDs come first.
     pub(super) fn rosters(&self) -> Vec<SharedRoster> {
         let of_services = self.sources.iter().filter_map(|rule| match rule {
             Rule::Tailscaled(daemon) => Some(&daemon.source().roster),
@@ -323,12 +323,12 @@ impl Rule {
         }
     }
 
-    /// Why it cannot decide at the moment.
+    /// Why the source cannot decide at the moment, if it cannot.
     async fn fault(&self, applicant: Applicant) -> Option<String> {
         let (label, answer) = match self {
             Self::List(_, list) => {
                 let list = Arc::clone(list);
-                // It may be long. A task that is cut short at the end of the process has found nothing.
+                // Reading a long file would block the runtime. A task that is cancelled at shutdown reports no fault.
                 return spawn_blocking(move || list.fault()).await.ok()?.map(|fault| fault.to_string());
             }
             Self::VerifyUrl(source) => (source.label(), source.ask(applicant).await),

@@ -6,34 +6,34 @@ use futures::future::BoxFuture;
 
 use super::{Applicant, Decision, Denial};
 
-/// A source failed to decide: an old yes still counts.
+/// A source failed to decide. A stale approval may still be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Holds if there is no old yes.
+    /// The decision if there is no stale approval.
     pub otherwise: Decision,
-    /// For the log.
+    /// The cause, for the log.
     pub why: String,
 }
 
 impl Failure {
-    /// Something answered that is not the source, or not well: a proxy while the source restarts, a login page. Never a yes, but whoever was
-    /// let in lately need not suffer, and no connection ends for it.
+    /// The response was not a valid answer, such as a proxy's error page or a login page. This never admits a new client, but
+    /// recently admitted clients can still log in, and no connection is closed.
     pub(super) const fn unclear(denial: Denial, why: String) -> Self {
         Self { otherwise: Decision::Deny(denial), why }
     }
 }
 
-/// Somebody who decides and must be asked over a connection.
+/// An admission service that is queried over a connection.
 pub trait Source: Send + Sync + 'static {
-    /// Asks. Not called more often than `ASKING_MAX` at a time.
+    /// Queries the service. At most `ASKING_MAX` calls are in progress at a time.
     fn ask(&self, applicant: Applicant) -> BoxFuture<'_, Result<Decision, Failure>>;
 
-    /// How long that may take in all, waiting for a turn included.
+    /// The time limit for a query, including its wait in the queue.
     fn deadline(&self) -> Duration;
 
-    /// What a question is answered with that was not answered in time.
+    /// The decision for a query that times out.
     fn unreachable(&self) -> Decision;
 
-    /// Its field in the configuration, and its metric label.
+    /// The source's field in the configuration, which is also its metric label.
     fn label(&self) -> &'static str;
 }

@@ -1,4 +1,4 @@
-//! The Tailscale daemon of this machine: whoever it knows may log in (`derp.md` section 10).
+//! Admits the keys that the local Tailscale daemon knows (`derp.md` section 10).
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -20,17 +20,17 @@ use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body
 use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 
-/// A question to a process of this machine.
+/// The time limit for a query to the daemon.
 pub const TAILSCALED_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Longest account of itself that is read.
+/// The largest status response without peers that is read.
 const STATUS_LEN_MAX: usize = 1 << 20;
 
 /// The longest status with peers that is read, and how long that may take.
 const PEERS_LEN_MAX: usize = 256 << 20;
 const PEERS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often names are fetched, and the least pause when clients without a name log in.
+/// How often names are fetched, and the minimum interval when clients without a name log in.
 const NAMES_PERIOD: Duration = Duration::from_secs(60);
 const NAMES_PAUSE: Duration = Duration::from_secs(1);
 
@@ -45,7 +45,7 @@ pub struct Tailscaled {
 }
 
 impl Tailscaled {
-    /// `socket` is the daemon's.
+    /// Creates a client for the daemon that listens on `socket`.
     #[must_use]
     pub fn new(socket: PathBuf, runtime: Handle, tasks: Tasks) -> Self {
         let client = HttpClient::new(Transport::Unix(socket.clone()), runtime, tasks);
@@ -67,12 +67,12 @@ impl Tailscaled {
     async fn fetch_names(&self) -> Option<Roster> {
         let response = self.client.ask(get("status")).await.ok()?;
         let body = read_body(response.into_body(), PEERS_LEN_MAX, |_| false).await.ok()?;
-        // It may be long.
+        // Parsing a long status would block the runtime.
         spawn_blocking(move || serde_json::from_slice::<DaemonStatus>(&body).ok()?.into_roster()).await.ok()?
     }
 
-    /// The daemon answers 404 for every key while it has no map of its network: just started, stopped, logged out. So its 404 is a no only
-    /// between two looks that find it connected.
+    /// The daemon answers 404 for every key while it has no network map: when it has just started, is stopped or is logged out. A
+    /// 404 is therefore a denial only between two status checks that find the daemon running.
     async fn decide(&self, key: &NodePublic) -> Result<Result<Decision, Failure>, AskError> {
         match self.who_is(key).await? {
             StatusCode::OK => return Ok(Ok(Decision::Allow)),
@@ -98,7 +98,7 @@ impl Tailscaled {
         Ok(status)
     }
 
-    /// Whether it is connected to its network, and knows who is in it.
+    /// Checks that the daemon is connected to its tailnet, and so knows its peers.
     async fn is_running(&self) -> Result<Result<(), Failure>, AskError> {
         let response = self.client.ask(get("status?peers=false")).await?;
         let status = response.status();
@@ -121,7 +121,7 @@ impl Tailscaled {
     }
 }
 
-/// What the daemon says of itself, as far as it is wanted.
+/// The fields of the daemon's status that the node uses.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct DaemonStatus {

@@ -1,4 +1,4 @@
-//! An HTTP server that answers as a test says, over TCP, TLS or a Unix socket, and keeps what it was asked.
+//! A mock HTTP server, over TCP, TLS or a Unix socket, that answers as a test directs and records the requests.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -30,11 +30,11 @@ pub(crate) enum Behaviour {
     Raw(Vec<u8>),
     /// Never answers.
     Silence,
-    /// Lets in, once it is told to.
+    /// Admits the client once notified.
     AllowWhen(Arc<Notify>),
     /// Closes the connection.
     Close,
-    /// Closes a connection that was used before; lets in on a new one.
+    /// Closes a reused connection, and admits the client on a new one.
     Hangup,
 }
 
@@ -43,7 +43,7 @@ impl Behaviour {
         Self::Answer(200, format!(r#"{{"Allow":{allow}}}"#))
     }
 
-    /// What it means for one request.
+    /// Resolves the behaviour for one request.
     fn to(self, request: &str) -> Self {
         match self {
             Self::Daemon(state, _) if request.starts_with("GET /localapi/v0/status") => {
@@ -137,7 +137,7 @@ impl Server {
         *self.behaviour.lock() = behaviour;
     }
 
-    /// What it was asked so far: heads and bodies.
+    /// The requests so far, with heads and bodies.
     pub(crate) fn requests(&self) -> Vec<String> {
         self.requests.borrow().clone()
     }
@@ -147,7 +147,7 @@ impl Server {
         *self.connections.borrow()
     }
 
-    /// Waits until it was asked so often.
+    /// Waits until the server has received `count` requests.
     pub(crate) async fn asked(&self, count: usize) {
         self.requests.subscribe().wait_for(|requests| requests.len() >= count).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! The admission URL: a POST per client, as stock relays send it (`derp.md` section 10).
+//! The admission URL: one POST request per client, in derper's format (`derp.md` section 10).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use super::{Applicant, Decision, Denial, STRANGER};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
 use crate::base::lifecycle::tasks::Tasks;
 
-/// A question and its answer, connecting included.
+/// The time limit for a query, including connection setup.
 pub const VERIFY_URL_DEADLINE: Duration = Duration::from_secs(5);
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// Asks a URL.
+/// An admission source that queries a URL.
 #[derive(Debug)]
 pub struct VerifyUrl {
     url: Uri,
@@ -33,13 +33,13 @@ pub struct VerifyUrl {
     client: HttpClient,
     /// Whether the latest query was answered with HTTP 401 or 403.
     is_forbidding: AtomicBool,
-    /// Whether it has answered for an unknown key with status 200, now or before a restart.
+    /// Whether the service has answered for an unknown key with status 200, now or before a restart.
     conforms: AtomicBool,
     retry_after: RetryAfter,
 }
 
 impl VerifyUrl {
-    /// `tls` is for `https`; with `fail_open`, no answer counts as a yes.
+    /// `tls` is used for `https`. With `fail_open`, clients are admitted while the URL is unreachable.
     #[must_use]
     pub fn new(url: Uri, fail_open: bool, tls: Arc<ClientConfig>, runtime: Handle, tasks: Tasks) -> Self {
         Self {
@@ -57,7 +57,8 @@ impl VerifyUrl {
         self.is_forbidding.load(Ordering::Relaxed) && !self.conforms.load(Ordering::Relaxed)
     }
 
-    /// Returns whether it conforms, which it does from now on if its origin is among the `stored` ones.
+    /// Returns whether the service answers for unknown keys with status 200. It counts as doing so from now on if its
+    /// origin is in `stored`.
     pub(super) fn conforms(&self, stored: &BTreeSet<String>) -> bool {
         let is_stored = stored.contains(&self.origin());
         self.conforms.fetch_or(is_stored, Ordering::Relaxed) || is_stored

@@ -1,4 +1,4 @@
-//! Keeps admission true while clients are connected: reads changed lists again, and decides again on whoever is connected.
+//! Background tasks of admission control: they reload changed lists, probe the sources and recheck connected clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +16,22 @@ use super::{Admission, Applicant, Decision, Denial};
 use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
 
-/// How often the list files are looked at. One that has changed is read when the next look finds it at rest: whoever writes it in place, and not
-/// beside it and then over it, is done by then.
+/// How often the list files are polled. A changed file is read once the next poll finds it unchanged, so that a program that
+/// writes it in place has finished.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
-/// Connected clients decided on at the same time: logins must find their turn between them.
+/// The most concurrent rechecks. The limit leaves capacity for logins.
 pub(super) const RECHECKS_MAX: usize = 32;
 
 /// How often a network is asked again about the clients that were assigned to a later one without its decision.
 const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
 
-/// Reads list files again when they change, until cancelled. What is wrong with one is reported, and strikes nobody off.
+/// Reloads list files when they change, until cancelled. An invalid file is reported; see [`KeyList::reload`] for what it
+/// changes.
 pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
     let mut ticks = interval(LOOK_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Lists that were being written at the last look.
+    // The lists that had changed at the last poll.
     let mut restless: Vec<Arc<KeyList>> = Vec::new();
     loop {
         tokio::select! {
@@ -49,10 +50,10 @@ pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
     }
 }
 
-/// Takes up a changed list; `None` at the end of the process.
+/// Reloads a changed list. Returns `None` if the runtime is shutting down.
 async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
     let reading = Arc::clone(list);
-    // It may be long.
+    // Reading a long file would block the runtime.
     let (has_changed, read) = spawn_blocking(move || reading.reload()).await.ok()?;
     policy.metrics().reloaded(read.is_ok());
     // A failure is logged and reported as a warning of the node's health.
@@ -99,18 +100,18 @@ async fn with_each_configuration<F: Future<Output = ()>>(policy: &Policy, work: 
     }
 }
 
-/// Decides again on every connected client: now and then, and at once when something changes, until cancelled.
+/// Rechecks every connected client, periodically and after each change, until cancelled.
 pub async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: CancellationToken) {
     let (mut changes, mut has_changed) = (policy.changes(), false);
     loop {
         let rules = policy.rules();
         let recheck = Recheck { policy: &policy, registry: &registry, rules: &rules };
         recheck.disconnect_banned();
-        // Each network by itself, so that one that does not answer delays no revocation in another.
+        // Each network is rechecked separately, so that an unresponsive one delays no revocation in another.
         let networks = join_all((0..rules.networks.len()).map(|position| recheck.keep_rechecking(position, has_changed)));
         tokio::select! {
             () = cancel.cancelled() => return,
-            // What was decided so far may be out of date.
+            // Earlier decisions may be outdated.
             _ = changes.changed() => has_changed = true,
             _ = join(networks, std::future::pending::<()>()) => {}
         }

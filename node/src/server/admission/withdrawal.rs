@@ -1,4 +1,5 @@
-//! Notices an admission source that answers, but refuses its own clients, as a control server with an empty database does.
+//! Detects an admission source that responds but refuses the clients that it used to approve, as a control server with an
+//! empty database does.
 //!
 //! Only keys that the source once approved are evidence, so strangers cannot cause the finding.
 
@@ -8,7 +9,7 @@ use futures::future::join_all;
 
 use super::Applicant;
 
-/// How long an answer counts.
+/// Only answers within this period are considered.
 pub(super) const WINDOW: Duration = Duration::from_secs(3600);
 
 /// How many withdrawn keys are queried again, so that a repair shows before any client retries.
@@ -23,7 +24,7 @@ const FAILURE_KEYS_MIN: usize = 3;
 pub(super) struct Tally {
     /// Keys whose last answer is an approval.
     pub(super) approved: usize,
-    /// The latest of them.
+    /// The client that was approved most recently.
     pub(super) last_approved: Option<Applicant>,
     /// Keys whose approval ended within the window.
     pub(super) withdrawn: usize,
@@ -37,7 +38,7 @@ pub(super) struct Tally {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Withdrawal {
     Most,
-    /// As far as is known, it admits none of its clients.
+    /// As far as is known, the source admits none of its clients.
     All,
 }
 

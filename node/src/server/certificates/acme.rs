@@ -1,4 +1,4 @@
-//! Certificates from an ACME directory (RFC 8555): the account, one order, and what is kept on disk of both.
+//! Obtains certificates from an ACME server (RFC 8555): manages the account, runs an order, and caches both results on disk.
 //!
 //! ```text
 //! CACHE_DIR/DIRECTORY/account.json      the account's key and address; mode 0600
@@ -36,19 +36,19 @@ use https::{Https, LeftAlone};
 use nonce::with_fresh_nonce;
 use polling::poll_until_done;
 
-/// The field that the files belong to.
+/// The configuration field that errors about these files name.
 const CACHE_FIELD: &str = "tls.acme.cache_dir";
 
-/// What is kept of the account.
+/// The account as stored on disk.
 #[derive(Serialize, Deserialize)]
 struct KeptAccount {
     contact: String,
     external_account: String,
-    /// As the library writes them; the account's private key is among them.
+    /// The credentials in the format of `instant_acme`. They include the account's private key.
     credentials: serde_json::Value,
 }
 
-/// Gets certificates from one directory.
+/// Obtains certificates from one ACME server.
 pub(super) struct AcmeClient {
     settings: Acme,
     tls: Arc<ClientConfig>,
@@ -90,12 +90,12 @@ impl AcmeClient {
         &self.settings.domains
     }
 
-    /// How long the directory wants to be left alone after what it answered last.
+    /// Takes the `Retry-After` of the server's last response. Zero if there was none.
     pub(super) fn wants_to_be_left_alone(&self) -> Duration {
         self.left_alone.lock().take().unwrap_or_default()
     }
 
-    /// The certificate of an earlier process, if there is one that can be read.
+    /// The certificate that an earlier run cached, if it is usable.
     pub(super) fn cached(&self) -> Option<Pair> {
         if !self.certificate.cert.exists() {
             return None;
@@ -104,7 +104,8 @@ impl AcmeClient {
         loaded.inspect_err(|error| tracing::warn!(%error, "the cached certificate is unusable; ordering a new one")).ok()
     }
 
-    /// Gets a certificate and keeps it; `tasks` carry the connections. `challenges` is what the doors answer with meanwhile; the caller clears it, whatever happens.
+    /// Orders a certificate and caches it. Connections run as `tasks`. The listeners answer from `challenges` meanwhile, and the
+    /// caller must clear it afterwards, even on failure.
     pub(super) async fn obtain(&self, tasks: &Tasks, challenges: &Challenges, now: SystemTime) -> Result<Pair, AcmeError> {
         let https = Https::new(Arc::clone(&self.tls), tasks, Arc::clone(&self.left_alone));
         let identifiers: Vec<Identifier> = self.settings.domains.iter().map(|domain| identifier(domain)).collect();
@@ -118,13 +119,13 @@ impl AcmeClient {
             chain: parse_chain(chain.as_bytes()).map_err(|wanted| AcmeError::Chain { wanted })?,
             key: rustls_pki_types::PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
         };
-        // Checked before it replaces a good one on disk.
+        // Validate the certificate before it replaces a good one on disk.
         certified(&pair)?;
         write_private(CACHE_FIELD, &self.certificate.cert, &(key.serialize_pem() + &chain))?;
         Ok(pair)
     }
 
-    /// A new order, under a new account if there is none, or the directory does not take the kept one any more.
+    /// Places an order. Registers a new account first if none is stored, or if the server no longer accepts the stored one.
     async fn order(&self, https: &Https, identifiers: &[Identifier]) -> Result<Order, AcmeError> {
         let mut wanted = NewOrder::new(identifiers);
         if let Some(profile) = &self.settings.profile {
@@ -134,7 +135,8 @@ impl AcmeClient {
             let ordered = with_fresh_nonce!(account.new_order(&wanted));
             let lost = match &ordered {
                 Err(error) if error::is_of_type(error, "accountDoesNotExist") => true,
-                // Of the account, or of this order alone: an account that was closed cannot be changed either.
+                // The error may concern the account or only this order. An update tells them apart, because a deactivated account
+                // rejects that too.
                 Err(error) if error::is_of_type(error, "unauthorized") => {
                     let still = self.contacts_told(&account, &kept.contact).await;
                     still.is_err_and(|error| error::is_of_type(&error, "unauthorized"))
@@ -151,7 +153,7 @@ impl AcmeClient {
         with_fresh_nonce!(account.new_order(&wanted)).map_err(|error| self.refused(error))
     }
 
-    /// The kept account, if it is one for these settings.
+    /// The stored account, if it matches these settings.
     async fn known_account(&self, https: &Https) -> Result<Option<(Account, KeptAccount)>, AcmeError> {
         let Some(kept) = self.kept_account().filter(|kept| kept.external_account == self.external_account_id()) else {
             return Ok(None);
@@ -161,8 +163,8 @@ impl AcmeClient {
         Ok(Some((account, kept)))
     }
 
-    /// Tells the directory of another contact. A certificate does not wait for that: what is refused is said, and tried again with the next
-    /// order.
+    /// Updates the account's contact if it has changed. A refusal does not hold up the order: it is logged, and the update is
+    /// retried with the next order.
     async fn tell_contact(&self, account: &Account, mut kept: KeptAccount) -> Result<(), AcmeError> {
         if kept.contact == self.settings.contact {
             return Ok(());
@@ -190,7 +192,7 @@ impl AcmeClient {
         let contacts = contacts(&self.settings.contact);
         let new = NewAccount {
             contact: &contacts.iter().map(String::as_str).collect::<Vec<_>>(),
-            // Documented with the setting: whoever configures a directory agrees to its terms.
+            // As the setting's documentation says, configuring ACME implies agreement to the CA's terms.
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
@@ -226,16 +228,16 @@ impl AcmeClient {
         Ok(write_private(CACHE_FIELD, &self.account_file, &text)?)
     }
 
-    /// Answers the challenges of an order, and waits until the directory has checked them.
+    /// Answers the challenges of an order, and waits until the server has validated them.
     async fn prove(&self, order: &mut Order, challenges: &Challenges, now: SystemTime) -> Result<(), AcmeError> {
-        // All before one is answered: those that are here are not asked for again, so a repetition skips none.
+        // Fetch all authorizations before answering any. A retry does not fetch them twice, and so skips none.
         with_fresh_nonce!(fetch_authorizations(order)).map_err(|error| self.refused(error))?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let authorization = authorization.map_err(|error| self.refused(error))?;
             match authorization.status {
                 AuthorizationStatus::Pending => self.answer(authorization, challenges, now).await?,
-                // Proven for an earlier order.
+                // Already validated for an earlier order.
                 AuthorizationStatus::Valid => {}
                 status => {
                     return Err(self.failed(authorization.identifier().to_string(), format!("the authorization is {status:?}")));
@@ -283,7 +285,7 @@ impl AcmeClient {
         })
     }
 
-    /// Which challenge failed, in the directory's words.
+    /// Finds the failed challenge and the server's explanation.
     async fn why_not_ready(&self, order: &mut Order) -> AcmeError {
         let told = order.state().error.as_ref().map(ToString::to_string);
         let mut authorizations = order.authorizations();

@@ -1,4 +1,4 @@
-//! What an ACME directory will ask for while it checks that this node answers for a domain.
+//! The responses to pending ACME challenges, which the listeners serve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::server::listener::gate::Gate;
 /// The protocol of a TLS-ALPN-01 challenge (RFC 8737).
 pub const ACME_TLS: &[u8] = b"acme-tls/1";
 
-/// Where the answers to HTTP-01 challenges stand (RFC 8555 section 8.3).
+/// The path prefix of HTTP-01 challenges (RFC 8555 section 8.3).
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 /// The challenges of the order under way: at most one per domain.
@@ -21,7 +21,7 @@ pub struct Challenges {
     tokens: RwLock<BTreeMap<String, String>>,
     /// TLS-ALPN-01: domain to certificate.
     certificates: RwLock<BTreeMap<String, Arc<CertifiedKey>>>,
-    /// Of the door at which these are asked for.
+    /// The gate of the DERP listener, which serves the TLS-ALPN-01 challenges.
     gate: Arc<Gate>,
 }
 
@@ -41,19 +41,20 @@ impl Challenges {
         self.tokens.write().insert(token, answer);
     }
 
-    /// Opens the DERP door, if it is closed, for the directory alone.
+    /// Registers a TLS-ALPN-01 challenge. If the DERP listener is closed, opens it for the ACME
+    /// server only.
     pub(super) fn expect_handshake(&self, domain: &str, certificate: Arc<CertifiedKey>) {
         self.certificates.write().insert(domain.to_ascii_lowercase(), certificate);
         self.gate.set_for_directory(true);
     }
 
-    /// Opens and closes the DERP door.
+    /// The gate that opens and closes the DERP listener.
     #[must_use]
     pub fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate)
     }
 
-    /// The directory has seen enough, or the order has ended.
+    /// Removes all challenges, once validation or the order has ended.
     pub(super) fn clear(&self) {
         self.tokens.write().clear();
         self.certificates.write().clear();

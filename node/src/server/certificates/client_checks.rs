@@ -1,4 +1,4 @@
-//! What clients check of this node's certificate, by what the DERP map tells them.
+//! Predicts whether clients accept this node's certificate, given the node's entry in the DERP map.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -15,16 +15,16 @@ use crate::server::listener::advertise::Advertise;
 /// What a `CertName` that pins a certificate starts with.
 pub(super) const PIN_PREFIX: &str = "sha256-raw:";
 
-/// By what clients verify a server.
+/// How clients verify the server's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Check {
-    /// They take anything.
+    /// Clients accept any certificate.
     Nothing,
-    /// That it is valid.
+    /// Clients check only the validity period.
     Dates,
-    /// A name or an address.
+    /// The certificate must cover this name or address.
     Name(String),
-    /// One certificate, which must be for the name as well.
+    /// The certificate must have this digest, and cover the name as well.
     Pin { digest: String, name: String },
 }
 
@@ -40,47 +40,47 @@ impl Check {
     }
 }
 
-/// Whether clients see this node's certificate at all, as far as the configuration tells.
+/// What is between clients and this node according to the configuration, and so whether they see its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Front {
-    /// They reach the node itself.
+    /// Clients connect directly.
     Open,
-    /// They dial another port than the node listens on: somebody passes them on, or answers for it.
+    /// Clients dial a port other than the bound one, so something either forwards their connections or terminates TLS.
     OtherPort,
-    /// A proxy that ends TLS is provided for.
+    /// A proxy that terminates TLS is configured.
     Proxy,
 }
 
-/// What the certificate must be.
+/// What clients expect of the certificate.
 #[derive(Debug)]
 pub struct Expected {
     region: RegionId,
-    /// By the configuration.
+    /// The check that follows from the node's configuration.
     own: Check,
-    /// By the DERP map, which may know this node by its balancer alone.
+    /// The check that follows from the DERP map, which may list only the load balancer in front of this node.
     check: Check,
     front: Front,
     maps: Option<watch::Receiver<Option<Arc<DerpMap>>>>,
 }
 
 impl Default for Expected {
-    /// No name, but good dates.
+    /// Checks only the validity period.
     fn default() -> Self {
         Self { region: RegionId(0), own: Check::Dates, check: Check::Dates, front: Front::Open, maps: None }
     }
 }
 
-/// Whether clients that came have taken a certificate. They may know the node by another name than its own map does, for maps are also
+/// Whether real clients have accepted a certificate. They may know the node by a name that its own map lacks, because maps can be
 /// written by hand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trial {
-    /// Those who were connected before have not had the time to come back.
+    /// Clients have not had time to reconnect yet.
     UnderWay,
     Passed,
     Failed,
 }
 
-/// What clients can do with a certificate: the more the better.
+/// When clients can use a certificate, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Prospect {
     Never,
@@ -89,8 +89,8 @@ enum Prospect {
 }
 
 impl Expected {
-    /// By what is told of the node in `region`, the port that DERP is bound to, and the maps that clients are given. It may be `proxied`: a
-    /// proxy that ends TLS is provided for.
+    /// Derives the expectations from what the node in `region` advertises, its bound DERP port, and the published maps. `proxied`
+    /// is true if a proxy that terminates TLS is configured.
     #[must_use]
     pub fn new(
         region: RegionId,
@@ -119,12 +119,13 @@ impl Expected {
         Self { check: Check::Name(name.to_owned()), ..Self::default() }
     }
 
-    /// Looks at the newest map: where it has a balancer in front of the node's region, clients know no other name. False while there is none.
+    /// Updates the check from the latest map. If the map lists a load balancer for the node's region, clients verify that name.
+    /// Returns false while there is no map.
     pub(super) fn follow_map(&mut self) -> bool {
         let Some(maps) = &mut self.maps else { return true };
         let map = maps.borrow_and_update();
         let Some(map) = map.as_ref() else { return false };
-        // A region that is not listed for the moment says nothing new.
+        // Keep the previous check while the region is absent from the map.
         if map.regions.contains_key(&self.region) {
             self.check = match balancer_entry(map, self.region) {
                 Some(node) => Check::of(&node.host_name, &node.cert_name, node.insecure_for_tests),
@@ -134,12 +135,12 @@ impl Expected {
         true
     }
 
-    /// Whether clients look at the certificate at all.
+    /// Whether clients verify the certificate at all.
     pub(super) const fn is_checked(&self) -> bool {
         !matches!(self.check, Check::Nothing)
     }
 
-    /// Why clients that reach the node itself do not take a certificate; `None` if they do.
+    /// Why clients that connect directly reject a certificate, or `None` if they accept it.
     pub(super) fn fault(&self, leaf: &Leaf, now: SystemTime) -> Option<Fault> {
         if let Some(why) = leaf.malformed {
             return Some(Fault::Malformed { why });
@@ -154,7 +155,7 @@ impl Expected {
             let names: Vec<String> = leaf.names().into_iter().collect();
             return Some(if names.is_empty() { Fault::CommonNameAlone { wanted } } else { Fault::OtherName { wanted, names } });
         }
-        // Who pins a certificate needs nobody to vouch for it.
+        // A pinned certificate needs no trusted issuer.
         let is_vouched_for = matches!(self.check, Check::Name(_));
         if is_vouched_for && !leaf.is_for_servers {
             return Some(Fault::NotForServers);
@@ -166,14 +167,14 @@ impl Expected {
         fault_by_date(leaf, now).or_else(|| issuer_out_of_date(issuer?, now))
     }
 
-    /// As [`Self::fault`], of the certificate in use: that clients take it by another name does not help once it is over.
+    /// As [`Self::fault`], for the current certificate. If clients accept it under another name, its dates are still checked.
     pub(super) fn fault_in_use(&self, leaf: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
         let fault = self.fault(leaf, now)?;
         let is_known_otherwise = self.front == Front::Open && trial == Trial::Passed && fault.is_for_good();
         Some(fault_by_date(leaf, now).filter(|_| is_known_otherwise).unwrap_or(fault))
     }
 
-    /// What is wrong with another certificate, if clients can do more with the one in use.
+    /// The fault of `other`, if it would serve clients worse than `in_use`.
     pub(super) fn worse(&self, other: &Leaf, in_use: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
         let by_another_name = trial == Trial::Passed && self.fault(in_use, now).is_some_and(|fault| fault.is_for_good());
         let before = if by_another_name { Prospect::Now } else { self.prospect(in_use, now) };
@@ -181,7 +182,7 @@ impl Expected {
             let is_as_good = by_another_name && in_use.names().is_subset(&other.names());
             return self.fault(other, now).filter(|_| !is_as_good);
         }
-        // The same authority signed both, and now its certificate is left out (`cert.pem` in place of `fullchain.pem`).
+        // The same CA signed both, but the new chain omits the CA's certificate (`cert.pem` in place of `fullchain.pem`).
         let (issuer, before) = (other.issuer.as_ref()?, in_use.issuer.as_ref()?);
         let is_lost =
             issuer.name == before.name && issuer.shown.is_none() && before.shown.is_some_and(|shown| now < shown.not_after);
@@ -189,11 +190,12 @@ impl Expected {
         (is_lost && counts).then(|| Fault::IssuerMissing { issuer: issuer.name.clone() })
     }
 
-    /// What a fault means, by what stands in front of the node and by what clients did.
+    /// The status that results from a fault, given what is in front of the node and whether clients have accepted the
+    /// certificate.
     pub(super) fn standing(&self, fault: Option<Fault>, since: SystemTime, trial: Trial) -> CertificateStatus {
         let Some(fault) = fault else { return CertificateStatus::Usable };
         match (self.front, fault.is_for_good(), trial) {
-            // The name may be one that the proxy alone knows.
+            // Clients may be using a name that only the proxy knows.
             (Front::OtherPort | Front::Proxy, true, _) | (Front::Open, true, Trial::Passed) => CertificateStatus::Usable,
             (Front::Proxy, false, _) | (Front::Open, true, Trial::UnderWay) => CertificateStatus::Doubtful { fault, since },
             (Front::Open, true, Trial::Failed) | (Front::Open | Front::OtherPort, false, _) => {
@@ -256,7 +258,8 @@ mod tests {
         }
     }
 
-    /// As [`leaf`], signed by an authority whose certificate is shown, and ends after so many seconds.
+    /// As [`leaf`], but signed by a CA. With `shown`, the chain includes the CA's certificate, which expires after that many
+    /// seconds.
     fn issued(name: &str, shown: Option<u64>) -> Leaf {
         let shown = shown.map(|seconds| Validity { not_before: NOW, not_after: NOW + Duration::from_secs(seconds) });
         let issuer = Issuer { name: "CN=Authority".to_owned(), shown, is_intermediate: false, is_outdated: false };
@@ -302,7 +305,7 @@ mod tests {
         let malformed = Leaf { malformed: Some("for a reason"), ..leaf(&["relay.example"]) };
         for (leaf, by_name, by_pin) in [
             (with(Some(10), true, false), "none", "none"),
-            // It may be a root that clients have.
+            // The issuer may be a root that clients trust.
             (with(None, false, false), "none", "none"),
             (with(None, true, false), "issuer_missing", "none"),
             (with(Some(0), false, false), "issuer_out_of_date", "none"),
@@ -384,7 +387,7 @@ mod tests {
         maps.send_replace(map(vec![node("balanced@1", "relay.example")]));
         assert!(expected.follow_map());
         assert_eq!((reason(&expected, &own), reason(&expected, &shared)), ("other_name", "none"));
-        // All of its nodes are out of the map for the moment.
+        // All nodes of the region are temporarily out of the map.
         maps.send_replace(Some(Arc::default()));
         assert!(expected.follow_map());
         assert_eq!(reason(&expected, &shared), "none");

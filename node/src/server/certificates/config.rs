@@ -1,4 +1,4 @@
-//! `[tls]`.
+//! The `[tls]` section.
 
 use std::path::PathBuf;
 
@@ -31,12 +31,12 @@ pub enum Tls {
         /// Private key.
         key: PathBuf,
     },
-    /// Made at the first start and kept; clients are told its pin.
+    /// Generated on the first start and stored. The DERP map gives clients its pin.
     SelfSigned {
-        /// Where it is kept, with its key.
+        /// The file that holds the certificate and its key.
         file: PathBuf,
     },
-    /// From an ACME directory.
+    /// Obtained from an ACME server.
     Acme(Acme),
 }
 

@@ -1,17 +1,17 @@
-//! The alarm before a certificate expires.
+//! Warns before a certificate expires.
 
 use std::time::{Duration, SystemTime};
 
 use super::leaf::Validity;
 use crate::server::listener::metrics::IngressMetrics;
 
-/// The last days in which expiry is an alarm.
+/// The numbers of days before expiry at which a warning is logged.
 const ALARM_DAYS: [u64; 3] = [21, 7, 2];
 
-/// A certificate that was made for less than this is not of the kind that people renew.
+/// Certificates with a shorter lifetime than this are not renewed by hand, so they get no warning.
 const ALARM_LIFETIME_MIN: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Says once per threshold that the certificate expires.
+/// Warns once per threshold that the certificate is about to expire.
 #[derive(Debug, Default)]
 pub(super) struct ExpiryAlarm {
     said_days: Option<u64>,

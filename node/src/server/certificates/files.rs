@@ -1,4 +1,5 @@
-//! A certificate and its key in PEM files: two of the operator's, or one of our own that is replaced as a whole.
+//! Reads and writes a certificate and its key as PEM: two files that the operator provides, or one that the node
+//! replaces atomically.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -14,10 +15,10 @@ use x509_parser::prelude::{X509Certificate, X509Version};
 use super::{CertificateError, Pair, provider};
 use crate::base::lifecycle::file_stamp::FileStamp;
 
-/// Most certificates in a chain, and largest file worth reading.
+/// The most certificates in a chain.
 const CHAIN_LEN_MAX: usize = 16;
 
-/// Where a pair stands. The fields are named in errors.
+/// The paths of a certificate and its key, and the configuration fields that errors name.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) cert: PathBuf,
@@ -26,22 +27,22 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// The operator's.
+    /// The two files that the operator provides.
     pub(super) fn of_operator(cert: &Path, key: &Path) -> Self {
         Self { cert: cert.to_owned(), key: key.to_owned(), fields: ["tls.cert_file", "tls.key_file"] }
     }
 
-    /// Our own: chain and key in one file, which belongs to the configuration's `field`.
+    /// A file that the node writes, with both chain and key. Errors name the configuration's `field`.
     pub(super) fn of_ours(field: &'static str, file: PathBuf) -> Self {
         Self { cert: file.clone(), key: file, fields: [field, field] }
     }
 
-    /// The versions of both that are there now.
+    /// The current stamps of both files, for detecting changes.
     pub(super) fn stamp(&self) -> [FileStamp; 2] {
         [&self.cert, &self.key].map(|path| FileStamp::of(path))
     }
 
-    /// Chain and key, the key's own certificate first wherever it stands in the file.
+    /// Loads the chain and the key. The leaf comes first in the result, wherever it is in the file.
     pub(super) fn load(&self) -> Result<Pair, CertificateError> {
         let [field, key_field] = self.fields;
         let of_cert = |wanted| CertificateError::Content { field, path: self.cert.clone(), wanted };
@@ -53,12 +54,12 @@ impl Files {
     }
 }
 
-/// The content of one of our own files.
+/// Parses a PEM text that holds both chain and key.
 pub(super) fn parse_pair(pem: &[u8]) -> Option<Pair> {
     Some(Pair { chain: parse_chain(pem).ok()?, key: parse_key(pem).ok()?.0 })
 }
 
-/// A private key, and the public one as certificates have it; else what would be right.
+/// Parses a private key, and derives its public key in the form used in certificates. The error says what was expected.
 fn parse_key(pem: &[u8]) -> Result<(PrivateKeyDer<'static>, Vec<u8>), &'static str> {
     let has = |label: &[u8]| pem.windows(label.len()).any(|part| part == label);
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| match () {
@@ -78,7 +79,7 @@ fn parse_key(pem: &[u8]) -> Result<(PrivateKeyDer<'static>, Vec<u8>), &'static s
     ))
 }
 
-/// Servers show their own certificate first, and some authorities hand it out last.
+/// Moves the leaf to the front. TLS requires that order, but some CAs deliver the leaf last.
 fn own_first(mut chain: Vec<CertificateDer<'static>>, public: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     let is_own = |certificate: &X509Certificate<'_>| certificate.public_key().raw == public;
     let own = chain.iter().enumerate().find_map(|(place, der)| {
@@ -97,7 +98,7 @@ fn own_first(mut chain: Vec<CertificateDer<'static>>, public: &[u8]) -> Result<V
     }
 }
 
-/// The certificates of a PEM text; else what would be right.
+/// Parses the certificates of a PEM text. The error says what was expected.
 pub(super) fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).take(CHAIN_LEN_MAX + 1).collect();
     match chain {
@@ -117,7 +118,7 @@ fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, CertificateError> {
     input::read(path, input::SMALL).map(text::pem).map_err(failed)
 }
 
-/// Replaces a file that only its owner may read, and makes its directory; a reader sees the old content or the new.
+/// Atomically replaces a file that only its owner may read, and creates its directory if necessary.
 pub(super) fn write_private(field: &'static str, path: &Path, content: &str) -> Result<(), CertificateError> {
     let write = || {
         let dir = path.parent().unwrap_or(Path::new("."));

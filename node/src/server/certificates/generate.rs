@@ -1,4 +1,4 @@
-//! Certificates that the node makes itself: the MetaCert, a self-signed one, and the answer to a TLS-ALPN-01 challenge.
+//! Certificates that the node generates: the MetaCert, a self-signed one, and the answer to a TLS-ALPN-01 challenge.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -13,16 +13,16 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use super::Pair;
 
-/// The MetaCert is valid this long before and after the start of the process; clients do not look.
+/// The MetaCert is valid this long before and after the start of the process; clients do not check its dates.
 const META_CERT_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The answer to a challenge is asked for at once.
+/// A challenge certificate is used at once, so a short validity suffices.
 const CHALLENGE_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
-/// It is valid from this long ago, for clocks that are behind.
+/// Validity starts this long ago, to allow for clocks that are behind.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
-/// A certificate without issuer, and its key.
+/// A self-signed certificate and its key.
 pub(super) struct Minted {
     pub(super) certificate: rcgen::Certificate,
     pub(super) key: KeyPair,
@@ -39,23 +39,24 @@ impl Minted {
     }
 }
 
-/// A certificate that tells the server's key: subject and issuer name it, the serial is the protocol version, BasicConstraints is
-/// the only extension (`derp.md` section 4.3).
+/// The MetaCert, which carries the server's key to clients. Its subject and issuer name the key, its serial is the protocol
+/// version, and BasicConstraints is its only extension (`derp.md` section 4.3).
 pub(super) fn meta_cert(server_key: &NodePublic, now: SystemTime) -> Result<CertificateDer<'static>, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(&meta_cert::common_name(server_key));
     params.serial_number = Some(SerialNumber::from(u64::from(PROTOCOL_VERSION)));
     params.not_before = (now - META_CERT_VALIDITY).into();
     params.not_after = (now + META_CERT_VALIDITY).into();
-    // Not `IsCa::ExplicitNoCa`: that adds a subject key identifier, at which stock probers take it for a certificate to watch.
+    // Not `IsCa::ExplicitNoCa`: that adds a subject key identifier, which makes upstream probers monitor the certificate's
+    // expiry.
     let mut not_a_ca = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0x00]);
     not_a_ca.set_criticality(true);
     params.custom_extensions = vec![not_a_ca];
     Ok(params.self_signed(&KeyPair::generate_for(&PKCS_ED25519)?)?.into())
 }
 
-/// A certificate for `names`, addresses among them. It is pinned, and each new one means a new pin in every client's map: it is valid for
-/// good, and whatever this machine's clock says today.
+/// A certificate for `names`, which may include IP addresses. Clients pin it, so a replacement would change every client's map.
+/// It therefore never expires, and its dates do not depend on this machine's clock.
 pub(super) fn self_signed(names: &[String]) -> Result<Minted, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(names.first().map_or("causeway", String::as_str));
@@ -67,7 +68,7 @@ pub(super) fn self_signed(names: &[String]) -> Result<Minted, rcgen::Error> {
     sign(params)
 }
 
-/// What a server shows to prove that it answers for `domain` (RFC 8737 section 3).
+/// The TLS-ALPN-01 challenge certificate for `domain` (RFC 8737 section 3).
 pub(super) fn challenge(domain: &str, digest: &[u8; 32], now: SystemTime) -> Result<Minted, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(domain);
@@ -78,7 +79,7 @@ pub(super) fn challenge(domain: &str, digest: &[u8; 32], now: SystemTime) -> Res
     sign(params)
 }
 
-/// A fresh key and the request for its certificate.
+/// Generates a key and its certificate signing request.
 pub(super) fn request(names: &[String]) -> Result<(KeyPair, Vec<u8>), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

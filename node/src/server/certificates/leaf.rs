@@ -1,4 +1,4 @@
-//! What a certificate says of itself: whom it is for, when, and who vouches for it.
+//! Extracts the names, validity period and issuer from a server's certificate chain.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::X509Certificate;
 
-/// From when to when a certificate counts.
+/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Validity {
     pub(super) not_before: SystemTime,
@@ -22,37 +22,37 @@ impl Validity {
     }
 }
 
-/// The facts of a server's own certificate that its clients check.
+/// The properties of a server's leaf certificate that clients check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Leaf {
     pub(super) validity: Validity,
-    /// Names that clients look at; wildcards among them.
+    /// The DNS names among the subject alternative names, including wildcards.
     pub(super) dns_names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
-    /// Its extended key usage allows servers, or says nothing.
+    /// Whether the extended key usage allows server authentication, or is absent.
     pub(super) is_for_servers: bool,
-    /// SHA-256 of all of it, in lower-case hex: what a pin names.
+    /// The SHA-256 of the whole certificate in lower-case hex, as used in a pin.
     pub(super) digest: String,
-    /// Why stock clients cannot even read it.
+    /// Why upstream clients cannot parse the certificate, if they cannot.
     pub(super) malformed: Option<&'static str>,
-    /// `None` if it is its own.
+    /// `None` if the certificate is self-signed.
     pub(super) issuer: Option<Issuer>,
 }
 
-/// Who signed a server's own certificate.
+/// The CA that signed a leaf certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Issuer {
     pub(super) name: String,
-    /// From when to when its certificate counts that the server shows; `None` if it shows none.
+    /// The validity period of the CA's certificate, or `None` if the chain omits it.
     pub(super) shown: Option<Validity>,
-    /// It stands below another authority for certain, so clients know it by what the server shows alone.
+    /// Whether the CA is certainly an intermediate, which clients know only if the chain includes it.
     pub(super) is_intermediate: bool,
-    /// The signature, or that on the issuer's own certificate, is of a kind that clients have stopped believing.
+    /// Whether the leaf or the CA's certificate is signed with an algorithm that clients no longer accept.
     pub(super) is_outdated: bool,
 }
 
 impl Leaf {
-    /// Of the first in a chain; `None` if it cannot be read.
+    /// Parses the first certificate of a chain. `None` if it is invalid.
     pub(super) fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let (der, others) = chain.split_first()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -82,13 +82,13 @@ impl Leaf {
         })
     }
 
-    /// All names and addresses, as people write them.
+    /// All DNS names and IP addresses, as text.
     pub(super) fn names(&self) -> BTreeSet<String> {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(ToString::to_string)).collect()
     }
 
-    /// Whether a client that dials `host` takes it, by the rules of Go's verifier, which stock clients use: letter case and a trailing
-    /// dot do not count, `*` stands for one whole first label, an address needs to be named as such.
+    /// Whether the certificate covers `host`, by the rules of Go's verifier, which upstream clients use: case and a trailing dot
+    /// are ignored, `*` matches one whole first label, and an IP address must be listed as an address.
     pub(super) fn is_for(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
@@ -98,21 +98,21 @@ impl Leaf {
     }
 }
 
-/// Algorithms with SHA-1 or MD5, by which Go and browsers verify nothing any more.
+/// The OIDs of the signature algorithms with SHA-1 or MD5, which Go and browsers reject.
 const OUTDATED: [&str; 5] =
     ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.5", "1.2.840.10040.4.3", "1.2.840.10045.4.1", "1.3.14.3.2.29"];
 
-/// Receipts of the public logs, which only authorities that are publicly trusted put into certificates. Their roots sign no servers.
+/// The OID of Certificate Transparency timestamps (SCTs). Only public CAs embed them, and their roots never sign a leaf directly.
 const LOG_RECEIPTS: &str = "1.3.6.1.4.1.11129.2.4.2";
 
 impl Issuer {
-    /// Looks for it among the other certificates that the server shows.
+    /// Looks for the issuer of `certificate` among the `others` in the chain.
     fn of(certificate: &X509Certificate<'_>, others: &[CertificateDer<'_>]) -> Option<Self> {
         if certificate.issuer().as_raw() == certificate.subject().as_raw() {
             return None;
         }
         let others: Vec<_> = others.iter().filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1)).collect();
-        // Where several have the name and the key, clients take the one that counts.
+        // If several have the same name and key, clients use the valid one, so take the one that expires last.
         let shown = others.iter().filter(|other| is_signed_by(certificate, other)).max_by_key(|other| other.validity().not_after);
         let is_outdated = |certificate: &X509Certificate<'_>| {
             let is_own_root = certificate.issuer().as_raw() == certificate.subject().as_raw();
@@ -140,7 +140,7 @@ pub(super) fn is_self_signed(der: &CertificateDer<'_>) -> bool {
     algorithms.iter().any(|algorithm| algorithm.verify_signature(key, certificate.tbs_certificate.as_ref(), signature).is_ok())
 }
 
-/// By name and, where both tell it, by key.
+/// Matches the issuer by name and, if both certificates have one, by key identifier.
 fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
     let key_id = |certificate: &X509Certificate<'_>, find: fn(&ParsedExtension<'_>) -> Option<Vec<u8>>| {
         certificate.extensions().iter().find_map(|extension| find(extension.parsed_extension()))
@@ -157,7 +157,7 @@ fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>)
 }
 
 fn validity(certificate: &X509Certificate<'_>) -> Option<Validity> {
-    // A date before 1970 says no more than 1970 does.
+    // Dates before 1970 are clamped to 1970.
     let at = |seconds: i64| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
     let validity = certificate.validity();
     Some(Validity { not_before: at(validity.not_before.timestamp())?, not_after: at(validity.not_after.timestamp())? })

@@ -1,9 +1,10 @@
-//! TLS of the DERP door: a certificate from files, reloaded when they change, from an ACME directory, or self-signed and pinned; the
-//! MetaCert last in every chain.
+//! The TLS certificate of the DERP listener. It comes from files, which are reloaded when they change, or from an ACME server, or
+//! is self-signed and pinned. The MetaCert is last in every chain.
 //!
-//! `files` reads and writes PEM, `mint` makes what the node signs itself, `self_signed` keeps one such, `acme` asks a directory when
-//! `renewal` says so, `challenges` is what the doors answer that directory with. `leaf` is what a certificate says of itself, `expected`
-//! what clients want of it, `standing` what follows; `expiry` warns in time.
+//! `files` reads and writes PEM, `generate` creates the certificates that the node signs, and `self_signed` stores one of them.
+//! `acme` orders a certificate when `renewal` says that it is due, and `challenges` holds the responses for validation. `leaf`
+//! parses a certificate, `client_checks` predicts whether clients accept it, `status` describes the result, and `expiry` warns
+//! before it expires.
 
 pub(crate) mod acme;
 pub mod challenges;
@@ -59,17 +60,17 @@ pub use status::{CertificateStatus, Fault};
 /// ALPN name of HTTP/2.
 pub const HTTP2: &[u8] = b"h2";
 
-/// How often files and dates are looked at.
+/// How often the files and the validity dates are checked.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
-/// A certificate for other names than the DERP map has is shown for so long, to see whether clients take it all the same. Those who lost
-/// their connection are back within 5 s.
+/// How long a certificate that does not match the DERP map is served, to see whether clients accept it anyway. Disconnected
+/// clients reconnect within 5 s.
 const TRIAL: Duration = Duration::from_secs(6);
 
-/// An order may take so long: some directories ask people.
+/// The time limit for an order. Some CAs require manual approval.
 const ORDER_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 
-/// What a balancer's name is must be learnt from the DERP map; until there is one, so many looks do without.
+/// How many checks wait for the first DERP map, which gives the name of a load balancer.
 const LOOKS_WITHOUT_MAP: u32 = 5;
 
 /// The certificate cannot be used.
@@ -82,7 +83,7 @@ pub enum CertificateError {
         field: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file cannot be written.
@@ -92,26 +93,26 @@ pub enum CertificateError {
         field: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A file holds something else.
+    /// A file has unexpected contents.
     #[error("{field}: {}: expected {wanted}", path.display())]
     Content {
         /// The field that names it.
         field: &'static str,
         /// The file.
         path: PathBuf,
-        /// What would be right.
+        /// What was expected.
         wanted: &'static str,
     },
-    /// Certificate and key do not belong together, or are of a kind that is not supported.
+    /// The certificate and the key do not match, or are of an unsupported kind.
     #[error("tls.cert_file and tls.key_file: {0}: expected a valid certificate and its matching private key")]
     Pair(#[from] rustls::Error),
-    /// A certificate could not be made.
+    /// A certificate could not be generated.
     #[error("failed to generate a certificate: {0}")]
     Make(#[from] rcgen::Error),
-    /// Nobody is trusted to be the ACME directory.
+    /// The root certificates for the ACME server could not be loaded.
     #[error("tls.acme.ca_file: {0}")]
     Trust(#[from] causeway_client::ConfigError),
 }
@@ -132,7 +133,8 @@ fn certified(pair: &Pair) -> Result<CertifiedKey, CertificateError> {
     Ok(CertifiedKey::from_der(pair.chain.clone(), pair.key.clone_key(), &provider())?)
 }
 
-/// As [`certified`], of a challenge, which no client shall take: its critical extension is none that rustls knows, so it cannot check it.
+/// As [`certified`], for a challenge certificate. It skips the key check, because rustls cannot parse the critical extension that
+/// makes clients reject such a certificate.
 fn certified_challenge(pair: &Pair) -> Result<CertifiedKey, CertificateError> {
     Ok(CertifiedKey::new(pair.chain.clone(), provider().key_provider.load_private_key(pair.key.clone_key())?))
 }
@@ -140,20 +142,20 @@ fn certified_challenge(pair: &Pair) -> Result<CertifiedKey, CertificateError> {
 /// Where the certificate comes from.
 #[derive(Debug)]
 enum Source {
-    /// With the version of both that was read first.
+    /// The operator's files, with their stamps from the first load.
     Files(Files, [FileStamp; 2]),
     SelfSigned(PathBuf),
     Acme(Box<AcmeClient>),
 }
 
-/// The DERP door's certificate. The chain in use is replaced as a whole.
+/// The DERP listener's certificate. The current chain is replaced atomically.
 #[derive(Debug)]
 pub struct ServerCertificate {
     current: ArcSwap<CertifiedKey>,
     meta: CertificateDer<'static>,
     source: Source,
     challenges: Arc<Challenges>,
-    /// The certificate in use only fills the place of one that an ACME directory has not issued yet.
+    /// Whether the current certificate is a placeholder until the ACME server issues the first one.
     placeholder: AtomicBool,
     /// An operator asked for a failed order to be retried.
     is_retry_requested: AtomicBool,
@@ -168,17 +170,17 @@ pub struct ServerCertificate {
     standing: watch::Sender<CertificateStatus>,
 }
 
-/// What has come of the certificate in use.
+/// How clients have responded to the current certificate.
 #[derive(Debug, Clone, Copy)]
 struct Shown {
     since: SystemTime,
-    /// A client went on after it had seen it, or one with the same names before it.
+    /// Whether a client has accepted this certificate, or a previous one with the same names.
     taken: bool,
-    /// What clients said of this very one.
+    /// The clients' response to this exact certificate.
     said: Said,
 }
 
-/// One that takes a certificate outweighs any that do not.
+/// The clients' response to a certificate. One acceptance outweighs any number of rejections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Said {
     Nothing,
@@ -201,7 +203,7 @@ impl Shown {
 }
 
 impl ServerCertificate {
-    /// Loads or makes the certificate; `names` are those of a self-signed one.
+    /// Loads or generates the certificate; `names` are those of a self-signed one.
     ///
     /// # Errors
     /// [`CertificateError`].
@@ -246,7 +248,7 @@ impl ServerCertificate {
         Ok(Arc::new(certificate))
     }
 
-    /// Tells what clients want of the certificate beyond being valid.
+    /// Sets what clients expect of the certificate, beyond valid dates.
     pub fn expect(&self, expected: Expected, now: SystemTime) {
         *self.expected.lock() = expected;
         *self.shown.lock() = Shown::new(now);
@@ -258,13 +260,13 @@ impl ServerCertificate {
         self.is_retry_requested.store(true, Ordering::Relaxed);
     }
 
-    /// A client speaks DERP over TLS to this node, so it has taken the certificate.
+    /// Records that a client speaks DERP over TLS to this node, and so has accepted the certificate.
     pub fn note_taken(&self) {
         let mut shown = self.shown.lock();
         (shown.taken, shown.said) = (true, Said::Taken);
     }
 
-    /// A handshake failed: by the certificate, if the client said so.
+    /// Records a failed handshake. It counts as a rejection if the client's alert blames the certificate.
     pub fn note_failed(&self, error: &io::Error) {
         let mut shown = self.shown.lock();
         if is_about_certificate(error) && shown.said == Said::Nothing {
@@ -284,8 +286,8 @@ impl ServerCertificate {
         self.rejections.lock().persistent(crate::base::lifecycle::clock::now())
     }
 
-    /// What clients say of a certificate in which nothing can be seen to be wrong: whom they trust, they alone know. Any stranger can say so, so it
-    /// is told and nothing else, and no longer once a client has taken it.
+    /// Warns if clients reject a certificate that appears valid, since only they know which CAs they trust. Anyone can send such
+    /// an alert, so it causes only a warning, which ends once a client accepts the certificate.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let is_refused = self.shown.lock().said == Said::Refused && *self.standing.borrow() == CertificateStatus::Usable;
@@ -301,41 +303,42 @@ impl ServerCertificate {
         vec![format!("clients reject the DERP certificate and none has accepted it yet, most likely {why}")]
     }
 
-    /// How the certificate stands with clients, now and whenever that changes: files, dates, orders, another name in the DERP map.
+    /// Watches the certificate's status, which changes with the files, the date, ACME orders and the name in the DERP map.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<CertificateStatus> {
         self.standing.subscribe()
     }
 
-    /// The TLS configuration of the DERP door.
+    /// The TLS configuration of the DERP listener.
     ///
     /// # Errors
-    /// The provider lacks a protocol version, which it does not.
+    /// The crypto provider lacks a TLS version. This does not happen with the built-in provider.
     pub fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
             .with_no_client_auth()
             .with_cert_resolver(Arc::<Self>::clone(self));
-        // In our order: only clients that take nothing else get HTTP/2, over which there is no DERP.
+        // The server's preference applies: only clients that offer nothing else get HTTP/2, which cannot carry DERP.
         config.alpn_protocols = vec![b"http/1.1".to_vec(), HTTP2.to_vec()];
         if matches!(self.source, Source::Acme(_)) {
-            // Nobody gets through a handshake with it but for a challenge that is under way: there is no certificate otherwise.
+            // A handshake with this protocol succeeds only for a pending challenge, because there is no certificate for it
+            // otherwise.
             config.alpn_protocols.push(ACME_TLS.to_vec());
         }
-        // Stock clients keep no sessions: tickets would only cost memory and time.
+        // Upstream clients do not resume sessions, so tickets would only cost memory and time.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.max_early_data_size = 0;
         Ok(Arc::new(config))
     }
 
-    /// What the doors answer an ACME directory with.
+    /// The responses to pending ACME challenges, for the listeners.
     #[must_use]
     pub fn challenges(&self) -> Arc<Challenges> {
         Arc::clone(&self.challenges)
     }
 
-    /// The DERP map's `CertName` for a self-signed certificate: clients then take this one and no other (`derp.md` section 11).
+    /// The DERP map's `CertName` for a self-signed certificate: clients then accept only this certificate (`derp.md` section 11).
     #[must_use]
     pub fn pin(&self) -> Option<String> {
         let current = self.current.load();
@@ -372,7 +375,7 @@ impl ServerCertificate {
         Leaf::of(&self.current.load().cert)
     }
 
-    /// Judges the certificate in use, and tells everybody if that is another judgement than before.
+    /// Evaluates the current certificate, and notifies the watchers if its status has changed.
     fn look(&self, now: SystemTime) {
         let expected = self.expected.lock();
         let fault = self.fault(&expected, now);
@@ -408,16 +411,17 @@ impl ServerCertificate {
         }
     }
 
-    /// Keeps the certificate up to date until `tasks` are cancelled. A new one that cannot be used is reported, and the one in use stays.
+    /// Keeps the certificate up to date until `tasks` are cancelled. If a new one is unusable, the node reports it and keeps the
+    /// current one.
     pub async fn keep(self: Arc<Self>, tasks: Tasks, metrics: IngressMetrics, clock: fn() -> SystemTime) {
         let work = async {
-            // An order may take minutes, and dates do not wait for it.
+            // These run concurrently, because the certificate may expire during an order, which can take minutes.
             tokio::join!(self.watch(&metrics, clock), self.bring_up_to_date(&tasks, &metrics, clock));
         };
         tasks.cancel.run_until_cancelled(work).await;
     }
 
-    /// Judges the certificate in use again and again, and says so when clients cannot verify it.
+    /// Evaluates the current certificate periodically, and logs when clients cannot verify it.
     async fn watch(&self, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
         let mut expiry = ExpiryAlarm::default();
         let mut told = None;
@@ -443,7 +447,7 @@ impl ServerCertificate {
         let place = self.place();
         match fault {
             None => tracing::info!(%place, "clients can verify this node's certificate again"),
-            // Each order that fails is told by itself.
+            // Each failed order is logged separately.
             Some(Fault::Pending { .. }) => tracing::info!(%place, "clients cannot verify this node until it has a certificate"),
             Some(fault) if *self.standing.borrow() == CertificateStatus::Usable => {
                 tracing::warn!(%place, %fault, "clients accept this certificate, or a proxy's, under a name that differs from the DERP map");
@@ -486,7 +490,7 @@ impl ServerCertificate {
         self.look(now);
     }
 
-    /// Asks the directory for another certificate if it is time.
+    /// Orders a new certificate if one is due.
     async fn renew(
         &self,
         client: &AcmeClient,
@@ -525,8 +529,8 @@ impl ServerCertificate {
         }
     }
 
-    /// When the next certificate is asked for: with a third of the lifetime left. At once if there is none, or one that lacks a domain;
-    /// names that the directory added do no harm.
+    /// When to order the next certificate: with a third of the lifetime left, or at once if there is none or it lacks a domain.
+    /// Additional names that the CA included are ignored.
     fn renewal_due(&self, client: &AcmeClient) -> SystemTime {
         let leaf = self.leaf().filter(|_| !self.placeholder.load(Ordering::Acquire));
         let leaf = leaf.filter(|leaf| client.domains().iter().all(|domain| leaf.is_for(domain)));
@@ -572,7 +576,7 @@ fn is_challenge(hello: &ClientHello<'_>) -> bool {
 }
 
 fn with_meta_cert(mut pair: Pair, meta: &CertificateDer<'static>) -> Result<Arc<CertifiedKey>, CertificateError> {
-    // The check of the key against the leaf must see a chain as clients do, so the MetaCert goes in before it.
+    // Append the MetaCert first, so that the key is checked against the same chain that clients receive.
     pair.chain.push(meta.clone());
     Ok(Arc::new(certified(&pair)?))
 }

@@ -1,4 +1,4 @@
-//! Finds a certificate for an entry that the node has had before.
+//! Finds a certificate for one of the node's previous entries in the DERP map.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -72,7 +72,8 @@ impl ServerCertificate {
         self.problem.lock().clone()
     }
 
-    /// A certificate that the holders of `entry` accept: the current one if possible, and otherwise the one at `origin`.
+    /// A certificate that clients with `entry` in their map accept: the current one if possible, and otherwise the one
+    /// at `origin`.
     pub(crate) fn for_entry(&self, entry: &Node, origin: &Origin, now: SystemTime) -> Option<Arc<CertifiedKey>> {
         let expected = Expected::of_entry(entry);
         let current = self.current.load_full();

@@ -19,7 +19,8 @@ tokio::task_local! {
     static LACKS_ALPN: Cell<bool>;
 }
 
-/// Runs a handshake, and also returns whether its ClientHello was that of a DERP client. rustls shows that only to the resolver.
+/// Runs a handshake, and also returns whether its ClientHello was that of a DERP client. rustls exposes the ClientHello only to
+/// the resolver.
 pub(crate) fn watch_hello<T>(handshake: impl Future<Output = T>) -> impl Future<Output = (T, bool)> {
     LACKS_ALPN.scope(Cell::new(false), handshake.map(|outcome| (outcome, LACKS_ALPN.with(Cell::get))))
 }

@@ -1,4 +1,4 @@
-//! Follows the operator's certificate files.
+//! Reloads the operator's certificate files when they change.
 
 use std::time::SystemTime;
 
@@ -44,7 +44,7 @@ impl ServerCertificate {
         }
     }
 
-    /// What is wrong with another certificate, if clients can do more with the one in use.
+    /// The fault of `other`, if it would serve clients worse than the current certificate.
     fn worse(&self, other: &CertifiedKey, now: SystemTime) -> Option<Fault> {
         let expected = self.expected.lock();
         let trial = self.shown.lock().trial(now);

@@ -1,4 +1,4 @@
-//! When another certificate is asked for at an ACME directory.
+//! Schedules ACME orders: renewals, and retries after a failure.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,18 +6,18 @@ use rand::Rng;
 
 use super::leaf::Validity;
 
-/// After a failed order the next one waits: a minute first, doubled up to an hour, because directories count failures.
+/// The backoff after a failed order starts at a minute and doubles up to an hour, because CAs limit failed attempts.
 const RETRY_FIRST: Duration = Duration::from_secs(60);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
-/// So long at most, if the directory says when it wants to be asked again.
+/// The longest `Retry-After` that is honoured.
 const LEFT_ALONE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// After a certificate the next order waits for half its life, and two days at most, whatever is wrong with it: directories count
-/// equal certificates as well, five in a week at Let's Encrypt.
+/// After a successful order, the next one waits for half the certificate's lifetime, up to this limit, even if the certificate is
+/// unusable. CAs limit duplicate certificates: Let's Encrypt allows five per week.
 const NEXT_MAX: Duration = Duration::from_secs(48 * 3600);
 
-/// When a certificate is to be replaced: with a third of its life left, or a little earlier, so that nodes of one age do not ask together.
+/// When to renew a certificate: with a third of its lifetime left, minus some jitter, so that nodes do not all renew together.
 pub(super) fn due(validity: &Validity) -> SystemTime {
     let lifetime = validity.lifetime();
     validity.not_after - lifetime / 3 - lifetime.mul_f64(rand::rng().random_range(0.0..0.03))
@@ -36,12 +36,13 @@ pub(super) struct Renewal {
 
 impl Renewal {
     pub(super) fn is_due(&mut self, now: SystemTime, planned: impl FnOnce() -> SystemTime) -> bool {
-        // A clock that was set back says nothing of how long ago the last order was; waiting for it to catch up could take years.
+        // If the clock was set back, the time since the last order is unknown. Waiting for the clock to catch up could take
+        // years.
         let has_waited = self.last.is_none_or(|(at, wait)| now.duration_since(at).is_ok_and(|since| since >= wait) || now < at);
         has_waited && now >= *self.planned.get_or_insert_with(planned)
     }
 
-    /// Plans the next attempt and tells how far away it is.
+    /// Records a failed order, and returns the delay until the next attempt.
     pub(super) fn failed(&mut self, now: SystemTime) -> Duration {
         let wait = RETRY_FIRST.saturating_mul(1u32.checked_shl(self.failures).unwrap_or(u32::MAX)).min(RETRY_MAX);
         let wait = wait.mul_f64(rand::rng().random_range(0.75..1.25));
@@ -50,7 +51,7 @@ impl Renewal {
         wait
     }
 
-    /// The directory wants to be left alone for so long, which it gets up to a day; tells how far away the next attempt is now.
+    /// Applies the server's `Retry-After`, up to a day. Returns the new delay until the next attempt.
     pub(super) fn leave_alone(&mut self, told: Duration) -> Duration {
         let Some((_, wait)) = &mut self.last else { return Duration::ZERO };
         self.retry_after = told.min(LEFT_ALONE_MAX);
@@ -70,7 +71,7 @@ impl Renewal {
         }
     }
 
-    /// There is a new certificate: when the next one is due is asked anew.
+    /// Records a successful order, and discards the planned renewal time.
     pub(super) fn succeeded(&mut self, now: SystemTime, validity: Option<Validity>) {
         let wait = validity.map_or(NEXT_MAX, |validity| (validity.lifetime() / 2).min(NEXT_MAX));
         *self = Self { last: Some((now, wait)), ..Self::default() };

@@ -1,4 +1,4 @@
-//! Selects the certificate for a connection while the node serves several entries (`certificates.md`).
+//! Selects the certificate for a connection while the node serves several DERP map entries (`certificates.md`).
 //!
 //! A client reveals its entry only by the server name, the port and the address. Where those are the same, as between a pin and
 //! a CA, no certificate suits both. A client that rejects one is then shown the next when it reconnects.
@@ -22,17 +22,17 @@ const RETRY_TIME: Duration = Duration::from_secs(10);
 /// Beyond this, the oldest rejection is forgotten.
 const RETRIES_MAX: usize = 1024;
 
-/// How the holders of one entry arrive, and what they accept.
+/// One DERP map entry: what its clients dial, and the certificate that they accept.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) host_name: String,
-    /// Of the listener.
+    /// The port of the listener.
     pub(crate) port: u16,
     /// Those of the entry's addresses that this machine has.
     pub(crate) addresses: Vec<IpAddr>,
     /// `None` for the node's current certificate.
     pub(crate) certificate: Option<Arc<CertifiedKey>>,
-    /// Set when a connection is taken for one of this entry's.
+    /// Set when a connection is attributed to this entry.
     pub(crate) is_dialled: Arc<AtomicBool>,
 }
 
@@ -42,7 +42,7 @@ struct Candidate {
 }
 
 impl Offer {
-    /// The best match is the least.
+    /// Ranks this offer for a connection. The smallest value is the best match.
     fn mismatch(&self, server_name: Option<&str>, local: SocketAddr) -> [bool; 3] {
         let has_name = match server_name {
             Some(name) => name.trim_end_matches('.').eq_ignore_ascii_case(&self.host_name),
@@ -54,11 +54,11 @@ impl Offer {
     }
 }
 
-/// What one connection from `source` is to be shown.
+/// Which certificate to serve to the next connection from `source`.
 #[derive(Debug)]
 struct Retry {
     source: IpAddr,
-    /// An index into its candidates.
+    /// An index into the connection's candidates.
     attempt: usize,
     until: Instant,
 }

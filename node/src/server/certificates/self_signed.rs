@@ -1,4 +1,5 @@
-//! The self-signed certificate: made once, kept in a file, and changed as seldom as can be, because clients know it by its pin.
+//! The self-signed certificate. It is generated once, stored in a file, and replaced as rarely as possible, because clients pin
+//! it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,13 +20,14 @@ const FIELD: &str = "tls.self_signed";
 const DAMAGED: &str = "a PEM certificate and its private key: restore the file from a backup, or remove it to generate a new \
                        certificate with a new pin";
 
-/// A certificate that is left less than this at start is made anew. Only those of earlier releases end at all.
+/// A certificate with less validity left than this is regenerated at start. Only those from earlier releases expire.
 pub(super) const LEFT_MIN: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The start of 2026: a clock that shows less has not been set yet, as on machines without a battery while they boot.
+/// The start of 2026. An earlier time means that the clock is not set yet, as during boot on a machine without a clock battery.
 const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
 
-/// The certificate in `file`, made if there is none for these names that lasts. One that is replaced stays beside it.
+/// Loads the certificate in `file`. Generates a new one if it is missing, does not cover the host name or expires soon. A
+/// replaced file is kept with the extension `.old`.
 pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pair, CertificateError> {
     if let Some(pair) = stored(file)? {
         if Leaf::of(&pair.chain).is_some_and(|leaf| covers_host(&leaf.names(), names) && lasts(&leaf.validity, now)) {
@@ -80,7 +82,7 @@ fn stored(file: &Path) -> Result<Option<Pair>, CertificateError> {
     }
 }
 
-/// Whether it is valid and stays so. A clock that cannot be right says nothing against a certificate.
+/// Whether the certificate is valid and stays so for [`LEFT_MIN`]. An unset clock does not make it invalid.
 fn lasts(validity: &Validity, now: SystemTime) -> bool {
     let clock_min = SystemTime::UNIX_EPOCH + CLOCK_MIN;
     validity.not_after > now.max(clock_min) + LEFT_MIN && (now < clock_min || validity.not_before <= now)

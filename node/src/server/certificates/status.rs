@@ -1,29 +1,29 @@
-//! Whether clients can verify this node by its certificate: one fact, by which everything goes that clients or operators see.
+//! Whether clients can verify this node's certificate. Everything that clients and operators see of it derives from this status.
 
 use std::fmt;
 use std::time::SystemTime;
 
 use httpdate::fmt_http_date;
 
-/// How the certificate in use stands with clients.
+/// Whether clients can use the current certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum CertificateStatus {
     /// Clients can verify this node, as far as it can tell.
     #[default]
     Usable,
-    /// Whoever reaches the node itself cannot verify it. But a proxy may show clients its own certificate, by the configuration, or clients may
-    /// know the node by another name, which is found out within seconds: to be told, and no reason to send anybody away.
+    /// A client that connects directly cannot verify this node. However, a configured proxy may serve its own certificate, or
+    /// clients may know the node by another name, which shows within seconds. The fault is reported, but clients are not refused.
     Doubtful {
         /// What is wrong.
         fault: Fault,
-        /// Since when.
+        /// When the fault began.
         since: SystemTime,
     },
-    /// No client can verify this node: it is in the way of others that clients could use.
+    /// No client can verify this node, so it would only keep them from using other nodes.
     Unusable {
         /// What is wrong.
         fault: Fault,
-        /// Since when.
+        /// When the fault began.
         since: SystemTime,
     },
 }
@@ -38,77 +38,78 @@ impl CertificateStatus {
         }
     }
 
-    /// Whether clients must be sent to other nodes: by refused connections, silent STUN, and a map without this node.
+    /// Whether clients must be sent to other nodes. The node then refuses connections, stops answering STUN and leaves the DERP
+    /// map.
     #[must_use]
     pub const fn must_step_aside(&self) -> bool {
         matches!(self, Self::Unusable { .. })
     }
 }
 
-/// Why clients do not take a certificate. As text: a sentence that says what would be right.
+/// Why clients reject a certificate. The `Display` text includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The ACME directory has issued none yet.
+    /// The ACME server has not issued a certificate yet.
     Pending {
         /// Why the last order failed.
         problem: Option<String>,
     },
-    /// It is over.
+    /// The certificate has expired.
     Expired {
-        /// Since when.
+        /// When it expired.
         at: SystemTime,
-        /// Why the last order of another one failed.
+        /// Why the last renewal failed.
         problem: Option<String>,
     },
-    /// It does not count yet.
+    /// The certificate is not valid yet.
     NotValidYet {
-        /// From when it does.
+        /// When it becomes valid.
         from: SystemTime,
     },
-    /// It is for other names than the one that clients check.
+    /// The certificate does not cover the name that clients verify.
     OtherName {
-        /// The name that they check, by the DERP map.
+        /// The name that clients verify, according to the DERP map.
         wanted: String,
-        /// Those that it has.
+        /// The names that the certificate covers.
         names: Vec<String>,
     },
-    /// It has a common name alone, which clients have stopped looking at.
+    /// The certificate has only a common name, which clients no longer consider.
     CommonNameAlone {
-        /// The name that they check, by the DERP map.
+        /// The name that clients verify, according to the DERP map.
         wanted: String,
     },
-    /// The DERP map pins another one.
+    /// The DERP map pins a different certificate.
     OtherPin {
-        /// Its own SHA-256.
+        /// The SHA-256 of this certificate.
         digest: String,
     },
-    /// It is for clients, or for signing, and not for servers.
+    /// The certificate's extended key usage does not allow server authentication.
     NotForServers,
-    /// Clients cannot read it.
+    /// Clients cannot parse the certificate.
     Malformed {
         /// What is wrong.
         why: &'static str,
     },
-    /// Clients cannot get from it to an authority that they know.
+    /// The chain lacks the intermediate certificate that leads to a trusted root.
     IssuerMissing {
-        /// Who signed it.
+        /// The issuer's name.
         issuer: String,
     },
-    /// The certificate of who signed it is over, or does not count yet.
+    /// The issuer's certificate has expired or is not valid yet.
     IssuerOutOfDate {
-        /// Who signed it.
+        /// The issuer's name.
         issuer: String,
-        /// From when that certificate counts.
+        /// When the issuer's certificate becomes valid.
         from: SystemTime,
-        /// Until when.
+        /// When it expires.
         to: SystemTime,
     },
-    /// A signature under it is by SHA-1 or older.
+    /// The chain has a signature that uses SHA-1 or an older hash.
     OutdatedSignature,
 }
 
 impl Fault {
-    /// Whether time cannot mend it: it is of the wrong kind, or for others.
+    /// Whether the fault is permanent: the certificate has the wrong kind or the wrong names, rather than the wrong dates.
     pub(super) const fn is_for_good(&self) -> bool {
         match self {
             Self::Pending { .. } | Self::Expired { .. } | Self::NotValidYet { .. } | Self::IssuerOutOfDate { .. } => false,
@@ -122,7 +123,7 @@ impl Fault {
         }
     }
 
-    /// For metrics and programs.
+    /// A stable identifier, for metrics and programs.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {

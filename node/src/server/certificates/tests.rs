@@ -19,7 +19,7 @@ use super::leaf::Validity;
 use super::*;
 use crate::base::lifecycle::clock::wall_clock;
 
-/// Takes any chain and remembers it.
+/// Accepts any chain and records it.
 #[derive(Debug, Default)]
 struct Remember(Mutex<Vec<CertificateDer<'static>>>);
 
@@ -52,7 +52,7 @@ impl ServerCertVerifier for Remember {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        // Neither can the client's side of rustls read a challenge; that its key signs is for the directory to check.
+        // The rustls client cannot parse a challenge certificate either. Checking its signature is the ACME server's job.
         let (_, parsed) = parse_x509_certificate(cert).unwrap();
         if parsed.extensions().iter().any(|extension| extension.oid.to_id_string() == "1.3.6.1.5.5.7.1.31") {
             return Ok(HandshakeSignatureValid::assertion());
@@ -75,7 +75,7 @@ struct Seen {
 type ClientStream = tokio_rustls::client::TlsStream<tokio::io::DuplexStream>;
 type ServerStream = tokio_rustls::server::TlsStream<tokio::io::DuplexStream>;
 
-/// Shakes hands over an in-memory stream, both sides real; both stay open.
+/// Runs a real TLS handshake over an in-memory stream, and leaves both sides open.
 async fn connect(
     config: &Arc<ServerConfig>,
     alpn: &[&[u8]],
@@ -187,7 +187,7 @@ impl Kept {
         Self { config, metrics, tasks }
     }
 
-    /// Paused time runs by itself while everybody waits.
+    /// Waits for the next check. Paused time advances automatically while all tasks are idle.
     async fn next_look(&self) {
         tokio::time::sleep(2 * LOOK_PERIOD).await;
     }
@@ -255,7 +255,7 @@ async fn files_that_stay_unusable_are_a_finding_until_they_load_even_with_the_sa
     kept.end().await;
 }
 
-/// A certificate for `name` that counts from one day of 2030 to another.
+/// A certificate for `name` that is valid from one day of 2030 to another.
 fn write_dated(dir: &Path, name: &str, days: std::ops::Range<u8>) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, format!("{name} {}", days.start));

@@ -1,5 +1,5 @@
-//! The one place that says which of our metrics is which of a stock derper's. `docs/operations/metrics.md` shows
-//! the same table to people; a test compares them.
+//! The mapping from the node's metrics to those of upstream derper. `docs/operations/metrics.md` has the same table, and
+//! a test compares the two.
 
 use std::time::UNIX_EPOCH;
 
@@ -10,12 +10,12 @@ use super::samples::Samples;
 use crate::dataplane::forward::accounting::PacketKind;
 use crate::dataplane::limits::bucket::Rate;
 
-/// A stock metric with its value.
+/// A derper metric with its value.
 #[derive(Debug)]
 pub(super) struct Metric {
     /// Its group in the JSON; empty: none.
     pub(super) group: &'static str,
-    /// Its key there: `gauge_` and `counter_` say what it is.
+    /// Its key in the JSON. The prefix `gauge_` or `counter_` gives its type.
     pub(super) key: &'static str,
     pub(super) value: Value,
 }
@@ -25,11 +25,11 @@ pub(super) enum Value {
     One(f64),
     /// A version.
     Text(String),
-    /// The label, and a value for each of its words.
+    /// The label's name, and a number for each of its values.
     Labelled(&'static str, Vec<(&'static str, f64)>),
     /// By reason and kind.
     Drops(Vec<((&'static str, &'static str), f64)>),
-    /// Cumulative.
+    /// A histogram with cumulative buckets.
     Histogram {
         buckets: Vec<(String, f64)>,
         sum: f64,
@@ -37,7 +37,7 @@ pub(super) enum Value {
     },
 }
 
-/// Labels of ours that a sample must carry.
+/// The labels that a sample of the node's metric must have.
 type Labels = &'static [(&'static str, &'static str)];
 
 /// Where a value comes from.
@@ -47,23 +47,24 @@ enum Source {
     Sum(&'static str, Labels),
     /// Sums of several of our metrics.
     Sums(&'static [(&'static str, Labels)]),
-    /// For each word of the label, one of our metrics.
+    /// A label, and one of our metrics for each of its values.
     Labelled(&'static str, &'static [(&'static str, &'static str, Labels)]),
     /// One of ours with the labels `reason` and `kind`.
     Drops(&'static str),
     /// One of ours that is a histogram.
     Histogram(&'static str),
-    /// A histogram of ours that stock writes as labels: a word for each bucket alone, and one for another metric of ours.
+    /// A histogram that derper exports as a labelled counter: one label value per non-cumulative bucket, and one for
+    /// another of our metrics.
     Buckets { label: &'static str, of: &'static str, words: &'static [&'static str], beside: (&'static str, &'static str) },
-    /// Looked up when asked.
+    /// Computed for each request.
     Here(fn(&DebugParts) -> f64),
-    /// Looked up when asked, if it is there.
+    /// Computed for each request, and omitted if `None`.
     Maybe(fn(&DebugParts) -> Option<f64>),
     /// The node's version.
     Version,
 }
 
-/// What bounds a client first.
+/// The per-client rate limit or, failing that, the per-key one.
 fn client_rate(parts: &DebugParts) -> Option<Rate> {
     let rates = parts.registry.limits().rates;
     rates.client.or(rates.key)
@@ -71,11 +72,11 @@ fn client_rate(parts: &DebugParts) -> Option<Rate> {
 
 use Source::{Buckets, Drops, Here, Histogram, Labelled, Maybe, Sum, Sums, Version};
 
-/// Drop reasons of a stock derper. `dup_client` is always 0 here: one connection of a key is always active.
+/// Drop reasons of upstream derper. `dup_client` is always 0 here: one connection of a key is always active.
 const STOCK_REASONS: [&str; 7] =
     ["dup_client", "gone_disconnected", "queue_head", "queue_tail", "unknown_dest", "unknown_dest_on_fwd", "write_error"];
 
-/// Keys without a Prometheus type in a stock derper.
+/// Keys without a Prometheus type in upstream derper.
 const UNTYPED: [&str; 7] = [
     "average_queue_duration_ms",
     "rate_limit_per_client_bytes_per_second",
@@ -247,7 +248,7 @@ fn clients_local(parts: &DebugParts) -> f64 {
     parts.registry.key_count() as f64
 }
 
-/// A key that has just come may be in the registry and not in the view yet.
+/// A key that has just connected may be in the registry but not yet in the presence view.
 fn clients_total(parts: &DebugParts) -> f64 {
     (parts.view.count(KeySpace::Derp).keys_in_region as f64).max(clients_local(parts))
 }
@@ -260,7 +261,7 @@ fn uptime(parts: &DebugParts) -> f64 {
     (parts.clock)().duration_since(parts.started).unwrap_or_default().as_secs() as f64
 }
 
-/// Every stock metric that is served, with its present value.
+/// Every derper metric that the node serves, with its current value.
 pub(super) fn collect(parts: &DebugParts, samples: &Samples) -> Vec<Metric> {
     TABLE.iter().filter_map(|(group, key, source)| Some(Metric { group, key, value: value(*source, parts, samples)? })).collect()
 }
@@ -314,7 +315,7 @@ impl Metric {
         }
     }
 
-    /// Whether the JSON holds it: the standard metrics of a process are in the text only.
+    /// Whether the JSON includes this metric. The standard process metrics appear only in the Prometheus text.
     pub(super) fn in_vars(&self) -> bool {
         !self.key.contains("_process_")
     }

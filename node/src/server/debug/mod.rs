@@ -1,5 +1,5 @@
-//! What the debug pages say: the node's numbers under the names of a stock derper, the traffic of each client, and whether the node's
-//! own records agree. Who may ask, and where, is `http`'s.
+//! The contents of the debug pages: the node's metrics under derper's names, each client's traffic, and a consistency check. The
+//! `http` module handles routing and access control.
 
 pub(crate) mod clients;
 pub mod derper_metrics;
@@ -25,25 +25,25 @@ pub const VARZ_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// `Content-Type` of [`DebugPages::vars`].
 pub const VARS_CONTENT_TYPE: &str = "application/json; charset=utf-8";
 
-/// What [`DebugPages::check`] says if all is well; monitoring of stock derpers looks for it (`docs/operations/metrics.md`).
+/// What [`DebugPages::check`] returns on success. Monitoring for upstream derper looks for it (`docs/operations/metrics.md`).
 pub const CHECK_OKAY: &str = "derp.Server ConsistencyCheck okay";
 
-/// What the pages are made from.
+/// The data sources of the debug pages.
 #[derive(Clone)]
 pub struct DebugParts {
     /// Every counter of the node.
     pub exporter: Exporter,
-    /// Clients here.
+    /// The clients connected to this node.
     pub registry: Arc<Registry>,
-    /// Clients elsewhere.
+    /// The presence of clients on other nodes.
     pub view: Arc<PresenceView>,
-    /// Who may log in.
+    /// Admission control, whose sources the consistency check probes.
     pub admission: Arc<dyn Admission>,
-    /// This node's own key towards clients: nobody else has its private half.
+    /// This node's DERP public key. No client has its private key, so it is safe for probes.
     pub server_key: NodePublic,
     /// When the process started.
     pub started: SystemTime,
-    /// Wall time.
+    /// The wall clock.
     pub clock: fn() -> SystemTime,
 }
 
@@ -60,24 +60,24 @@ pub struct DebugPages {
 }
 
 impl DebugPages {
-    /// Pages about these parts.
+    /// Creates the pages from `parts`.
     #[must_use]
     pub fn new(parts: DebugParts) -> Self {
         Self { parts: Arc::new(parts) }
     }
 
-    /// `/debug/varz`: the stock metrics as Prometheus text 0.0.4.
+    /// `/debug/varz`: the derper-compatible metrics as Prometheus text 0.0.4.
     ///
     /// # Errors
-    /// A counter cannot be written.
+    /// The metrics cannot be encoded.
     pub fn varz(&self) -> Result<String, std::fmt::Error> {
         Ok(render::varz(&derper_metrics::collect(&self.parts, &self.samples()?)))
     }
 
-    /// `/debug/vars`: the stock metrics as JSON, named and nested as by Go's expvar package.
+    /// `/debug/vars`: the derper-compatible metrics as JSON, named and nested as by Go's expvar package.
     ///
     /// # Errors
-    /// A counter cannot be written.
+    /// The metrics cannot be encoded.
     pub fn vars(&self) -> Result<String, std::fmt::Error> {
         Ok(render::vars(&derper_metrics::collect(&self.parts, &self.samples()?)))
     }
@@ -85,7 +85,7 @@ impl DebugPages {
     /// `/debug/check`: [`CHECK_OKAY`].
     ///
     /// # Errors
-    /// What contradicts what, and who cannot say who may log in, separated by commas.
+    /// The inconsistencies in the registry and the failing admission sources, separated by commas.
     pub async fn check(&self) -> Result<&'static str, String> {
         let mut found = self.parts.registry.contradictions();
         found.extend(self.parts.admission.faults(self.parts.server_key).await);
@@ -114,7 +114,7 @@ impl DebugPages {
 
 #[cfg(test)]
 impl DebugPages {
-    /// Pages about a node with nobody on it.
+    /// The pages of a node without clients.
     pub(crate) fn idle(exporter: Exporter) -> Self {
         let crate::testing::LoneNode { registry, view, .. } = Default::default();
         let started = SystemTime::now();

@@ -1,4 +1,4 @@
-//! Writes the stock metrics as Prometheus text and as Go's expvar JSON.
+//! Writes the derper-compatible metrics as Prometheus text and as Go's expvar JSON.
 
 use std::fmt::Write;
 
@@ -16,7 +16,7 @@ pub(super) fn varz(metrics: &[Metric]) -> String {
         }
         match &metric.value {
             Value::One(value) => line(&mut out, format_args!("{name} {value}")),
-            // Of groups a stock server leaves it out too.
+            // derper also omits a group's version from the text.
             Value::Text(_) if !metric.group.is_empty() => {}
             Value::Text(text) => line(&mut out, format_args!("{name}{{version=\"{text}\",binary=\"causewayd\"}} 1")),
             Value::Labelled(label, values) => {
@@ -44,7 +44,7 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     let _infallible = writeln!(out, "{text}");
 }
 
-/// JSON as of Go's expvar package: groups are objects.
+/// JSON in the format of Go's expvar package, with an object for each group.
 pub(super) fn vars(metrics: &[Metric]) -> String {
     let mut top = Map::new();
     for metric in metrics.iter().filter(|metric| metric.in_vars()) {
@@ -83,7 +83,7 @@ fn json(value: &Value) -> Json {
     }
 }
 
-/// Whole numbers without a point, as stock writes them.
+/// Writes integers without a decimal point, as derper does.
 #[expect(clippy::cast_possible_truncation, reason = "whole and within the range of i64")]
 fn number(value: f64) -> Json {
     const EXACT: f64 = 9_007_199_254_740_992.0;

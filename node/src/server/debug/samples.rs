@@ -1,4 +1,4 @@
-//! The node's own metrics, read back from their text: the one interface that every area's counters share.
+//! Parses the node's own metrics from their text format, which is the only interface that all of them share.
 
 use std::collections::HashMap;
 
@@ -31,7 +31,7 @@ impl Samples {
     pub(super) fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let samples = self.by_name.get(name).into_iter().flatten();
         let carries = |sample: &&Sample| labels.iter().all(|(key, value)| sample.label(key) == Some(*value));
-        // The sum of nothing is -0.0.
+        // An empty sum is -0.0, and adding 0.0 makes it 0.0.
         samples.filter(carries).map(|sample| sample.value).sum::<f64>() + 0.0
     }
 
@@ -48,7 +48,7 @@ impl Sample {
     }
 }
 
-/// Our label values are words: none holds a quote or a comma.
+/// Parses a label set. The node's label values never contain a quote or a comma.
 fn labels_of(text: &str) -> Vec<(String, String)> {
     let pairs = text.trim_end_matches('}').split(',').filter_map(|pair| pair.split_once('='));
     pairs.map(|(key, value)| (key.to_owned(), value.trim_matches('"').to_owned())).collect()

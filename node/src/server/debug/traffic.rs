@@ -1,4 +1,4 @@
-//! `/debug/traffic`: which clients move bytes, round by round (`docs/operations/metrics.md`).
+//! `/debug/traffic`: periodic reports of the clients that send or receive data (`docs/operations/metrics.md`).
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -40,7 +40,7 @@ impl TrafficPage {
         Self { registry, last: HashMap::new() }
     }
 
-    /// The next round; to be asked for each [`TRAFFIC_INTERVAL`].
+    /// Renders the next round. Call this once per [`TRAFFIC_INTERVAL`].
     #[must_use]
     pub fn round(&mut self) -> String {
         let mut now = HashMap::new();
@@ -54,7 +54,7 @@ impl TrafficPage {
             }
             let key = connection.facts().key.to_text();
             let unique_senders = if connection.is_active() { traffic.unique_senders() } else { 0 };
-            // Numbers and a key: both can be written.
+            // Serialising numbers and a key cannot fail.
             if let Ok(line) = serde_json::to_string(&Line { sent, recv, key, unique_senders }) {
                 let _infallible = writeln!(text, "{line}");
             }

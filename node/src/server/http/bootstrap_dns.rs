@@ -1,4 +1,5 @@
-//! Addresses of a few names for clients whose DNS does not work (`http.md` section 3), resolved beforehand and kept.
+//! Bootstrap DNS: resolves a few names in advance, and serves their addresses to clients whose DNS does not work (`http.md`
+//! section 3).
 
 pub(crate) mod config;
 
@@ -31,20 +32,20 @@ use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::base::lifecycle::job::Job;
 use crate::server::listener::metrics::BootstrapDnsMetrics;
 
-/// Between two rounds of questions.
+/// The interval between refreshes.
 const REFRESH_PERIOD: Duration = Duration::from_secs(600);
 
-/// How long one round may take; what is not answered then keeps its last answer.
+/// The time limit for a refresh. Names that are unresolved by then keep their previous addresses.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Names asked for that are remembered for the metric, then all are forgotten; and the longest one.
+/// The most queried names that are tracked for the metric before the set is cleared, and the longest such name.
 const QUERIED_MAX: usize = 500;
 const QUERIED_LEN_MAX: usize = 255;
 
-/// Most addresses of a name.
+/// The most addresses kept for one name.
 const ADDRESSES_MAX: usize = 64;
 
-/// Answers questions, as the system's DNS does.
+/// A DNS resolver.
 pub trait Resolve: Send + Sync {
     /// All addresses of a name, of both families.
     fn addresses<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, String>>;
@@ -52,17 +53,17 @@ pub trait Resolve: Send + Sync {
     /// The TXT records of a name.
     fn texts<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<String>, String>>;
 
-    /// Waits until others are asked than before.
+    /// Waits until the set of DNS servers changes.
     fn changed(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Where the system says whom to ask.
+/// The system's resolver configuration.
 const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
 
-/// How often that is looked at.
+/// How often that file is checked for changes.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
 
-/// Asks the servers of the configuration, or those of the system.
+/// Queries the configured DNS servers, or the system's.
 #[derive(Debug)]
 pub struct SystemResolver {
     servers: Vec<SocketAddr>,
@@ -70,13 +71,13 @@ pub struct SystemResolver {
 }
 
 impl SystemResolver {
-    /// A resolver that asks `servers`; if there are none, as the system is configured at that time.
+    /// A resolver that queries `servers` or, if that is empty, the system's current servers.
     #[must_use]
     pub fn new(servers: &[SocketAddr]) -> Self {
         Self { servers: servers.to_vec(), system: SYSTEM_CONFIGURATION.into() }
     }
 
-    /// Made anew for each name, so that a changed system configuration is followed.
+    /// Builds a resolver for each lookup, so that changes to the system configuration apply.
     fn resolver(&self) -> Result<TokioResolver, String> {
         let (config, mut options) = if self.servers.is_empty() {
             let unreadable = |error: &dyn Display| format!("{}: {error}", self.system.display());
@@ -91,7 +92,7 @@ impl SystemResolver {
             (ResolverConfig::from_parts(None, Vec::new(), self.servers.iter().map(server).collect()), ResolverOpts::default())
         };
         options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        // Each round asks anew.
+        // Disable caching, so that each refresh queries the servers.
         options.cache_size = 0;
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).with_options(options);
         builder.build().map_err(|error| error.to_string())
@@ -133,23 +134,23 @@ impl Resolve for SystemResolver {
 /// A name and its addresses.
 type Addresses = BTreeMap<String, Vec<IpAddr>>;
 
-/// A name that only those who ask for it learn.
+/// A name that is returned only to clients that request it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Unpublished {
     addresses: Vec<IpAddr>,
     percent: u8,
 }
 
-/// The answers of the last round.
+/// The results of the last refresh.
 #[derive(Debug)]
 struct Answers {
     published: Addresses,
-    /// The published ones as clients get them.
+    /// The published names, encoded as the response body.
     document: Bytes,
     unpublished: BTreeMap<String, Unpublished>,
 }
 
-/// What is answered.
+/// The state behind `/bootstrap-dns`.
 #[derive(Debug)]
 pub struct BootstrapDns {
     answers: ArcSwap<Answers>,
@@ -159,7 +160,7 @@ pub struct BootstrapDns {
 }
 
 impl BootstrapDns {
-    /// Nothing has been resolved yet.
+    /// Creates an instance with no names resolved yet.
     #[must_use]
     pub fn new(metrics: BootstrapDnsMetrics) -> Arc<Self> {
         let answers = Answers { published: Addresses::new(), document: Bytes::new(), unpublished: BTreeMap::new() };
@@ -168,8 +169,8 @@ impl BootstrapDns {
         Arc::new(Self { answers: ArcSwap::from_pointee(answers), queried: Mutex::default(), metrics, refreshing })
     }
 
-    /// The JSON for a client that asks for `query`: that name alone if it is unpublished and rolled out to this client, else all that
-    /// are published. Empty if there is none.
+    /// The JSON response to `query`: only that name if it is unpublished and rolled out to this client, and otherwise all
+    /// published names. Empty if there are none.
     #[must_use]
     pub fn answer(&self, query: Option<&str>, client: IpAddr) -> Bytes {
         self.metrics.requests.inc();
@@ -211,11 +212,11 @@ impl BootstrapDns {
         self.metrics.queried_domains.set(i64::try_from(queried.len()).unwrap_or(i64::MAX));
     }
 
-    /// Asks now, every ten minutes and whenever others are to be asked, until cancelled.
+    /// Refreshes the addresses at once, every ten minutes and whenever the DNS servers change, until cancelled.
     pub async fn keep_fresh(self: Arc<Self>, names: config::BootstrapDns, resolver: impl Resolve, cancel: CancellationToken) {
         let work = async {
             loop {
-                // A change during the round counts as well.
+                // Subscribe first, so that a change during the refresh is noticed.
                 let changed = resolver.changed();
                 self.refresh(&names, &resolver).await;
                 drop(timeout(REFRESH_PERIOD, changed).await);
@@ -224,7 +225,7 @@ impl BootstrapDns {
         cancel.run_until_cancelled(work).await;
     }
 
-    /// One round. What cannot be resolved keeps its last answer, unlike at stock servers.
+    /// Resolves all names once. Unlike in derper, a name that fails keeps its previous addresses.
     async fn refresh(&self, names: &config::BootstrapDns, resolver: &impl Resolve) {
         let last = self.answers.load_full();
         let (mut published, mut unpublished) = (last.published.clone(), last.unpublished.clone());
@@ -257,7 +258,7 @@ impl BootstrapDns {
     async fn resolve(&self, name: &str, resolver: &impl Resolve) -> Option<Vec<IpAddr>> {
         let mut addresses = self.counted(name, resolver.addresses(name).await)?;
         addresses.truncate(ADDRESSES_MAX);
-        // Clients try the first ones first: let it not always be the same, nor always the same family.
+        // Clients try the addresses in order, so shuffle them to vary the first address and its family.
         addresses.shuffle(&mut rand::rng());
         Some(addresses)
     }
@@ -272,12 +273,12 @@ impl BootstrapDns {
     }
 }
 
-/// 0 to 100 from TXT records; the last good one counts, none is 0.
+/// The rollout percentage in TXT records: the last valid value from 0 to 100, or 0 if there is none.
 fn percent(texts: &[String]) -> u8 {
     texts.iter().filter_map(|text| text.parse().ok().filter(|percent| *percent <= 100)).next_back().unwrap_or(0)
 }
 
-/// Always the same for one address; by chance for this machine, to try it out.
+/// Whether `client` is within the rollout. The result is stable for an address, but random for loopback, to allow testing.
 fn is_rolled_out(client: IpAddr, percent: u8) -> bool {
     let share = u16::from(percent);
     if share == 0 || share == 100 {
@@ -294,7 +295,7 @@ fn is_rolled_out(client: IpAddr, percent: u8) -> bool {
     u16::from_be_bytes([digest[0], digest[1]]) % 100 < share
 }
 
-/// JSON, indented by tabs as stock servers write it.
+/// JSON, indented by tabs as derper writes it.
 fn document(addresses: &impl Serialize) -> Bytes {
     let mut json = Vec::new();
     let format = serde_json::ser::PrettyFormatter::with_indent(b"\t");

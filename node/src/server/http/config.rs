@@ -1,4 +1,4 @@
-//! `[http]`.
+//! The `[http]` section.
 
 use sha2::{Digest, Sha256};
 
@@ -27,11 +27,11 @@ section! {
 pub struct Http {
     /// The root page.
     pub home: Home,
-    /// Proxies whose `X-Forwarded-For` is believed.
+    /// Proxies whose `X-Forwarded-For` is trusted.
     pub trusted_proxies: Vec<Cidr>,
     /// Networks that may open the debug pages, on every listener.
     pub debug_networks: Vec<Cidr>,
-    /// Opens the debug pages from anywhere.
+    /// The key that grants access to the debug pages from any address.
     pub debug_key: Option<DebugKey>,
 }
 
@@ -40,18 +40,18 @@ pub struct Http {
 pub enum Home {
     /// A page that names the service.
     Page,
-    /// Nothing.
+    /// An empty page.
     Blank,
-    /// Somewhere else: an http or https URL.
+    /// A redirect to this HTTP or HTTPS URL.
     Redirect(String),
 }
 
-/// A secret that stands in a URL.
+/// The secret in the `debugkey` query parameter.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DebugKey(String);
 
 impl DebugKey {
-    /// Whether `text` is the key; takes as long whatever of it is right.
+    /// Whether `text` is the key. Comparing digests keeps the timing from revealing a matching prefix.
     #[must_use]
     pub fn is(&self, text: &str) -> bool {
         Sha256::digest(text.as_bytes()) == Sha256::digest(self.0.as_bytes())

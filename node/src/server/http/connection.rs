@@ -1,4 +1,4 @@
-//! One HTTP connection: reads heads, writes responses, and ends when it is upgraded, closed, or out of time.
+//! Serves one HTTP/1 connection until it is upgraded, is closed or times out.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,10 +17,10 @@ use super::{Port, Site};
 use crate::server::debug::traffic::{TRAFFIC_INTERVAL, TrafficPage};
 use crate::server::listener::refusal::RefusalReason;
 
-/// A request's head must be complete this long after its first byte (of the first request: after the connection).
+/// A request's head must be complete this long after its first byte or, for the first request, after the connection opened.
 pub const HEAD_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Most bytes of a body that are read and thrown away; no endpoint takes one.
+/// The most body bytes that are read and discarded. No endpoint accepts a body.
 const BODY_LEN_MAX: u64 = 64 * 1024;
 
 /// Bytes read at once.
@@ -29,9 +29,9 @@ const READ_LEN: usize = 2048;
 /// How a connection ended.
 #[derive(Debug)]
 pub enum Ended<Io> {
-    /// Nothing is left to do. `None`: it ended as it should.
+    /// The connection is closed. `None` means that it closed normally.
     Closed(Option<RefusalReason>),
-    /// It becomes DERP or a tunnel. Nothing has been answered to this request yet.
+    /// The connection is upgrading to DERP or a tunnel. No response has been sent yet.
     Derp {
         /// The stream.
         io: Io,
@@ -39,24 +39,24 @@ pub enum Ended<Io> {
         buffered: BytesMut,
         /// The request.
         head: Box<RequestHead>,
-        /// Who sent it.
+        /// The client's address.
         client: SocketAddr,
-        /// It asked for a WebSocket.
+        /// The handshake, if the client requested a WebSocket.
         websocket: Option<Handshake>,
     },
 }
 
-/// A request that ends HTTP on its connection.
+/// A request that upgrades its connection to another protocol.
 struct Upgrading {
     head: RequestHead,
     client: SocketAddr,
     websocket: Option<Handshake>,
 }
 
-/// A round of an endless page must be taken within this time.
+/// The client must read each round of a streaming page within this time.
 const ROUND_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Serves requests until `deadline` at the latest; an endless answer for as long as the client takes it.
+/// Serves requests until `deadline` at the latest. A streaming response continues for as long as the client reads it.
 pub async fn serve<Io>(io: Io, port: Port, site: &Site, remote: SocketAddr, deadline: Instant) -> Ended<Io>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
@@ -82,7 +82,7 @@ struct Connection<Io> {
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
-    /// Answers requests; returns one that upgrades, or nothing at an orderly end.
+    /// Answers requests. Returns the first upgrade request, or `None` if the connection closes normally.
     async fn requests(&mut self, port: Port, site: &Site, remote: SocketAddr) -> Result<Option<Upgrading>, RefusalReason> {
         let mut first = true;
         loop {
@@ -101,13 +101,13 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 Reply::Respond(name, response) => (name, response),
                 Reply::Later(name, response) => (name, response.await),
             };
-            // Who waits for leave to send a body gets the answer instead.
+            // A client that waits for `100 Continue` gets the final response instead, and sends no body.
             let sends_body = !head.lists("Expect", "100-continue");
             let keep_alive = sends_body && self.skip_body(head.body).await? && head.keep_alive() && !response.closes;
             site.metrics.request(name, response.status);
             let connection = match (keep_alive, head.minor_version) {
                 (false, _) => Some("close"),
-                // The older protocol's clients do not expect it.
+                // HTTP/1.0 clients do not assume keep-alive.
                 (true, 0) => Some("keep-alive"),
                 (true, _) => None,
             };
@@ -147,12 +147,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
 
     async fn read(&mut self, by: Instant) -> io::Result<usize> {
         self.buffered.reserve(READ_LEN);
-        // Never more than asked for: what follows the head belongs to whoever takes over, but memory is bounded either way.
+        // Limit each read, to bound memory. Bytes after the head are passed to the protocol that takes over the connection.
         let mut room = (&mut self.io).take(READ_LEN as u64);
         timeout_at(by, room.read_buf(&mut self.buffered)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
-    /// Throws a body away. False if the connection cannot be used for another request.
+    /// Discards a request body. Returns false if the connection cannot be used for another request.
     async fn skip_body(&mut self, body: BodyLength) -> Result<bool, RefusalReason> {
         let BodyLength::Bytes(mut left @ 0..=BODY_LEN_MAX) = body else { return Ok(false) };
         loop {
@@ -168,7 +168,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         }
     }
 
-    /// Writes round after round until the client is gone. The end of the connection is the page's end, so no length is told.
+    /// Streams the traffic page until the client disconnects. The response has no `Content-Length`, and ends with the
+    /// connection.
     async fn stream(&mut self, mut page: TrafficPage, head_only: bool) -> Result<(), RefusalReason> {
         self.write(&stream_head(TEXT, (self.clock)())).await?;
         if head_only {
@@ -178,7 +179,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             self.deadline = Instant::now() + ROUND_DEADLINE;
             self.write(page.round().as_bytes()).await?;
             self.buffered.clear();
-            // Whatever a client sends now is no request; its end is the end.
+            // Ignore any further input, and stop at EOF.
             match self.read(Instant::now() + TRAFFIC_INTERVAL).await {
                 Ok(0) => return Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::TimedOut => return Err(RefusalReason::HttpIo),
@@ -187,7 +188,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         }
     }
 
-    /// Says what is wrong with a head and names the reason.
+    /// Sends the error response for an invalid head, and returns the reason for the metric.
     async fn refuse(&mut self, error: HeadError) -> RefusalReason {
         let response = Response::error(error.status(), &error.to_string());
         if self.write(&response.encode(false, Some("close"), (self.clock)())).await.is_ok() {
@@ -204,7 +205,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         timeout_at(self.deadline, write).await.map_err(|_| RefusalReason::HttpWriteTimeout)?.map_err(|_| RefusalReason::HttpIo)
     }
 
-    /// Ends the stream in order. The client may be gone already.
+    /// Shuts the stream down gracefully. The client may have disconnected already.
     async fn close(&mut self) {
         drop(timeout_at(self.deadline, self.io.shutdown()).await);
     }

@@ -1,4 +1,4 @@
-//! The debug pages (`http.md` section 2): who may open them, which there are. What they show is [`DebugPages`]'.
+//! Routing and access control for the debug pages (`http.md` section 2). [`DebugPages`] provides their contents.
 
 mod clients;
 
@@ -23,14 +23,14 @@ const TAILSCALE: [Cidr; 2] = [
 ];
 const NOT_TAILSCALE: Cidr = Cidr { address: IpAddr::V4(std::net::Ipv4Addr::new(100, 115, 92, 0)), prefix_len: 23 };
 
-/// What the debug pages are made of.
+/// The settings and contents of the debug pages.
 #[derive(Debug)]
 pub struct DebugEndpoint {
-    /// Networks that may open them on any listener.
+    /// The networks that may access the pages on any listener.
     pub networks: Vec<Cidr>,
-    /// Opens them from anywhere.
+    /// The key that grants access from any address.
     pub key: Option<DebugKey>,
-    /// Whether stock derpers may mesh with this node.
+    /// Whether upstream derpers may mesh with this node.
     pub has_mesh_key: bool,
     /// When the process started.
     pub started: Instant,
@@ -41,15 +41,15 @@ pub struct DebugEndpoint {
 impl DebugEndpoint {
     /// Whether this request may open the pages.
     ///
-    /// Stock servers open them to loopback and Tailscale addresses on every listener. Here only the metrics listener does: behind a proxy
-    /// on the same machine every client would have a loopback address.
+    /// derper opens them to loopback and Tailscale addresses on every listener. Here only the metrics listener does: behind a
+    /// proxy on the same machine every client would have a loopback address.
     #[must_use]
     pub fn allows(&self, port: Port, head: &RequestHead, visitor: &Visitor) -> bool {
         let key = head.query_value("debugkey").filter(|_| head.method == "GET");
         if self.key.as_ref().is_some_and(|ours| key.is_some_and(|key| ours.is(&key))) {
             return true;
         }
-        // Who forwards a request is not who sent it.
+        // A request from an untrusted proxy must not get the access that the proxy's address has.
         if head.header("X-Forwarded-For").is_some() && !visitor.is_forwarded() {
             return false;
         }
@@ -63,7 +63,7 @@ impl DebugEndpoint {
     pub fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
         const NAME: &str = "debug";
         let respond = |response| Reply::Respond(NAME, response);
-        // Metrics stand open wherever ours do.
+        // The derper-compatible metrics are public on the listener that serves `/metrics`.
         let is_open = port == Port::Metrics && matches!(path, "/debug/varz" | "/debug/vars");
         if !is_open && !self.allows(port, head, visitor) {
             return respond(Response::error(403, "debug access denied"));
@@ -106,7 +106,7 @@ impl DebugEndpoint {
     }
 }
 
-/// What the consistency check found.
+/// Runs the consistency check and renders its result.
 async fn check(pages: DebugPages) -> Response {
     match pages.check().await {
         Ok(okay) => guarded(Response::new(200, TEXT, okay)),

@@ -1,4 +1,4 @@
-//! The DERP map as a JSON document, made again only when it changes.
+//! The DERP map as a JSON document, which is encoded again only when it changes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,10 +21,11 @@ pub struct Document {
     pub etag: String,
 }
 
-/// What clients type to reach doors, by the names of the nodes that have them.
+/// The connection strings that nodes publish for their listeners, by node name.
 pub type Doors = BTreeMap<String, Published>;
 
-/// A map for clients of all doors. Those of DERP ignore what they do not know.
+/// The DERP map with the addresses of the other protocols. DERP clients ignore the additional
+/// field.
 #[derive(Serialize)]
 struct WithDoors<'a> {
     #[serde(flatten)]
@@ -33,7 +34,7 @@ struct WithDoors<'a> {
     doors: &'a Doors,
 }
 
-/// What a document was made from, so that a change is seen, and the document.
+/// A cached document, preceded by the inputs that it was encoded from.
 type Made = (Arc<DerpMap>, Doors, Document);
 
 /// The newest map's document.
@@ -50,16 +51,17 @@ impl fmt::Debug for DerpMapDocument {
 }
 
 impl DerpMapDocument {
-    /// Follows `maps`; `doors` says what stands beside the newest.
+    /// Creates the document for the latest of `maps`. `doors` returns the addresses of the other
+    /// protocols.
     #[must_use]
     pub fn new(maps: watch::Receiver<Option<Arc<DerpMap>>>, doors: impl Fn() -> Doors + Send + Sync + 'static) -> Self {
         Self { maps, doors: Box::new(doors), cached: Mutex::new(None) }
     }
 
-    /// The newest map with all doors, if there is a map yet.
+    /// The latest map with the addresses of the other protocols, or `None` if there is no map yet.
     ///
     /// # Errors
-    /// The map holds a number that JSON cannot.
+    /// The map contains a number that JSON cannot represent.
     pub fn current(&self) -> Result<Option<Document>, serde_json::Error> {
         let Some(map) = self.maps.borrow().clone() else { return Ok(None) };
         let doors = (self.doors)();
@@ -74,7 +76,7 @@ impl DerpMapDocument {
         }
     }
 
-    /// The newest map alone: where it goes, unknown fields may be refused.
+    /// The latest map without additional fields, for consumers that may reject unknown ones.
     ///
     /// # Errors
     /// As [`Self::current`].

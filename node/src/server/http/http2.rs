@@ -1,5 +1,5 @@
-//! HTTP/2, for clients that offer nothing else (`http.md` section 1). The answers are those of HTTP/1; DERP is not to be had here,
-//! because an HTTP/2 stream is no connection that could be taken over.
+//! HTTP/2, for clients that offer nothing else (`http.md` section 1). The responses are the same as over HTTP/1. DERP is
+//! unavailable, because an HTTP/2 stream cannot be upgraded.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -27,13 +27,13 @@ use super::{Port, Site};
 use crate::base::lifecycle::tasks::Executor;
 use crate::server::listener::refusal::RefusalReason;
 
-/// Requests at the same time.
+/// The most concurrent requests on a connection.
 const STREAMS_MAX: u32 = 16;
 
-/// Body bytes that a client may send before it is told to stop; no endpoint takes one.
+/// The flow-control window for request bodies. No endpoint accepts a body.
 const WINDOW_LEN: u32 = 64 * 1024;
 
-/// Bytes of answers that wait for a slow client.
+/// The most response bytes that are buffered for a slow client.
 const SEND_BUFFER_LEN: usize = 64 * 1024;
 
 /// Serves requests until `deadline` at the latest.
@@ -87,13 +87,13 @@ async fn answer(port: Port, site: &Site, remote: SocketAddr, head: &RequestHead)
     written(response, head.method == "HEAD")
 }
 
-/// The request as HTTP/1 would have it.
+/// Converts the request to the HTTP/1 form that routing uses.
 fn head_of(request: &hyper::Request<Incoming>) -> RequestHead {
     let (uri, text) = (request.uri(), |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let authority = uri.authority().map(|authority| authority.as_str().to_owned());
     let mut headers: Vec<(String, String)> =
         request.headers().iter().map(|(name, value)| (name.as_str().to_owned(), text(value))).collect();
-    // Where both are there, they say the same, and the authority counts.
+    // `:authority` takes precedence over a `Host` header.
     if let Some(authority) = &authority {
         headers.retain(|(name, _)| name != "host");
         headers.push(("host".to_owned(), authority.clone()));
@@ -109,7 +109,7 @@ fn head_of(request: &hyper::Request<Incoming>) -> RequestHead {
     }
 }
 
-/// Writes a response for HTTP/2; the date is hyper's.
+/// Converts a response for hyper, which adds the `Date` header.
 fn written(response: Response, head_only: bool) -> hyper::Response<Full<Bytes>> {
     let length = response.content_length(head_only);
     let body = if head_only { Bytes::new() } else { response.body };
@@ -117,7 +117,7 @@ fn written(response: Response, head_only: bool) -> hyper::Response<Full<Bytes>> 
     *answer.status_mut() = hyper::StatusCode::from_u16(response.status).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
     let headers = answer.headers_mut();
     for (name, value) in &response.headers {
-        // Names are ours; a value that echoes bytes HTTP/2 cannot carry is left out.
+        // The names are constants. A value that echoes bytes that HTTP/2 cannot carry is omitted.
         if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             headers.append(name, value);
         }

@@ -1,4 +1,5 @@
-//! The metrics port: plain HTTP for whoever watches the node, apart from clients and their limits.
+//! The metrics port: plain HTTP for monitoring, separate from the client listeners and their
+//! limits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use crate::server::listener::refusal::RefusalReason;
 /// The port's name.
 pub const METRICS: &str = Port::Metrics.label();
 
-/// Connections at the same time, and how long one may last.
+/// The most concurrent connections, and how long each may last.
 const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_DEADLINE: Duration = Duration::from_secs(60);
 
-/// What answers on the port.
+/// Serves the connections of the metrics port.
 #[derive(Debug)]
 pub struct MetricsPort {
     site: Arc<Site>,
@@ -37,7 +38,7 @@ impl MetricsPort {
         Self { site, runtime, tasks, connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }
 
-    /// Takes an accepted socket.
+    /// Serves an accepted socket in a new task.
     pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
         let site = Arc::clone(&self.site);
         let refused = move |reason| site.metrics.refused(METRICS, reason);

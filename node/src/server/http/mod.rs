@@ -1,7 +1,7 @@
-//! HTTP on our own ports: few endpoints, verbatim bytes, and the hand-over of a connection that becomes DERP.
+//! The node's HTTP server: a few endpoints, exact control over the response bytes, and the upgrade of a connection to DERP.
 //!
-//! `request` checks what every request must be; [`routes`] maps it to a [`response::Response`] or to an upgrade; [`connection`] reads
-//! heads and writes responses as HTTP/1.1, [`http2`] for clients that speak nothing else.
+//! `request` validates each request; [`routes`] maps it to a [`response::Response`] or to an upgrade; [`connection`] reads heads
+//! and writes responses as HTTP/1.1, [`http2`] for clients that speak nothing else.
 
 pub mod bootstrap_dns;
 pub(crate) mod config;
@@ -39,7 +39,7 @@ pub use derp_map::DerpMapDocument;
 // As named in release 96b31bc.
 pub use Port as Door;
 
-/// Which listener a request came in by.
+/// The listener that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// DERP over TLS.
@@ -62,12 +62,12 @@ impl Port {
     }
 }
 
-/// Who sends a request.
+/// The origin of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visitor {
-    /// The other end of the connection.
+    /// The peer address of the connection.
     pub connection: SocketAddr,
-    /// The client: another one if a trusted proxy forwards its request. Its port is then 0.
+    /// The client's address. If a trusted proxy forwarded the request, this is the forwarded address with port 0.
     pub client: SocketAddr,
 }
 
@@ -79,20 +79,20 @@ impl Visitor {
     }
 }
 
-/// What the endpoints answer from.
+/// The settings and state that the endpoints use.
 #[derive(Debug)]
 pub struct Site {
-    /// The node's name, for people.
+    /// The node's name, for display.
     pub node_name: String,
-    /// Where plain HTTP requests are sent on to if they name no usable host.
+    /// The host that plain HTTP requests are redirected to if they name no valid one.
     pub host_name: String,
     /// Port of HTTPS as clients see it.
     pub https_port: u16,
     /// The root page.
     pub home: Home,
-    /// Plain HTTP serves everything to everybody.
+    /// Whether plain HTTP serves all endpoints, including DERP, to every client.
     pub plain_serves_derp: bool,
-    /// Proxies whose `X-Forwarded-For` is believed.
+    /// Proxies whose `X-Forwarded-For` is trusted.
     pub trusted_proxies: Vec<Cidr>,
     /// The debug pages.
     pub debug: DebugEndpoint,
@@ -100,7 +100,7 @@ pub struct Site {
     pub bootstrap_dns: Arc<BootstrapDns>,
     /// The DERP map.
     pub derp_map: DerpMapDocument,
-    /// What an ACME directory will ask for.
+    /// The responses to pending ACME challenges.
     pub challenges: Arc<Challenges>,
     /// For `/readyz`.
     pub health: Health,
@@ -113,13 +113,13 @@ pub struct Site {
 }
 
 impl Site {
-    /// Whether the other end of a connection is a proxy that names the clients it forwards.
+    /// Whether the peer at `connection` is a trusted proxy.
     #[must_use]
     pub fn trusts(&self, connection: &SocketAddr) -> bool {
         self.trusted_proxies.iter().any(|network| network.contains(connection.ip()))
     }
 
-    /// Who sends a request over a connection from `connection`.
+    /// Determines the client behind a request from the peer at `connection`.
     #[must_use]
     pub fn visitor(&self, connection: SocketAddr, head: &RequestHead) -> Visitor {
         let is_trusted = |address| self.trusted_proxies.iter().any(|network| network.contains(address));

@@ -1,4 +1,4 @@
-//! What becomes of a request, and the answers that several pages have in common.
+//! The result of routing a request, and helpers that several pages share.
 
 use causeway_proto::derp::upgrade::RequestHead;
 use causeway_proto::websocket::Handshake;
@@ -7,18 +7,18 @@ use futures::future::BoxFuture;
 use super::response::{HTML, Response, reason_phrase};
 use crate::server::debug::traffic::TrafficPage;
 
-/// What becomes of a request.
+/// How the connection should handle a request.
 #[expect(missing_debug_implementations, reason = "holds a future")]
 pub enum Reply {
-    /// Answer, and perhaps another request. The name is the metric label.
+    /// Send this response, and possibly serve further requests. The string is the metric label.
     Respond(&'static str, Response),
-    /// The same with an answer that takes its time.
+    /// The same, for a response that is computed asynchronously.
     Later(&'static str, BoxFuture<'static, Response>),
-    /// Answer with what the clients move until this one has enough.
+    /// Stream the traffic page until the client disconnects.
     Traffic(TrafficPage),
-    /// The connection becomes DERP.
+    /// Upgrade the connection to DERP.
     UpgradeToDerp,
-    /// It becomes a WebSocket, with DERP or a tunnel inside.
+    /// Upgrade the connection to a WebSocket that carries DERP or a tunnel.
     UpgradeToWebSocket(Handshake),
 }
 
@@ -29,7 +29,7 @@ pub(super) fn page(text: Result<String, std::fmt::Error>, content_type: &'static
     }
 }
 
-/// Headers of everything that a person may open in a browser.
+/// Adds the security headers for pages that a browser may open.
 pub(super) fn guarded(response: Response) -> Response {
     response
         .with("Strict-Transport-Security", "max-age=63072000; includeSubDomains")
@@ -42,12 +42,12 @@ pub(super) fn guarded(response: Response) -> Response {
         .with("X-Content-Type-Options", "nosniff")
 }
 
-/// Text for HTML.
+/// Escapes text for HTML.
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&#34;").replace('\'', "&#39;")
 }
 
-/// A redirect with the page that stock servers send to those who do not follow.
+/// A redirect, with the body that derper sends for clients that do not follow it.
 pub(super) fn redirect(status: u16, head: &RequestHead, url: String) -> Response {
     let response = match head.method.as_str() {
         "GET" => Response::new(status, HTML, format!("<a href=\"{}\">{}</a>.\n\n", escape(&url), reason_phrase(status))),

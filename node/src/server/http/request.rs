@@ -1,12 +1,11 @@
-//! What is asked of every request before it is routed, as stock servers ask it: one host, a target that is a clean path, a body that can
-//! be told from the next request.
+//! Validates each request before routing, as derper does: it must have one host, a clean path, and an unambiguous body length.
 
 use causeway_proto::derp::upgrade::RequestHead;
 
 use super::reply::redirect;
 use super::response::Response;
 
-/// The path to route by, its escapes decoded; otherwise the answer.
+/// Returns the percent-decoded path for routing, or else the error or redirect to send.
 pub(super) fn path_of(head: &RequestHead) -> Result<String, Response> {
     if let Some(refusal) = refusal(head) {
         return Err(refusal);
@@ -15,7 +14,7 @@ pub(super) fn path_of(head: &RequestHead) -> Result<String, Response> {
         return Ok(head.path.clone());
     }
     if head.path == "*" {
-        // It is about the server as a whole.
+        // The target `*` refers to the server as a whole.
         return Err(if head.method == "OPTIONS" { Response::empty(200) } else { Response::empty(400).closing() });
     }
     let decoded = decoded(&head.path).filter(|path| path.starts_with('/'));
@@ -25,7 +24,7 @@ pub(super) fn path_of(head: &RequestHead) -> Result<String, Response> {
         return Ok(decoded);
     }
     let query = if head.query.is_empty() { String::new() } else { format!("?{}", head.query) };
-    // Browsers take a backslash for a slash: two of them at the start would lead to another host.
+    // Browsers treat a backslash as a slash, so an unescaped one at the start could redirect to another host.
     Err(redirect(307, head, clean.replace('\\', "%5C") + &query))
 }
 
@@ -51,13 +50,13 @@ fn refusal(head: &RequestHead) -> Option<Response> {
     }
 }
 
-/// What hosts are written with, in the widest sense (RFC 3986 section 3.2.2).
+/// Whether `byte` may appear in a host, by the most permissive reading of RFC 3986 section 3.2.2.
 const fn is_host_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(byte, b'!' | b'$' | b'%' | b'&' | b'\''..=b'.' | b':' | b';' | b'=' | b'[' | b']' | b'_' | b'~')
 }
 
-/// Without empty, `.` and `..` segments; with the slash that the debug pages end in.
+/// Resolves empty, `.` and `..` segments, and adds the trailing slash to `/debug`.
 fn clean(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/') {
@@ -71,7 +70,7 @@ fn clean(path: &str) -> String {
     format!("/{}{}", segments.join("/"), if ends_in_slash { "/" } else { "" })
 }
 
-/// A path with its `%XX` decoded, but for slashes, which would make other segments; `None` if one is cut short or no number.
+/// Percent-decodes a path, except for slashes, which would create new segments. `None` if an escape is invalid.
 fn decoded(path: &str) -> Option<String> {
     let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let [first, tail @ ..] = rest {

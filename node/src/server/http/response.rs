@@ -1,4 +1,4 @@
-//! A response as a value, and how HTTP/1 writes it.
+//! The HTTP response type, and its HTTP/1 encoding.
 
 use std::borrow::Cow;
 use std::time::SystemTime;
@@ -16,11 +16,11 @@ pub const HTML: &str = "text/html; charset=utf-8";
 pub struct Response {
     /// Status code.
     pub status: u16,
-    /// In the order written. No value holds a line break.
+    /// The headers, in the order in which they are sent. No value contains a line break.
     pub headers: Vec<(&'static str, Cow<'static, str>)>,
-    /// Its length is written as `Content-Length`.
+    /// The body. Its length is sent as `Content-Length`.
     pub body: Bytes,
-    /// The connection ends behind it.
+    /// Whether to close the connection after this response.
     pub closes: bool,
 }
 
@@ -37,7 +37,7 @@ impl Response {
         Self { status, headers: vec![("Content-Type", content_type.into())], body: body.into(), closes: false }
     }
 
-    /// A refusal in plain text, in the form stock servers use.
+    /// A plain-text error, in derper's format.
     #[must_use]
     pub fn error(status: u16, message: &str) -> Self {
         Self::new(status, TEXT, format!("{message}\n")).with("X-Content-Type-Options", "nosniff")
@@ -52,22 +52,21 @@ impl Response {
         self
     }
 
-    /// Ends the connection behind it.
+    /// Closes the connection after this response.
     #[must_use]
     pub const fn closing(mut self) -> Self {
         self.closes = true;
         self
     }
 
-    /// Length of the body as it is told: 204 and 304 have none by definition; of an empty one the answer to HEAD says nothing, as stock
-    /// servers.
+    /// The `Content-Length` to send. It is omitted for 204 and 304 and, as in derper, for a HEAD response with an empty body.
     #[must_use]
     pub fn content_length(&self, head_only: bool) -> Option<usize> {
         let untold = matches!(self.status, 204 | 304) || head_only && self.body.is_empty();
         (!untold).then_some(self.body.len())
     }
 
-    /// The bytes on the wire; of an answer to HEAD only the head. `connection` is said of the connection.
+    /// Encodes the response, or only its head for a HEAD request. `connection` is the value of the `Connection` header.
     #[must_use]
     pub fn encode(&self, head_only: bool, connection: Option<&str>, now: SystemTime) -> Bytes {
         let mut out = BytesMut::with_capacity(256 + self.body.len());
@@ -92,7 +91,7 @@ impl Response {
     }
 }
 
-/// The head of an answer that ends with its connection.
+/// The head of a streaming response, which ends when the connection closes.
 #[must_use]
 pub fn stream_head(content_type: &str, now: SystemTime) -> Bytes {
     Bytes::from(format!(

@@ -1,4 +1,4 @@
-//! Which request gets which answer (`http.md` section 1). Pure: a request and the site in, a value out.
+//! Maps each HTTP request to its reply (`http.md` section 1). Routing does no I/O.
 
 use causeway_proto::derp::upgrade::{DERP_PATH, RequestHead, Upgrade};
 use causeway_proto::enrolment::TOKEN_PATH;
@@ -22,7 +22,7 @@ const CHALLENGE_LEN_MAX: usize = 64;
 /// Answers of `/generate_204` must not be cached anywhere.
 const NEVER_CACHE: &str = "no-cache, no-store, must-revalidate, no-transform, max-age=0";
 
-/// Decides on one request.
+/// Routes one request.
 #[must_use]
 pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Reply {
     let path = match path_of(head) {
@@ -52,8 +52,8 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
     Reply::Respond(name, response)
 }
 
-/// Whether plain HTTP answers everything to the other end: nobody can listen in on the loopback interface; between a proxy that ends TLS
-/// and this node the operator says so.
+/// Whether this peer may use all endpoints over plain HTTP. Loopback traffic cannot be intercepted, and the operator vouches for
+/// the path from a proxy that terminates TLS.
 fn serves_all(site: &Site, visitor: &Visitor) -> bool {
     site.plain_serves_derp || is_loopback(visitor.connection.ip()) || site.trusts(&visitor.connection)
 }
@@ -74,7 +74,7 @@ fn derp_port(port: Port, site: &Site, head: &RequestHead, path: &str, visitor: &
     }
 }
 
-/// Stock servers have it over TLS, for their operator's own use.
+/// Refuses `CONNECT`. derper offers it over TLS, for its operator's own use.
 fn connect(port: Port) -> Response {
     match port {
         Port::Derp => Response::error(403, "CONNECT not enabled"),
@@ -147,7 +147,7 @@ fn generate_204(head: &RequestHead) -> Response {
     }
 }
 
-/// What an ACME directory asks for on port 80.
+/// Serves the response to an ACME HTTP-01 challenge.
 fn acme_challenge(site: &Site, path: &str) -> Response {
     let token = path.strip_prefix(CHALLENGE_PATH).unwrap_or_default();
     match site.challenges.answer(token) {
@@ -171,7 +171,7 @@ fn derp_map(site: &Site, head: &RequestHead) -> Response {
     }
     let document = match site.derp_map.current() {
         Ok(Some(document)) => document,
-        // An empty map would take every relay from who believes it.
+        // A consumer that accepted an empty map would lose all its relays.
         Ok(None) => return Response::error(503, "no DERP map yet: retry later, or try another node").with("Retry-After", "5"),
         Err(_) => return Response::error(500, "failed to encode the DERP map"),
     };
@@ -191,7 +191,7 @@ fn serving(site: &Site, with_reasons: bool) -> Response {
     state("serving", &site.health.not_serving_because(), with_reasons)
 }
 
-/// The public answer does not say why.
+/// Renders a health response. The reasons are omitted from public responses.
 fn state(name: &str, reasons_against: &[String], with_reasons: bool) -> Response {
     match (reasons_against.is_empty(), with_reasons) {
         (true, _) => Response::new(200, TEXT, format!("{name}\n")),
@@ -200,7 +200,7 @@ fn state(name: &str, reasons_against: &[String], with_reasons: bool) -> Response
     }
 }
 
-/// Clients whose DNS does not work ask any relay for the addresses of a few names; they come once.
+/// Serves the addresses of a few names to a client whose DNS does not work. It makes only one request, so the connection closes.
 fn bootstrap_dns(site: &Site, head: &RequestHead, visitor: &Visitor) -> Response {
     let query = head.query_value("q").filter(|name| !name.is_empty());
     let answer = site.bootstrap_dns.answer(query.as_deref(), visitor.client.ip());
@@ -224,7 +224,7 @@ fn root_page(node_name: &str, may_debug: bool) -> String {
     )
 }
 
-/// The same path over HTTPS.
+/// Redirects to the same path over HTTPS.
 fn to_https(site: &Site, head: &RequestHead, path: &str) -> Response {
     let host = head.header("Host").map(without_port).filter(|host| is_host(host)).unwrap_or(&site.host_name);
     let port = if site.https_port == 443 { String::new() } else { format!(":{}", site.https_port) };

@@ -14,7 +14,7 @@ use crate::base::telemetry::exporter::{Exporter, registry};
 use crate::server::debug::DebugPages;
 use crate::server::listener::metrics::{BootstrapDnsMetrics, IngressMetrics};
 
-/// On this site it is 1994; a DERP map that is sent is served.
+/// A site whose clock is fixed in 1994, and a sender for the DERP map that it serves.
 pub(crate) fn site(health: Health) -> (Site, watch::Sender<Option<Arc<DerpMap>>>) {
     let (maps, receiver) = watch::channel(Some(Arc::new(DerpMap::default())));
     let site = Site {

@@ -60,7 +60,7 @@ impl Debug for Acceptor {
     }
 }
 
-/// A connection's place in the queue.
+/// A connection's slot in the queue.
 enum Queued {
     Client(Turn),
     HttpProxy(OwnedSemaphorePermit),
@@ -68,18 +68,18 @@ enum Queued {
     Balancer(OwnedSemaphorePermit),
 }
 
-/// A connection's place within the limits.
+/// A connection's slot within the limits.
 #[derive(Debug)]
 pub enum Admitted {
-    /// A client's.
+    /// A direct client's permit.
     Client(Permit),
-    /// An HTTP proxy's. A request that it upgrades needs a permit of its own.
+    /// An HTTP proxy's slot. A request that it upgrades needs a permit of its own.
     Proxy {
         /// Released on upgrade.
         slot: OwnedSemaphorePermit,
-        /// Where that permit comes from.
+        /// The limits that issue the permit on upgrade.
         gate: Arc<ConnectionGate>,
-        /// The socket's.
+        /// The socket's share of the file descriptor budget.
         descriptor: Option<Descriptor>,
     },
 }
@@ -189,7 +189,7 @@ impl Acceptor {
         self.serve_in_turn(Turn::of(&self.gate, client.ip()), client, descriptor, serve, refused);
     }
 
-    /// As [`Self::take_over`], for a connection that has already asked for its turn.
+    /// As [`Self::take_over`], for a connection that is already queued.
     pub(crate) fn serve_in_turn<E, F>(
         &self,
         turn: Result<Turn, Refusal>,

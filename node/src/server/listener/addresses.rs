@@ -1,4 +1,4 @@
-//! Where this node listens, by the names that operators and programs find in every listing. What is off has none.
+//! The addresses of the node's listeners, under the names that all listings use. Disabled listeners are omitted.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,12 +7,12 @@ use causeway_control::Published;
 use causeway_rpc::wire::v1;
 use tokio::sync::watch;
 
-/// The host by which clients reach a door. Nobody else's machine reaches loopback, whatever the node's name leads to.
+/// The host that clients dial for a listener. A listener on loopback is not reachable under the node's host name.
 pub fn host_of(bound: SocketAddr, host_name: &str) -> String {
     if bound.ip().is_loopback() { bound.ip().to_string() } else { host_name.to_owned() }
 }
 
-/// HOST:PORT of a door, as clients dial it.
+/// HOST:PORT of a listener, as clients dial it.
 pub fn reached_at(bound: SocketAddr, host_name: &str) -> String {
     let host = host_of(bound, host_name);
     match host.parse::<IpAddr>() {
@@ -21,7 +21,7 @@ pub fn reached_at(bound: SocketAddr, host_name: &str) -> String {
     }
 }
 
-/// Addresses as bound, and in place of some what doors have published. Cheap to ask, and always of now.
+/// The bound addresses, overridden by those that the protocols have published. Reading is cheap and always current.
 #[derive(Clone, Debug)]
 pub struct Listing {
     bound: BTreeMap<String, String>,
@@ -29,23 +29,23 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Of these addresses.
+    /// Creates a listing of the `bound` and `published` addresses.
     #[must_use]
     pub const fn new(bound: BTreeMap<String, String>, published: watch::Receiver<Published>) -> Self {
         Self { bound, published }
     }
 
-    /// All of them.
+    /// The current addresses of all listeners.
     #[must_use]
     pub fn now(&self) -> v1::Listeners {
         let published = self.published.borrow().clone();
         v1::Listeners::new(self.bound.clone().into_iter().chain(published).collect())
     }
 
-    /// Waits until a door has published something else. Cancel safe.
+    /// Waits until a protocol publishes a different address. Cancel safe.
     pub async fn changed(&mut self) {
         if self.published.changed().await.is_err() {
-            // The doors have gone.
+            // The sender has been dropped, so nothing will change again.
             std::future::pending::<()>().await;
         }
     }

@@ -33,7 +33,7 @@ section! {
     }
 }
 
-/// What others are told about how to reach this node. Unset ports mean the bound ones.
+/// The advertised address of this node. Unset ports mean the bound ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertise {
     /// DNS name or address that clients dial and verify.

@@ -1,32 +1,32 @@
-//! Whether the DERP door takes connections while the node runs. One that cannot serve must refuse them: stock clients go on to the next node
-//! of a region only then.
+//! Opens and closes the DERP listener at run time. A node that cannot serve must refuse connections, because only then do
+//! upstream clients try the next node of the region.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// A directory that asks while the door is still closed comes again.
+/// The longest wait for the listener to open or close. An ACME server that finds it still closed retries.
 const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Who wants the door open.
+/// The reasons to keep the listener open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Wanted {
     /// Clients can use this node.
     by_clients: bool,
-    /// An ACME directory is about to ask there for a proof (RFC 8737), even before the first certificate.
+    /// An ACME server is about to validate a TLS-ALPN-01 challenge (RFC 8737), possibly before the first certificate.
     by_directory: bool,
 }
 
-/// What a listener obeys.
+/// Tells a listener whether to accept connections.
 #[derive(Debug)]
 pub struct Gate {
     wanted: watch::Sender<Wanted>,
-    /// What the listener does.
+    /// Whether the listener is actually accepting connections.
     listens: watch::Sender<bool>,
 }
 
 impl Default for Gate {
-    /// Open.
+    /// An open gate.
     fn default() -> Self {
         Self { wanted: watch::Sender::new(Wanted { by_clients: true, by_directory: false }), listens: watch::Sender::new(true) }
     }
@@ -39,12 +39,12 @@ impl Wanted {
 }
 
 impl Gate {
-    /// Opens it to clients, or refuses them.
+    /// Opens or closes the gate for clients.
     pub fn set_for_clients(&self, open: bool) {
         self.set(|wanted| wanted.by_clients = open);
     }
 
-    /// Opens it to an ACME directory, or no longer.
+    /// Opens or closes the gate for an ACME server.
     pub fn set_for_directory(&self, open: bool) {
         self.set(|wanted| wanted.by_directory = open);
     }
@@ -57,16 +57,16 @@ impl Gate {
         });
     }
 
-    /// Waits until the door is as wanted, for a few seconds at most.
+    /// Waits until the listener has reached the requested state, for a few seconds at most.
     pub async fn settled(&self) {
         let open = self.wanted.borrow().is_open();
-        // It fails only if the listener is gone, and then nobody waits for anything.
+        // The wait fails only if the listener is gone, which leaves nothing to wait for.
         drop(tokio::time::timeout(OPENING_TIME_MAX, self.listens.subscribe().wait_for(|listens| *listens == open)).await);
     }
 
-    /// Waits until the door shall be open, or closed.
+    /// Waits until the requested state is `open`.
     pub(super) async fn until(&self, open: bool) {
-        // The sender lives as long as this.
+        // `self` owns the sender, so this cannot fail.
         drop(self.wanted.subscribe().wait_for(|wanted| wanted.is_open() == open).await);
     }
 
@@ -76,13 +76,13 @@ impl Gate {
         self.wanted.borrow().by_clients
     }
 
-    /// Whether connections are taken now, whoever they are for.
+    /// Whether the listener is accepting connections, for clients or for an ACME server.
     #[must_use]
     pub fn is_listening(&self) -> bool {
         *self.listens.borrow()
     }
 
-    /// The listener says what it does.
+    /// Records whether the listener is accepting connections.
     pub(super) fn listens(&self, listens: bool) {
         self.listens.send_replace(listens);
     }

@@ -1,4 +1,4 @@
-//! Metrics of the ports: `causeway_ingress_*`.
+//! The metrics of the listeners: `causeway_ingress_*`.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -45,7 +45,7 @@ struct Proxied {
     by: &'static str,
 }
 
-/// All of them. Cheap to clone.
+/// The metrics of all listeners. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct IngressMetrics {
     proxied: Family<Proxied, Counter>,
@@ -66,7 +66,7 @@ pub struct IngressMetrics {
 }
 
 impl IngressMetrics {
-    /// Adds them to the registry.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         let ingress = registry.sub_registry_with_prefix("causeway_ingress");
         ingress.register("accepted_connections", "Connections accepted", self.accepted.clone());
@@ -140,7 +140,7 @@ impl IngressMetrics {
         self.certificate_reloads.get_or_create(&Outcome { outcome }).get()
     }
 
-    /// Counts an order at the ACME directory.
+    /// Counts an ACME order.
     pub fn certificate_renewed(&self, outcome: &'static str) {
         self.certificate_renewals.get_or_create(&Outcome { outcome }).inc();
     }
@@ -168,20 +168,20 @@ impl IngressMetrics {
         self.proxied.get_or_create(&Proxied { door, by }).inc();
     }
 
-    /// Those of clients' round trips.
+    /// The metrics of the clients' round-trip times.
     #[must_use]
     pub const fn round_trips(&self) -> &RoundTripMetrics {
         &self.round_trips
     }
 
-    /// Those of bootstrap DNS.
+    /// The metrics of bootstrap DNS.
     #[must_use]
     pub const fn bootstrap_dns(&self) -> &BootstrapDnsMetrics {
         &self.bootstrap_dns
     }
 }
 
-/// One more in a gauge, as long as this lives.
+/// Increments a gauge until it is dropped.
 #[derive(Debug)]
 pub struct Counted(Gauge);
 
@@ -198,7 +198,7 @@ impl Drop for Counted {
     }
 }
 
-/// `causeway_bootstrap_dns_*`, with the meanings of stock servers.
+/// `causeway_bootstrap_dns_*`, with the same meanings as in derper.
 #[derive(Clone, Debug, Default)]
 pub struct BootstrapDnsMetrics {
     /// Requests.
@@ -215,7 +215,7 @@ pub struct BootstrapDnsMetrics {
     pub unpublished_percent_misses: Counter,
     /// Different names asked for, up to 500.
     pub queried_domains: Gauge,
-    /// Names that could not be resolved, and rounds cut short.
+    /// Names that could not be resolved, and refreshes that timed out.
     pub failures: Counter,
 }
 

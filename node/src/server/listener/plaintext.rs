@@ -1,26 +1,27 @@
-//! Who sends plain HTTP to a TLS port is told so, as Go's servers do.
+//! Answers a plain HTTP request on a TLS port with an explanation, as Go's HTTP server does.
 
 use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What requests begin with; the first byte of TLS is none of them.
+/// The prefixes of HTTP requests. No TLS record starts with any of them.
 const BEGINNINGS: [&[u8; 5]; 5] = [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"OPTIO"];
 
 const ANSWER: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// Most bytes of a request that are read before the connection is closed, so that the answer is not lost with them.
+/// The most request bytes that are drained before closing. Unread data would cause a reset, which can discard the
+/// response.
 const REQUEST_LEN_MAX: u64 = 64 * 1024;
 
-/// Whether a client speaks HTTP without TLS. Waits for its first byte and leaves all where it is.
+/// Whether the client is sending plain HTTP. Waits for the first bytes, without consuming them.
 pub async fn is_spoken(socket: &TcpStream) -> io::Result<bool> {
     let mut beginning = [0; 5];
     let length = socket.peek(&mut beginning).await?;
     Ok(BEGINNINGS.contains(&&beginning) && length == beginning.len())
 }
 
-/// Tells the client, and waits until it has read that and closed.
+/// Sends the explanation, and waits for the client to close the connection.
 pub async fn refuse(mut socket: TcpStream) -> io::Result<()> {
     socket.write_all(ANSWER).await?;
     socket.shutdown().await?;

@@ -1,4 +1,4 @@
-//! Reads the PROXY header before a connection of a load balancer, and refuses one from anybody else.
+//! Reads the PROXY header that a load balancer sends first, and detects one from any other peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use super::refusal::RefusalReason;
 /// A load balancer sends the header before anything else, at once.
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Bytes looked at in one go: more than most headers have.
+/// How many bytes are peeked at a time. Most headers are shorter.
 const LOOK_LEN: usize = 256;
 
-/// The shortest beginning that nothing but a PROXY header has.
+/// The length of the shortest prefix that identifies a PROXY header.
 const TELLING_LEN: usize = 6;
 
-/// A connection of a load balancer cannot be used.
+/// Why a load balancer's connection is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxiedError {
     #[error(transparent)]
@@ -42,7 +42,7 @@ impl ProxiedError {
     }
 }
 
-/// Takes the header off `socket` and says whose connection it is; `None`: the load balancer's own.
+/// Consumes the header and returns the client's address, or `None` for the load balancer's own connection.
 pub async fn client_of(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxiedError> {
     let header = timeout(HEADER_DEADLINE, read_header(socket)).await.map_err(|_| ProxiedError::Timeout)??;
     Ok(match header {
@@ -51,7 +51,7 @@ pub async fn client_of(socket: &mut TcpStream) -> Result<Option<SocketAddr>, Pro
     })
 }
 
-/// Only looks at what came until it is known to be part of the header: what follows belongs to TLS or HTTP.
+/// Peeks, and consumes only the bytes of the header, because the rest belongs to TLS or HTTP.
 async fn read_header(socket: &mut TcpStream) -> Result<ProxyHeader, ProxiedError> {
     let mut header = BytesMut::new();
     let mut look = [0; LOOK_LEN];
@@ -70,7 +70,8 @@ async fn read_header(socket: &mut TcpStream) -> Result<ProxyHeader, ProxiedError
     }
 }
 
-/// Whether the client begins with a PROXY header, without taking it. An error shows again when the socket is read.
+/// Whether the client begins with a PROXY header, without consuming it. An I/O error surfaces again when the socket is
+/// read.
 pub async fn sends_header(socket: &TcpStream) -> bool {
     let mut look = [0; TELLING_LEN];
     matches!(socket.peek(&mut look).await, Ok(TELLING_LEN) if ProxyHeader::may_begin(&look))

@@ -19,13 +19,13 @@ pub enum RefusalReason {
     HandshakeQueue,
     /// The socket could not be handed to the runtime that serves it.
     Reactor,
-    /// The node shuts down.
+    /// The node is shutting down.
     Shutdown,
     /// The embedding program passed a connection while the node's health keeps clients out.
     NotServing,
     /// Closed to make room for others.
     Evicted,
-    /// Nothing came in time.
+    /// The client sent nothing before the deadline.
     Silent,
     /// A load balancer's connection begins with no usable PROXY header.
     ProxyHeader(ProxyError),
@@ -33,31 +33,31 @@ pub enum RefusalReason {
     ProxyHeaderTimeout,
     /// Reading the PROXY header failed.
     ProxyHeaderIo,
-    /// A PROXY header from somebody who may not send one.
+    /// An untrusted peer sent a PROXY header.
     ProxyUntrusted,
     /// The TLS handshake failed.
     TlsFailed,
     /// The TLS handshake took too long.
     TlsTimeout,
-    /// No usable head of an HTTP request.
+    /// The HTTP request head is invalid.
     HttpHead(HeadError),
     /// The head did not come in time.
     HttpHeadTimeout,
     /// The body did not come in time.
     HttpBodyTimeout,
-    /// The client took its answer too slowly.
+    /// The client read the response too slowly.
     HttpWriteTimeout,
-    /// It ended within a request.
+    /// The connection closed in the middle of a request.
     HttpCutShort,
     /// Reading or writing HTTP failed.
     HttpIo,
     /// The HTTP/2 connection failed.
     Http2,
-    /// A WebSocket without DERP in it.
+    /// The WebSocket request lacks the DERP subprotocol.
     WebsocketSubprotocol,
-    /// Bytes before the WebSocket's first frame that are none.
+    /// The bytes after the WebSocket request are not a valid frame.
     WebsocketProtocol,
-    /// The fleet has no operators' CA, so nobody can show a certificate.
+    /// The fleet has no operator CA, so no operator certificate can be verified.
     NoOperatorCa,
     /// The fleet's operators' CA cannot be used.
     BadOperatorCa,
@@ -65,19 +65,19 @@ pub enum RefusalReason {
     OwnCertificate,
     /// An operator's certificate without a known role.
     NoRole,
-    /// A node with another mesh key.
+    /// The peer has a different mesh key.
     WrongMeshKey,
-    /// Another node than was expected.
+    /// The peer is not the expected node.
     WrongNode,
-    /// A node that the fleet does not let in.
+    /// The fleet does not admit the peer node.
     NotAllowed,
     /// A node's certificate is not valid now.
     CertificateTime,
-    /// A machine, or who wants to enrol one, got no further.
+    /// An enrolment attempt was refused.
     Enrolment(EnrolmentRefusal),
-    /// Nothing that the mesh port speaks.
+    /// The peer used a protocol that the mesh port does not support.
     Protocol,
-    /// A node took too long to shake hands.
+    /// A peer's handshake timed out.
     Timeout,
     /// Reading or writing failed.
     Io,

@@ -1,4 +1,4 @@
-//! How long packets take to clients and back, as the kernel's TCP measures it anyway: read every 10 s for all of them together.
+//! Records the round-trip times to clients, as the kernel's TCP measures them. All sockets are read together every 10 s.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,19 +18,19 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::pump::tcp_info::TcpInfo;
 
-/// As stock servers do.
+/// The same period as in derper.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Upper bounds in seconds, those of stock servers.
+/// The histogram's upper bounds in seconds, the same as in derper.
 const BOUNDS: [f64; 7] = [0.01, 0.02, 0.05, 0.1, 0.15, 0.25, 0.5];
 
-/// The number by which the kernel tells a socket from all others of its life; `None` if it has none.
+/// The socket's cookie, the kernel's unique identifier for it. `None` if it is unavailable.
 #[must_use]
 pub fn cookie_of(socket: &TcpStream) -> Option<u64> {
     rustix::net::sockopt::socket_cookie(socket).ok()
 }
 
-/// What is counted. Cheap to clone.
+/// The round-trip metrics. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RoundTripMetrics {
     seconds: Histogram,
@@ -51,7 +51,7 @@ impl RoundTripMetrics {
     }
 }
 
-/// Reads the round trip times of the clients that came in by `listeners`, until cancelled.
+/// Reads the round trip times of the clients that connected through `listeners`, until cancelled.
 pub async fn keep_reading(
     registry: Arc<Registry>,
     listeners: Vec<SocketAddr>,
@@ -71,7 +71,7 @@ pub async fn keep_reading(
             continue;
         }
         let listeners = listeners.clone();
-        // The kernel writes down every connection there is.
+        // The dump blocks while the kernel lists every connection.
         let Ok(read) = spawn_blocking(move || read_all(&listeners)).await else { return };
         if let Err(error) = &read
             && std::mem::take(&mut says_why)
@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// A client of `listener` that was sent a byte, and what the node has of it.
+    /// Connects a client to `listener` and sends it a byte. Returns both ends.
     async fn connected(listener: &TcpListener, to: SocketAddr) -> (TcpStream, TcpStream) {
         let mut client = TcpStream::connect(to).await.unwrap();
         let (mut here, _) = listener.accept().await.unwrap();

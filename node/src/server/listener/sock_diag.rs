@@ -1,5 +1,5 @@
-//! Asks the kernel about TCP sockets over netlink, as `ss` does (sock_diag(7)). Reading socket options one by one would take the
-//! sockets themselves, which TLS and the packet pump own by then.
+//! Asks the kernel about TCP sockets over netlink, as `ss` does (sock_diag(7)). Reading socket options one by one would require
+//! the sockets themselves, which TLS and the packet pump own by then.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +23,7 @@ const TCP_LISTEN: u8 = 10;
 
 /// Bits of `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
 const DESTROY_GROUPS: u32 = 0b101;
-/// For many connections that close at once. `net.core.rmem_max` may lower it.
+/// The receive buffer, sized for many connections that close at once. `net.core.rmem_max` may lower it.
 const DESTROY_QUEUE_BYTES: usize = 8 << 20;
 
 const NLMSG_ERROR: u16 = 2;
@@ -49,7 +49,7 @@ const ATTRIBUTE_HEADER_LEN: usize = 4;
 /// The kernel fills at most 32 KiB at a time.
 const BUFFER_LEN: usize = 64 * 1024;
 
-/// It answers while it is read from; this only keeps a fault from holding the thread.
+/// The kernel answers synchronously. This timeout only keeps a fault from blocking the thread.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A TCP socket of any process in this network namespace.
@@ -127,11 +127,11 @@ fn request(family: u8, states: u32, port: u16) -> [u8; REQUEST_LEN] {
     put(&(REQUEST_LEN as u32).to_ne_bytes());
     put(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     put(&REQUEST_DUMP.to_ne_bytes());
-    // Sequence and port: the only request of its socket.
+    // The sequence number and port ID are 0, because this is the socket's only request.
     put(&[0; 8]);
     put(&[family, IPPROTO_TCP, WANT_INFO, 0]);
     put(&states.to_ne_bytes());
-    // Of the socket's identity only its own port is asked for.
+    // The filter matches only on the local port.
     put(&port.to_be_bytes());
     request
 }
@@ -256,7 +256,7 @@ mod tests {
         #[test]
         fn no_answer_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0_u16..22, len: u8) {
             if bytes.len() > 6 {
-                // Otherwise few get beyond the first header.
+                // Without a plausible header, few inputs would reach the rest of the parser.
                 bytes[..4].copy_from_slice(&u32::from(len).to_ne_bytes());
                 bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
             }

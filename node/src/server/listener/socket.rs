@@ -1,4 +1,4 @@
-//! Sockets for the addresses of the configuration.
+//! Creates and binds sockets for the configured addresses.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// A socket that can be bound to `address`, and the address to bind it to: `[::]` stands for all addresses of both families, which are those of
-/// IPv4 where the kernel has no IPv6.
+/// Creates a socket for `address`, and returns the address to bind it to. `[::]` means all addresses of both families, and falls
+/// back to `0.0.0.0` if the kernel has no IPv6.
 pub(crate) fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<(Socket, SocketAddr)> {
     let open = |address| Socket::new(Domain::for_address(address), kind.nonblocking(), Some(protocol));
     match open(address) {

@@ -1,4 +1,5 @@
-//! The accept loop: binds TCP listeners and hands sockets on. It never ends on an error (`threat-model.md` section 4.1).
+//! The accept loop: binds TCP listeners and passes each accepted socket to a callback. No error stops it (`threat-model.md`
+//! section 4.1).
 
 use std::fs::File;
 use std::io;
@@ -16,16 +17,16 @@ use super::gate::Gate;
 use super::metrics::AcceptMetrics;
 use super::socket;
 
-/// Connections the kernel completes before they are accepted: a storm of reconnects is instant.
+/// The listen backlog. It is large because a reconnect storm arrives all at once.
 const BACKLOG: i32 = 4096;
 
-/// Unacknowledged data ends a connection after this long: half-open clients.
+/// A connection with data unacknowledged for this long is closed, which detects half-open clients.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Idle time before TCP probes the peer.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(600);
 
-/// First and longest pause while the system is out of descriptors or memory.
+/// The initial and maximum backoff while the system is out of descriptors or memory.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -54,7 +55,7 @@ impl BindError {
         Self { field, address, source, hint }
     }
 
-    /// Whether somebody else has the address.
+    /// Whether the address is already in use.
     #[must_use]
     pub fn is_taken(&self) -> bool {
         self.source.kind() == io::ErrorKind::AddrInUse
@@ -66,7 +67,7 @@ impl BindError {
 pub struct Listener {
     socket: AsyncFd<TcpListener>,
     local_addr: SocketAddr,
-    /// Given up for a moment when there are no others, to accept and close one connection.
+    /// A spare descriptor. When none are left, it is released briefly to accept and close one connection.
     reserve: Option<File>,
 }
 
@@ -80,7 +81,7 @@ impl Listener {
             let mut socket = bound(address)?;
             let local_addr = socket.local_addr()?;
             if address.port() == 0 {
-                // A port that the kernel chose is lost when the socket stops listening; one that was asked for is kept.
+                // A socket loses an ephemeral port when it stops listening, so bind that port again explicitly.
                 socket = bound(local_addr)?;
             }
             listen(&socket)?;
@@ -95,7 +96,7 @@ impl Listener {
         self.local_addr
     }
 
-    /// The same port once more: it stays open while either is there.
+    /// Duplicates the listener. The port stays open while either copy exists.
     ///
     /// # Errors
     /// The system has no descriptor left.
@@ -109,7 +110,8 @@ impl Listener {
         self.run_behind(&Gate::default(), cancel, metrics, accepted).await;
     }
 
-    /// As [`Self::run`], while `gate` is open; otherwise connections are refused. Those that were accepted stay, and so does the port.
+    /// As [`Self::run`], but refuses new connections while `gate` is closed. Accepted connections stay open, and the port stays
+    /// bound.
     pub async fn run_behind(
         mut self,
         gate: &Gate,
@@ -132,7 +134,7 @@ impl Listener {
     /// Refuses connections, those that still wait to be accepted included, until `gate` is open again.
     async fn refuse_until_open(self, gate: &Gate) -> Self {
         let Self { socket, local_addr, reserve } = self;
-        // Out of the reactor, for which a socket that was shut down is readable for ever.
+        // Deregister the socket, because the reactor would see a shut-down socket as permanently readable.
         let socket = socket.into_inner();
         retried(local_addr, "failed to pause the listener", || stop_listening(&socket)).await;
         gate.listens(false);
@@ -143,7 +145,7 @@ impl Listener {
         Self { socket, local_addr, reserve }
     }
 
-    /// Never ends.
+    /// Accepts connections forever.
     async fn accept_all(&mut self, metrics: &AcceptMetrics, accepted: &mut impl FnMut(TcpStream, SocketAddr)) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
@@ -182,7 +184,7 @@ impl Listener {
     }
 }
 
-/// A socket that has its port, and does not listen yet.
+/// A socket that is bound, but not listening yet.
 fn bound(address: SocketAddr) -> io::Result<TcpListener> {
     let (socket, address) = socket::open(address, Type::STREAM, Protocol::TCP)?;
     socket.set_reuse_address(true)?;
@@ -195,12 +197,12 @@ fn bound(address: SocketAddr) -> io::Result<TcpListener> {
 
 fn listen(socket: &TcpListener) -> io::Result<()> {
     let socket = SockRef::from(socket);
-    // Without it the connections that were accepted before would be in the way.
+    // Without `SO_REUSEADDR`, the connections that were accepted earlier would make `listen` fail.
     socket.set_reuse_address(true)?;
     socket.listen(BACKLOG)
 }
 
-/// The kernel refuses connections from now on. The socket keeps its port, and nobody else may take it.
+/// Makes the kernel refuse connections. The socket keeps its port, and no other socket can bind it.
 fn stop_listening(socket: &TcpListener) -> io::Result<()> {
     let socket = SockRef::from(socket);
     socket.set_reuse_address(false)?;
@@ -212,7 +214,7 @@ fn register(socket: TcpListener) -> io::Result<AsyncFd<TcpListener>> {
     AsyncFd::new(socket)
 }
 
-/// Tries until it works: the system may be short of memory or descriptors.
+/// Retries until `attempt` succeeds, because the system may be temporarily short of memory or descriptors.
 async fn retried<T>(local_addr: SocketAddr, failed: &str, attempt: impl Fn() -> io::Result<T>) -> T {
     loop {
         match attempt() {
@@ -232,7 +234,7 @@ fn is_starved(error: &io::Error) -> bool {
     starved.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Sets what is not inherited; an IPv4-mapped address becomes IPv4.
+/// Sets the options that an accepted socket does not inherit, and converts an IPv4-mapped address to IPv4.
 fn prepare((socket, remote): (TcpStream, SocketAddr)) -> io::Result<(TcpStream, SocketAddr)> {
     socket.set_nonblocking(true)?;
     SockRef::from(&socket).set_tcp_nodelay(true)?;
@@ -281,7 +283,7 @@ mod tests {
         assert_eq!((&waiting).read(&mut [0]).expect_err("reset").kind(), io::ErrorKind::ConnectionReset);
         assert!(TcpListener::bind(address).is_err(), "nobody else gets the port");
 
-        // A directory is let in, then clients are.
+        // Open the gate for an ACME server, and then for clients.
         gate.set_for_directory(true);
         gate.settled().await;
         let mut first = TcpStream::connect(address).expect("connected");

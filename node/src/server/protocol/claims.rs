@@ -1,4 +1,4 @@
-//! What a door knows of other nodes: who holds which key, and the way there.
+//! A protocol's access to the fleet: presence claims, and streams to other nodes.
 
 use std::sync::Arc;
 
@@ -9,19 +9,19 @@ use causeway_proto::presence::{ClaimKey, Rank};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::mesh::streams::Streams;
 
-/// The way to other nodes. Cheap to clone.
+/// Claims keys, finds the node that holds a key, and opens streams to other nodes. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Fleet {
-    /// What this node claims.
+    /// This node's claims.
     pub claims: OwnerLog,
-    /// Who claims what.
+    /// The claims of all nodes.
     pub view: Arc<PresenceView>,
     /// Opens byte streams.
     pub streams: Arc<Streams>,
 }
 
 impl Fleet {
-    /// Tells the fleet that a key is held here. `None`: it cannot be told yet.
+    /// Claims a key for this node. `None` if the node cannot make claims yet.
     pub fn claim(&self, key: ClaimKey) -> Option<Rank> {
         let claimed = self.claims.claim(key, false, wall_clock_us());
         claimed
@@ -29,7 +29,7 @@ impl Fleet {
             .ok()
     }
 
-    /// Ends this claim; a newer one on the same key stands.
+    /// Releases this claim. A newer claim on the same key is unaffected.
     pub fn release(&self, key: ClaimKey, rank: Rank) {
         self.claims.release(key, rank, false);
     }
@@ -39,7 +39,7 @@ impl Fleet {
         elsewhere(key, &self.view)
     }
 
-    /// The other nodes that are heard: first those of this region, then the rest.
+    /// The other reachable nodes: those of this region, and then the rest.
     #[must_use]
     pub fn others(&self) -> [Vec<NodeId>; 2] {
         let (owners, own) = (self.view.owners(), self.view.own());
@@ -50,8 +50,8 @@ impl Fleet {
     }
 }
 
-/// The claim by which another node has a key: the newest counts, as it does within a node; one at a node that is late only if there is no other.
-/// `None`: it is here, or nowhere.
+/// The rank of the winning claim on `key`, if another node holds it. The newest claim wins, as it does within a node, but a claim
+/// of a late node wins only if there is no other. `None` if the key is on this node or unclaimed.
 pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
     let claims = view.claims(key);
     let newest =
@@ -61,7 +61,7 @@ pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
 
 #[cfg(test)]
 impl Fleet {
-    /// Of a node that no other one knows.
+    /// A fleet that consists of a single node.
     pub fn alone(tasks: &crate::base::lifecycle::tasks::Tasks) -> Self {
         use causeway_control::identity::{FleetTrust, NodeKey};
         use causeway_control::{MeshTls, NodeSet};

@@ -35,48 +35,48 @@ use crate::server::listener::metrics::IngressMetrics;
 pub struct NodeContext {
     /// Where handshakes and requests run.
     pub control: Handle,
-    /// Where packets move, and whose reactor their sockets belong to.
+    /// The runtime that forwards packets, and whose reactor owns their sockets.
     pub packet: Handle,
     /// Root of the tasks.
     pub tasks: Tasks,
-    /// Whether the node takes clients: not while it is drained, nor when it is about to end. Who is inside stays.
+    /// Open while the node accepts new clients. It closes during a drain or a shutdown, without affecting connected clients.
     pub accepting: Arc<Gate>,
-    /// Whether clients can use the node: others must find the door closed.
+    /// Open while clients can use the node. Otherwise the listeners must refuse connections.
     pub gate: Arc<Gate>,
-    /// Where a door says what is amiss.
+    /// Where a protocol reports its problems.
     pub health: Health,
-    /// Where a door registers what it counts.
+    /// Where a protocol registers its metrics.
     pub exporter: Exporter,
-    /// What every port counts.
+    /// The metrics that all listeners share.
     pub ports: IngressMetrics,
-    /// What clients type to reach a listener, by its name, where its address alone would not do. Operators see it instead, and other nodes hear
-    /// it.
+    /// The connection string of each listener whose address alone is not enough, by listener name. Operators see it in place of
+    /// the address, and other nodes receive it.
     pub published: watch::Sender<Published>,
 
-    /// What clients are told about how to reach this node.
+    /// The node's advertised address.
     pub advertise: Advertise,
-    /// This node's key towards DERP clients.
+    /// This node's DERP private key.
     pub server_key: NodePrivate,
     /// The certificate that clients verify.
     pub certificate: Arc<ServerCertificate>,
     /// TLS with that certificate.
     pub tls: TlsAcceptor,
-    /// What HTTP answers from.
+    /// The state of the HTTP endpoints.
     pub site: Arc<Site>,
 
     /// Where a protocol registers handles for the operator API and for protocols that start after it.
     pub handles: ProtocolHandles,
-    /// Who may log in.
+    /// Admission control.
     pub admission: Arc<dyn Admission>,
     /// The networks, which count and limit the traffic of their clients.
     pub(crate) networks: Arc<Networks>,
-    /// What this node claims.
+    /// This node's presence claims.
     pub claims: OwnerLog,
-    /// Who holds which key.
+    /// The presence claims of all nodes.
     pub view: Arc<PresenceView>,
     /// Opens byte streams to other nodes.
     pub streams: Arc<Streams>,
-    /// Where a door says which byte streams of other nodes it takes.
+    /// Where a protocol registers handlers for streams from other nodes.
     pub protocols: Protocols,
     /// The certificates that the fleet's tx3 relays share.
     pub tx3_identities: Secrets,
@@ -84,15 +84,15 @@ pub struct NodeContext {
     pub tunnels: TunnelWatch,
     /// The fleet's nodes, as this node sees them.
     pub(crate) status: Status,
-    /// Their records, as they change.
+    /// The nodes' records, with notification of changes.
     pub(crate) nodes: watch::Receiver<Arc<NodeSet>>,
-    /// The DERP clients here.
+    /// The DERP clients connected to this node.
     pub clients: Arc<Registry>,
-    /// Where packets go.
+    /// The packet router.
     pub router: Arc<Router>,
     /// The node's packet accounting.
     pub accounting: Arc<Accounting>,
-    /// Starts what moves packets.
+    /// Spawns the tasks that forward packets.
     pub spawner: PacketSpawner,
 }
 
@@ -111,7 +111,7 @@ impl NodeContext {
         Box::new(move || !standing.borrow().must_step_aside())
     }
 
-    /// The way to other nodes.
+    /// A handle for claims and for streams to other nodes.
     #[must_use]
     pub fn fleet(&self) -> Fleet {
         Fleet { claims: self.claims.clone(), view: Arc::clone(&self.view), streams: Arc::clone(&self.streams) }

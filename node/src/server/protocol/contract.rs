@@ -1,4 +1,5 @@
-//! What every door has in common. A door is a protocol that clients come in by; `architecture.md` section 6 says how one is added.
+//! The traits that every client protocol implements. The code calls such a protocol a door. `architecture.md` section 6 explains
+//! how to add one.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,12 +9,12 @@ use futures::future::BoxFuture;
 use super::context::NodeContext;
 use crate::server::listener::tcp::BindError;
 
-/// A door whose addresses are bound: the kernel lets clients wait, and nobody is served yet.
+/// A protocol whose addresses are bound, but which does not serve yet. The kernel queues incoming connections meanwhile.
 pub trait Door: Sized + Send + 'static {
-    /// What it needs of the configuration.
+    /// The protocol's part of the configuration.
     type Settings;
 
-    /// What it is once it serves.
+    /// The protocol's type once it is serving.
     type Open: OpenDoor<Self::Settings>;
 
     /// Binds its addresses. Needs a runtime.
@@ -25,10 +26,10 @@ pub trait Door: Sized + Send + 'static {
     /// Its addresses as bound, by the names that operators see.
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)>;
 
-    /// Serves clients from now on, with what the node lends it.
+    /// Starts serving clients, using the shared parts in `node`.
     ///
     /// # Errors
-    /// It cannot serve: the node does not start.
+    /// The protocol cannot serve, in which case the node does not start.
     fn open(self, node: &mut NodeContext) -> anyhow::Result<Self::Open>;
 }
 
@@ -37,7 +38,7 @@ pub trait Door: Sized + Send + 'static {
 pub struct DrainPlan {
     /// Clients are disconnected evenly within this time.
     pub over: Duration,
-    /// The least time that open streams get to finish.
+    /// The minimum time that open streams get to finish.
     pub grace: Duration,
 }
 
@@ -49,9 +50,9 @@ impl DrainPlan {
     }
 }
 
-/// A door that serves. What it does not say, it has no part in.
+/// A protocol that is serving. Each method does nothing by default.
 pub trait OpenDoor<Settings>: Send + Sync + 'static {
-    /// Takes up changed settings; those that need a restart have not changed.
+    /// Applies reloaded settings. Those that need a restart are unchanged.
     fn reload(&self, _settings: Settings) {}
 
     /// Disconnects its clients, with a notice where the protocol has one. New ones are refused already. Returns how many streams it cut.
@@ -59,9 +60,9 @@ pub trait OpenDoor<Settings>: Send + Sync + 'static {
         Box::pin(std::future::ready(0))
     }
 
-    /// Serves clients again after it has let them go, or while it does.
+    /// Resumes serving clients, after or during a drain.
     fn take_again(&self) {}
 }
 
-/// A door that keeps nobody: it ends with its tasks.
+/// A protocol that holds no client connections, and stops with its tasks.
 impl<Settings> OpenDoor<Settings> for () {}

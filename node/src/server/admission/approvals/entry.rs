@@ -10,7 +10,8 @@ use super::{Time, Unsaved};
 
 const ADDRESSES_MAX: usize = 4;
 
-/// These are a node's largest table, so the common case needs no allocation.
+/// The answers about one key. These entries form a node's largest table, so the common case avoids
+/// allocation.
 #[derive(Default)]
 pub(super) enum Entry {
     #[default]

@@ -12,7 +12,7 @@ const LIFETIMES: Lifetimes =
 const NO: Decision = Decision::Deny(Denial::UrlDenied);
 const AWAY: Decision = Decision::Deny(Denial::UrlUnreachable);
 
-/// Hands each question to the test, which answers or does not.
+/// Hands each query to the test, which may answer it.
 struct Asked(mpsc::Sender<(Applicant, oneshot::Sender<Result<Decision, Failure>>)>);
 
 impl Source for Asked {
@@ -108,7 +108,7 @@ async fn an_old_yes_counts_while_the_source_is_away_and_a_failure_is_not_remembe
     assert_eq!(asked(&cached, &mut questions, 1, Ok(Decision::Allow)).await, Decision::Allow);
     assert_eq!(metrics.questions_to("verify_url", Came::Stale), 2);
     assert_eq!(metrics.questions_to("verify_url", Came::Failed), 2);
-    // A no ends an older yes.
+    // A denial invalidates an older approval.
     pass(300).await;
     asked(&cached, &mut questions, 1, Ok(NO)).await;
     pass(30).await;
@@ -148,7 +148,7 @@ async fn one_question_at_a_time_per_applicant_even_if_whoever_asked_first_gives_
     assert!(decisions.iter().all(|decision| *decision == Decision::Allow));
     assert!(questions.try_recv().is_err());
     assert!(cached.shared.memory.lock().questions.is_empty());
-    // Nobody waits any more: the question ends, and its entry with it.
+    // When the last waiter is dropped, the query is cancelled and its entry is removed.
     let mut alone = Box::pin(cached.decide(applicant(2)));
     assert!(futures::poll!(&mut alone).is_pending());
     drop(alone);
@@ -161,7 +161,7 @@ async fn questions_on_their_way_are_bounded() {
     let mut waiting: Vec<_> = (0..300).map(|n| Box::pin(cached.decide(applicant(n)))).collect();
     for decision in &mut waiting {
         assert!(futures::poll!(decision).is_pending());
-        // Its budget is not the test's.
+        // Yield, to reset the task's cooperative scheduling budget.
         tokio::task::yield_now().await;
     }
     let mut asked = Vec::new();

@@ -18,7 +18,7 @@ section! {
         name: String;
         /// Identifies the network between nodes and in usage records, so that it can be renamed. Empty: its name.
         id: String;
-        /// These mean the same as in `[admission]`. The sources are those that are set.
+        /// These mean the same as in `[admission]`. Each source that is set is enabled.
         allow_file: String;
         deny_file: String;
         verify_url: String;
@@ -59,7 +59,7 @@ impl Definition {
         Self { section, credentials, unusable: check.tolerated.as_mut().map(std::mem::take).unwrap_or_default() }
     }
 
-    /// Whether sources that were built from `self` serve `new` as well.
+    /// Whether sources that were built from `self` can be reused for `new`.
     pub(crate) fn serves(&self, new: &Self) -> bool {
         self.unusable.is_empty() && (&self.section, self.credentials) == (&new.section, new.credentials)
     }
@@ -73,14 +73,14 @@ pub struct NetworkList {
     pub(crate) default: NetworkSettings,
     /// The default network admits no DERP client.
     pub(crate) is_default_closed: bool,
-    /// Of the default network.
+    /// The definition of the default network.
     pub(crate) definition: Option<Definition>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct NamedNetwork {
     pub(crate) settings: NetworkSettings,
-    /// None: it has only tunnel and quicpipe clients.
+    /// Empty if the network has only tunnel and quicpipe clients.
     pub(crate) sources: Vec<AdmissionSource>,
     pub(crate) definition: Definition,
 }
@@ -169,7 +169,7 @@ impl AdmissionSection {
     }
 }
 
-/// The names so far, by their hashes, which must differ too.
+/// The network names seen so far, by hash. The hashes must be unique too.
 type Earlier = HashMap<NetworkId, String>;
 
 fn name_problem(name: &str, earlier: &mut Earlier) -> Option<String> {

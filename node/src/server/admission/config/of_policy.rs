@@ -59,12 +59,12 @@ impl AdmissionSection {
         rules
     }
 
-    /// Whether it has sources that a policy overrides.
+    /// Whether this section has sources that a policy overrides.
     pub(crate) fn identifies_clients(&self) -> bool {
         !self.networks.is_empty() || self.sources.iter().any(|source| *source != SourceName::DenyFile)
     }
 
-    /// Whether those are the same as in `other`.
+    /// Whether this section and `other` agree on the sources that a policy overrides.
     pub(crate) fn has_sources_of(&self, other: &Self) -> bool {
         let [ours, theirs] = [self, other].map(|of| (&of.networks, &of.allow_file, &of.verify_url, &of.tailscale_client_id));
         ours == theirs

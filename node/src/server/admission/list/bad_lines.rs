@@ -1,4 +1,4 @@
-//! Lines of a list that are no key, and for whom they may stand.
+//! Tracks the invalid lines of a key list, and which keys they may have been meant to name.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -7,28 +7,29 @@ use causeway_proto::key::{NodePublic, TypedKeyError};
 
 use super::ListError;
 
-/// So many digits in a row are of one key only.
+/// A run of this many hex digits identifies a single key.
 const TELLING_DIGITS: usize = 16;
 
-/// Runs of digits that are remembered: some hundred lines. With more the file is no list, and may stand for anybody.
+/// The most digit runs that are stored, enough for a few hundred lines. Beyond this, the invalid lines may name any
+/// key.
 const RUNS_MAX: usize = 16_384;
 
-/// Lines that are no key.
+/// The invalid lines of one file.
 #[derive(Debug)]
 pub(super) struct BadLines {
     first: usize,
     why: TypedKeyError,
     count: usize,
-    /// Every run of digits in them.
+    /// Every run of [`TELLING_DIGITS`] hex digits in those lines.
     runs: HashSet<[u8; TELLING_DIGITS]>,
-    /// One of them does not show which key it stands for.
+    /// Whether some line does not show which key it was meant to name.
     pub(super) is_vague: bool,
     /// The file ends within a key, so further lines may be missing.
     pub(super) is_truncated: bool,
 }
 
 impl BadLines {
-    /// None yet; the first will be line `first`, which is `why`.
+    /// An empty record, for a file whose first invalid line is number `first`, with the error `why`.
     pub(super) fn first(first: usize, why: TypedKeyError) -> Self {
         Self { first, why, count: 0, runs: HashSet::new(), is_vague: false, is_truncated: false }
     }
@@ -36,7 +37,7 @@ impl BadLines {
     /// Records a line. `is_last`: no line break follows it.
     pub(super) fn add(&mut self, line: &str, why: TypedKeyError, is_last: bool) {
         self.count += 1;
-        // The digits of another kind of key say nothing, and those of a secret are kept nowhere.
+        // The digits of another kind of key identify no client, and those of a private key must not be stored.
         if why != TypedKeyError::NoKey || self.runs.len() > RUNS_MAX {
             self.is_vague = true;
             return;
@@ -49,12 +50,12 @@ impl BadLines {
         self.runs.extend(runs.take(RUNS_MAX));
     }
 
-    /// Whether one of them has a part of this key.
+    /// Whether an invalid line contains part of `key`.
     pub(super) fn resembles(&self, key: &NodePublic) -> bool {
         key.to_untyped_hex().as_bytes().array_windows::<TELLING_DIGITS>().any(|run| self.runs.contains(run))
     }
 
-    /// Names the first of them.
+    /// The error that reports the first invalid line.
     pub(super) fn error(&self, path: &Path) -> ListError {
         ListError::Line { path: path.to_owned(), line: self.first, why: self.why, more: self.count - 1 }
     }

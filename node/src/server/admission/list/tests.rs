@@ -94,7 +94,7 @@ fn valid_lines_apply_beside_an_invalid_one_and_kept_keys_are_reported() {
         text
     };
     for kind in [ListKind::Allow, ListKind::Deny] {
-        // What is written after the good lines; whether it shows for whom it stands.
+        // The text after the valid lines, and whether it shows which key it was meant to name.
         for (bad, shows) in [
             (format!("{}\n", slipped(30..31)), true),
             (format!("{} x{}\n", &slips.to_text()[..40], &slips.to_text()[40..]), true),
@@ -116,7 +116,7 @@ fn valid_lines_apply_beside_an_invalid_one_and_kept_keys_are_reported() {
                 "{bad}"
             );
             assert_eq!(list.warning().unwrap().contains("not in the file"), shows || keeps_all, "{bad}");
-            // Mended: what it says is what counts.
+            // Once the file is valid again, only its contents apply.
             fs::write(&path, lines(&[stays])).unwrap();
             assert!(list.reload().1.is_ok() && list.len() == 1);
         }

@@ -15,7 +15,7 @@ use super::super::metrics::Came;
 use super::super::testing::{Behaviour, Server};
 use super::*;
 
-/// Nothing is remembered, so that every decision asks.
+/// Disables caching, so that every decision queries the source.
 const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::ZERO };
 
 fn policy(sources: Vec<AdmissionSource>, fail_open: bool, lifetimes: Lifetimes) -> Arc<Policy> {
@@ -99,7 +99,7 @@ async fn connections_to_the_admission_url_are_used_again_and_nobody_there_is_an_
         assert_eq!(admission.decide(applicant()).await, Decision::Allow);
     }
     assert_eq!((server.requests().len(), server.connections()), (20, 1));
-    // One that the other side closed meanwhile costs nobody a login.
+    // A pooled connection that the server has closed does not fail a login.
     server.behave(Behaviour::Hangup);
     assert_eq!(admission.decide(applicant()).await, Decision::Allow);
     server.behave(Behaviour::allow(true));
@@ -193,14 +193,14 @@ async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() 
     let lifetimes =
         Lifetimes { allow: Duration::from_secs(300), deny: Duration::from_secs(300), stale: Duration::from_secs(300) };
     let admission = policy(sources, false, lifetimes);
-    // Any clear answer is one, also a yes.
+    // Any explicit answer shows that the source works, even an approval.
     assert_eq!(admission.faults(nobodys).await, [""; 0]);
     server.behave(Behaviour::allow(false));
     let once = daemon.requests().len();
     assert_eq!(admission.faults(nobodys).await, [""; 0]);
     assert_eq!((server.requests().len(), daemon.requests().len()), (2, 2 * once), "asked each time");
     assert!(server.requests()[0].contains(&nobodys.to_text()));
-    // The yes of before was about nobody, and lets nobody in.
+    // The approval of the probe was not cached, so it admits no client.
     let applicant = Applicant { key: nobodys, source: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     assert_eq!(admission.decide(applicant).await, Decision::Deny(Denial::UrlDenied));
 
@@ -223,7 +223,8 @@ async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() 
     assert_eq!(policy(vec![], false, FORGETFUL).faults(nobodys).await, [""; 0]);
 }
 
-/// What stands in the place of the server or breaks off is an outage: who was let in lately comes in again, and it is no no to be remembered.
+/// A response from an intermediary, or a truncated one, is an outage: recently admitted clients can still log in, and no denial
+/// is cached.
 #[tokio::test]
 async fn only_a_clear_no_is_remembered_and_ends_an_older_yes() {
     let lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::from_secs(300), stale: Duration::from_secs(300) };
@@ -271,12 +272,12 @@ async fn all_sources_must_admit_and_are_asked_in_order() {
     let last = policy(vec![url(address), deny.clone(), allow], false, FORGETFUL);
     server.behave(Behaviour::allow(false));
     assert_eq!(last.decide(stranger).await, Decision::Deny(Denial::UrlDenied));
-    // An outage hides no clear no of another source.
+    // An outage does not hide an explicit denial by another source.
     server.behave(Behaviour::Close);
     assert_eq!(last.decide(banned).await, Decision::Deny(Denial::Listed));
     assert_eq!(last.decide(member).await, Decision::Deny(Denial::UrlUnreachable));
     assert!(policy(vec![], false, FORGETFUL).is_open() && !last.is_open());
-    // Another configuration holds at once.
+    // A new configuration applies at once.
     let before = last.generation();
     let open = config::Admission {
         sources: vec![],

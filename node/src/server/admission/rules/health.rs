@@ -15,7 +15,7 @@ use crate::server::admission::verify_url::VerifyUrl;
 use crate::server::admission::withdrawal::Withdrawal;
 use crate::server::admission::{Applicant, Decision, Denial, STRANGER, headscale};
 
-/// Between reviews of a source's approvals.
+/// The interval between reviews of a source's approvals.
 const REVIEW_PAUSE: Duration = Duration::from_secs(5);
 
 impl Rule {
@@ -35,7 +35,7 @@ impl Rule {
         }
     }
 
-    /// With the name of the source.
+    /// Whether the source has withdrawn most or all of its approvals, with the name of the source.
     fn withdrawal(&self) -> Option<(Withdrawal, String)> {
         match self {
             Self::List(..) => None,

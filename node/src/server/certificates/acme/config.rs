@@ -1,4 +1,4 @@
-//! `[tls.acme]`.
+//! The `[tls.acme]` section.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::base::config::{Check, Section, as_dialled, has_authority, optional_path, section};
 
-/// Most names of one certificate.
+/// The most names in one certificate.
 const DOMAINS_MAX: usize = 32;
 
 /// Longest DNS name.
@@ -42,7 +42,7 @@ section! {
     }
 }
 
-/// How an ACME directory checks that this node answers for a domain.
+/// How the ACME server validates that this node controls a domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcmeChallenge {
     /// On port 80, which must reach `derp.plain_http_listen`.
@@ -54,7 +54,7 @@ pub enum AcmeChallenge {
 }
 
 impl AcmeChallenge {
-    /// As in the configuration.
+    /// The name used in the configuration.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
@@ -64,33 +64,33 @@ impl AcmeChallenge {
     }
 }
 
-/// Certificates from an ACME directory.
+/// The validated ACME settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acme {
     /// URL of the directory.
     pub directory: String,
-    /// E-mail address that the directory may write to; empty: none.
+    /// The account's contact email address. Empty: none.
     pub contact: String,
     /// Names and addresses of the certificate, in canonical form.
     pub domains: Vec<String>,
-    /// How they are proven.
+    /// The challenge type.
     pub challenge: AcmeChallenge,
-    /// The profile to ask for; `None` leaves it to the directory.
+    /// The certificate profile to request. `None` uses the CA's default.
     pub profile: Option<String>,
-    /// Where account and certificate are kept.
+    /// Where the account and the certificate are stored.
     pub cache_dir: PathBuf,
-    /// Whom to trust to be the directory; `None` means the system's roots.
+    /// The CA file that verifies the ACME server. `None` means the system's roots.
     pub ca_file: Option<PathBuf>,
-    /// An account at the directory's operator that ours is bound to.
+    /// The account at the CA that the ACME account is bound to.
     pub external_account: Option<ExternalAccount>,
 }
 
 /// An external account (RFC 8555 section 7.3.4).
 #[derive(Clone, PartialEq, Eq)]
 pub struct ExternalAccount {
-    /// Names the account.
+    /// The key identifier that the CA issued.
     pub key_id: String,
-    /// The secret that goes with it.
+    /// The MAC key that the CA issued.
     pub key: Zeroizing<Vec<u8>>,
 }
 

@@ -1,38 +1,38 @@
-//! Why there is no certificate, in terms of the configuration.
+//! ACME errors, each attributed to a configuration field.
 
 use instant_acme::{Error, Problem};
 
 use super::config::Acme;
 use crate::server::certificates::CertificateError;
 
-/// No certificate could be got.
+/// An order failed.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server::certificates) enum AcmeError {
-    /// The directory refuses, or cannot be reached.
+    /// The ACME server refused a request or is unreachable.
     #[error("{field}: {why}")]
     Refused {
-        /// The field that says otherwise, as far as the directory tells.
+        /// The configuration field that most likely caused the error.
         field: &'static str,
-        /// In the directory's words.
+        /// The server's explanation.
         why: String,
     },
-    /// A domain could not be proven.
+    /// A domain failed validation.
     #[error("tls.acme.domains: {domain}: the {challenge} challenge failed: {why}")]
     Challenge {
         /// The domain.
         domain: String,
         /// The kind of challenge.
         challenge: &'static str,
-        /// In the directory's words.
+        /// The server's explanation.
         why: String,
     },
-    /// The directory's answer is not what it should be.
+    /// The server's response is invalid.
     #[error("tls.acme.directory: invalid response: expected {wanted}")]
     Chain {
-        /// What would be right.
+        /// What was expected.
         wanted: &'static str,
     },
-    /// The certificate does not fit its key, or cannot be kept.
+    /// The certificate does not match its key, or cannot be stored.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// The order took too long.
@@ -50,17 +50,18 @@ fn type_of(error: &Error) -> Option<&str> {
     }
 }
 
-/// Whether the directory gave this type of error.
+/// Whether the server returned this type of error.
 pub(super) fn is_of_type(error: &Error, name: &str) -> bool {
     type_of(error) == Some(name)
 }
 
-/// What a directory says of a problem.
+/// The server's description of a problem.
 pub(super) fn text_of(problem: &Problem) -> String {
     problem.detail.clone().or_else(|| problem.r#type.clone()).unwrap_or_else(|| "no reason given".to_owned())
 }
 
-/// Names the field that an error is about; `registering`: it is the answer to a new account.
+/// Attributes an error to a configuration field. `registering` is true if the request was for a new
+/// account.
 pub(super) fn refused(settings: &Acme, error: &Error, registering: bool) -> AcmeError {
     let binding = registering && settings.external_account.is_some();
     let (field, hint) = match type_of(error) {
@@ -69,7 +70,7 @@ pub(super) fn refused(settings: &Acme, error: &Error, registering: bool) -> Acme
             "tls.acme.eab_kid",
             "; the CA requires an external account binding: set eab_kid and eab_key_file to the credentials it issued",
         ),
-        // What a wrong binding is called differs between directories.
+        // Servers differ in the error type that they return for an invalid binding.
         Some("unauthorized" | "malformed" | "badPublicKey") if binding => ("tls.acme.eab_kid and eab_key_file", ""),
         Some("rejectedIdentifier" | "unsupportedIdentifier") => ("tls.acme.domains", ""),
         Some("invalidProfile") => ("tls.acme.profile", ""),

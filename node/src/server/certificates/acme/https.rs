@@ -1,4 +1,4 @@
-//! HTTPS to an ACME directory: each request bounded in time, each answer in size.
+//! The HTTPS client for ACME, with a time limit on each request and a size limit on each response.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,18 +20,18 @@ use crate::base::http_client::{HttpClient, Transport};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::tasks::Tasks;
 
-/// From the lookup of the directory's name to the last byte of its answer.
+/// The time limit from the DNS lookup to the last byte of the response.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Longest answer: a chain of certificates is a few KiB.
+/// The largest response. A certificate chain takes a few KiB.
 const BODY_LEN_MAX: usize = 256 * 1024;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long a directory that refuses wants to be left alone, by its last answer.
+/// The `Retry-After` of the server's last response, if that was a refusal.
 pub(super) type LeftAlone = Arc<Mutex<Option<Duration>>>;
 
-/// The client.
+/// The HTTP client that `instant_acme` uses.
 #[derive(Clone)]
 pub(super) struct Https {
     client: HttpClient,
@@ -39,7 +39,7 @@ pub(super) struct Https {
 }
 
 impl Https {
-    /// Trusts whom `config` trusts; its connections are tasks on the runtime of the caller.
+    /// Verifies the server with `config`. Connections run as tasks on the caller's runtime.
     pub(super) fn new(config: Arc<ClientConfig>, tasks: &Tasks, left_alone: LeftAlone) -> Self {
         Self { client: HttpClient::new(Transport::Tcp { tls: config }, Handle::current(), tasks.clone()), left_alone }
     }

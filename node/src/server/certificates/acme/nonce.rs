@@ -1,19 +1,20 @@
-//! Nonces that a directory refuses: a step of an order is then done again at once (RFC 8555 section 6.5).
+//! Retries a step of an order at once if the ACME server rejects its nonce (RFC 8555 section 6.5).
 
 use instant_acme::Error;
 
 use super::error::is_of_type;
 
-/// How often a step is done at most. The library makes up to three requests for each, which is too few where a directory refuses
-/// many: one order has a dozen steps.
+/// The most attempts at one step. The library makes up to three requests per attempt, which is too few if the server rejects
+/// many nonces, because an order has a dozen steps.
 pub(super) const TRIES_MAX: u32 = 4;
 
-/// Whether the directory refuses the nonce and nothing else: the step has not been done, and the refusal brought a fresh nonce.
+/// Whether the server rejected only the nonce. The step then had no effect, and the response carried a fresh nonce.
 pub(super) fn is_refused(error: &Error) -> bool {
     is_of_type(error, "badNonce")
 }
 
-/// Awaits a step, and again if its nonce is refused. (An `async` closure in its place cannot be proven to be `Send`.)
+/// Awaits a step, and retries it if its nonce is rejected. This is a macro because an `async` closure cannot be proven to be
+/// `Send`.
 macro_rules! with_fresh_nonce {
     ($step:expr) => {{
         let mut tries = 1;

@@ -1,18 +1,18 @@
-//! Orders that take their time: a directory may need minutes, or say when it wants to be asked again (RFC 8555 section 7.4).
+//! Polls a pending order. The server may take minutes, or send `Retry-After` (RFC 8555 section 7.4).
 
 use std::time::{Duration, Instant, SystemTime};
 
 use instant_acme::RetryPolicy;
 
-/// How a directory is asked at first: most have finished within seconds.
+/// The initial polling policy. Most orders complete within seconds.
 pub(super) const FAST: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_millis(250)).backoff(1.5).timeout(Duration::from_secs(60));
 
-/// And then, until the whole order's deadline.
+/// The policy after that, until the order's deadline.
 pub(super) const SLOW: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_secs(10)).backoff(1.0).timeout(Duration::from_secs(600));
 
-/// Waits until the directory wants to be asked again, if it said when.
+/// Waits until `next`, the time that the server's `Retry-After` gave, if any.
 pub(super) async fn until(next: Option<Instant>) {
     tracing::info!("the ACME order is still pending; continuing to poll");
     if let Some(next) = next {
@@ -20,7 +20,8 @@ pub(super) async fn until(next: Option<Instant>) {
     }
 }
 
-/// Polls an order until there is an answer. (A function cannot name the two ways to poll.)
+/// Polls an order until it completes or fails. This is a macro because a function cannot abstract over the two polling
+/// methods.
 macro_rules! poll_until_done {
     ($order:ident.$poll:ident) => {{
         let mut policy = polling::FAST;
@@ -37,7 +38,7 @@ macro_rules! poll_until_done {
 }
 pub(super) use poll_until_done;
 
-/// `Retry-After` of an answer: seconds or a date (RFC 9110 section 10.2.3).
+/// Parses a `Retry-After` value, which is seconds or a date (RFC 9110 section 10.2.3).
 pub(super) fn retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     let value = value.trim();
     let seconds = value.parse().map(Duration::from_secs).ok();
@@ -51,7 +52,7 @@ mod tests {
     use super::super::{nonce, polling, with_fresh_nonce};
     use super::*;
 
-    /// An order that is finished at the third question, and says after the first when the second may come.
+    /// An order that completes at the third poll, and answers the first with `Retry-After`.
     struct Slow(u32);
 
     impl Slow {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Every name that a stock derper exports; of the families of the Go runtime, the prefix.
+/// Every name that upstream derper exports. The Go runtime's families are listed by prefix.
 const STOCK: &str = "derp_accepts derp_current_connections derp_current_home_connections derp_current_notideal_connections \
     derp_clients_total derp_clients_local derp_clients_remote derp_current_dup_client_keys derp_current_dup_client_conns \
     derp_total_dup_client_conns derp_watchers derp_packets_received derp_bytes_received derp_packets_received_kind derp_packets_sent \
@@ -17,7 +17,7 @@ const STOCK: &str = "derp_accepts derp_current_connections derp_current_home_con
     bootstrap_dns_unpublished_misses bootstrap_dns_unpublished_percent_misses bootstrap_dns_queried_domains process_start_unix_time \
     uptime_sec goroutines node_boot_time_seconds version go_version go_sync_mutex_wait_seconds memstats_ go_ process_";
 
-/// Rows of the page's stock table: the name, and what is said of it.
+/// The rows of the page's derper table: each name and its description.
 fn rows() -> Vec<(String, String)> {
     let page = causeway_test_support::document("docs/operations/metrics.md");
     let table = page.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();

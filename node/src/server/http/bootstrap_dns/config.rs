@@ -1,4 +1,4 @@
-//! `[bootstrap_dns]`.
+//! The `[bootstrap_dns]` section.
 
 use std::net::SocketAddr;
 
@@ -19,9 +19,9 @@ section! {
 /// Names that are resolved for clients whose DNS does not work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapDns {
-    /// Told to everybody.
+    /// The names that are returned to every client.
     pub names: Vec<String>,
-    /// Told to those who ask for one by name.
+    /// The names that are returned only on request.
     pub unpublished: Vec<UnpublishedName>,
     /// DNS servers to ask; empty: the system's.
     pub servers: Vec<SocketAddr>,
@@ -32,12 +32,12 @@ pub struct BootstrapDns {
 pub struct UnpublishedName {
     /// The name.
     pub name: String,
-    /// Where a TXT record says to how many percent; `None`: to all.
+    /// The name of the TXT record that holds the percentage. `None`: all clients.
     pub percent_name: Option<String>,
 }
 
 impl Section for BootstrapDnsSection {
-    /// `None` is off.
+    /// `None` if bootstrap DNS is disabled.
     type Settings = Option<BootstrapDns>;
 
     fn settings(&self, check: &mut Check) -> Option<BootstrapDns> {

@@ -144,7 +144,7 @@ async fn a_share_of_the_clients_gets_a_name_and_always_the_same_ones() {
         assert_eq!(chosen(n), chosen(n));
         assert_eq!(f.answer(Some("half.test."), &format!("::ffff:203.0.113.{n}")).contains_key("half.test."), chosen(n));
     }
-    // On this machine anybody can try both.
+    // Loopback clients get both outcomes at random.
     let local: HashSet<bool> = (0..200).map(|_| f.answer(Some("half.test."), "127.0.0.1").contains_key("half.test.")).collect();
     assert_eq!(local.len(), 2);
 }
@@ -181,7 +181,7 @@ async fn a_changed_system_configuration_is_followed_without_waiting_for_the_next
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    // The network is not up yet, and nobody has written the file.
+    // The network is not up yet, and the file does not exist.
     timeout(REFRESH_DEADLINE, until(&|| dns.metrics.failures.get() > 0)).await.expect("a first round");
     std::fs::write(&system, format!("nameserver {server}\n")).unwrap();
     let resolved = || !dns.answer(None, STRANGER.parse().unwrap()).is_empty();

@@ -236,7 +236,7 @@ async fn traffic_flows_until_the_client_has_enough() {
     let reading = async {
         client.write_all(b"GET /debug/traffic HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
         let mut text = String::new();
-        // Nobody moves anything: rounds are empty lines.
+        // There is no traffic, so each round is an empty line.
         while !text.ends_with(&"\n".repeat(40)) {
             let mut piece = [0; 256];
             let len = client.read(&mut piece).await.unwrap();
