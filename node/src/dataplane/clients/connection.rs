@@ -60,14 +60,14 @@ impl ClientFacts {
 pub(crate) struct Software {
     pub(crate) app_name: Box<str>,
     pub(crate) protocol_version: i64,
-    /// The entry of the DERP map that it would rather use: `NAME` or `NAME@REGION`, without a link's suffix.
+    /// The DERP map entry that the client prefers: `NAME` or `NAME@REGION`, without a link's suffix.
     pub(crate) ideal_node: Option<Box<str>>,
 }
 
-/// When a client that would rather use another node is next sent there.
+/// When to next send a client back to the node that it prefers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReturnPlan {
-    /// How often in a row it has come straight back, as from behind a firewall.
+    /// How many times in a row the client has come straight back, as it does if a firewall blocks that node.
     pub(crate) failures: u32,
     pub(crate) not_before: Option<Instant>,
 }
@@ -252,8 +252,8 @@ impl ClientConnection {
         self.send(Frame::PeerGone { peer, reason: PeerGoneReason::NotHere }).map(|()| true)
     }
 
-    /// Handles another node's claim that is older than this connection: if it has been idle for long, marks it suspect and probes
-    /// it.
+    /// Handles another node's claim that is older than this connection: if the connection has long been idle, marks it suspect
+    /// and probes it.
     pub(super) fn challenge(&self, now: Instant) {
         if self.proof.challenge(now) {
             self.probe();

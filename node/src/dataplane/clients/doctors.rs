@@ -13,12 +13,12 @@ const LIFETIME_MAX: Duration = Duration::from_secs(600);
 /// A further key replaces the oldest.
 const KEYS_MAX: usize = 16;
 
-/// Each key with the end of its admission.
+/// Each key, with the time at which its admission expires.
 #[derive(Debug, Default)]
 pub(crate) struct Doctors(Mutex<VecDeque<(NodePublic, Instant)>>);
 
 impl Doctors {
-    /// Admits `key` for long enough to measure so many servers in turn.
+    /// Admits `key` for long enough to measure `servers` servers in turn.
     pub(crate) fn admit(&self, key: NodePublic, servers: u32, now: Instant) {
         let mut keys = self.0.lock();
         keys.truncate(KEYS_MAX - 1);

@@ -12,24 +12,24 @@ use parking_lot::Mutex;
 use crate::dataplane::limits::slots::network_of;
 
 const KEYS_MAX: usize = 4_096;
-/// A full table is cut to this size, so that the cost of choosing is spread over many logins.
+/// A full table is cut to this size, so that the cost of pruning is spread over many logins.
 const KEYS_AFTER_PRUNING: usize = KEYS_MAX / 4 * 3;
 const AGE_MAX: Duration = Duration::from_secs(3_600);
 
 /// A key that was refused repeatedly counts as retrying for this long.
 const RETRY_WINDOW: Duration = Duration::from_secs(300);
-/// So many retrying keys count as one key towards their source's share of a full table.
+/// This many retrying keys count as one key towards their source's share of a full table.
 const RETRYING_PER_SHARE: usize = 64;
 
 /// Why a login was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RefusalReason {
-    /// As in the metrics.
+    /// The metric label.
     pub(crate) label: &'static str,
     pub(crate) cause: &'static str,
 }
 
-/// A refused login of a proven key.
+/// A refused login of an authenticated key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RefusedLogin {
     pub(crate) key: NodePublic,
@@ -73,12 +73,12 @@ impl Refusals {
         table.insert(latest.key, RefusedKey { latest, first_at, attempts });
     }
 
-    /// The key has logged in.
+    /// Removes `key` from the table, because it has logged in.
     pub(crate) fn forget(&self, key: &NodePublic) {
         self.0.lock().remove(key);
     }
 
-    /// Retrying keys first, and then the newest.
+    /// The refused keys: first those that are retrying, and then the newest.
     pub(crate) fn list(&self, now: Instant) -> Vec<RefusedKey> {
         ranked(&self.0.lock(), now)
     }

@@ -103,7 +103,7 @@ pub struct Registry {
     hasher: KeyHash,
     shards: Vec<Mutex<HashMap<NodePublic, KeyState>>>,
     next_id: AtomicU64,
-    /// Cancelled if clients are waiting for the next process.
+    /// Cancelled if clients are waiting for the next process, so that this one must exit quickly.
     hurry: CancellationToken,
     watchers: Watchers,
     behind_derpers: BehindDerpers,

@@ -24,7 +24,7 @@ pub struct Traffic {
     pub(crate) packets_sent: PacketCount,
     /// Packets from the client that this node dropped.
     pub(crate) drops: DropCounts,
-    /// 0: not read yet.
+    /// The RTT in microseconds, or 0 if it has not been read yet.
     round_trip_us: AtomicU32,
     /// The end of the latest pause for the rate limit of the connection or of its key.
     paused_until: Mutex<Option<Instant>>,

@@ -1,4 +1,4 @@
-//! `[derp_mesh]`.
+//! The `[derp_mesh]` section.
 
 use causeway_client::{Endpoint, Trust};
 use causeway_control::presence::CLIENTS_PER_OWNER_MAX;
@@ -82,7 +82,7 @@ impl std::str::FromStr for Derper {
 }
 
 impl Section for DerpMeshSection {
-    /// `None` is off.
+    /// `None` if meshing with derpers is disabled.
     type Settings = Option<DerpMesh>;
 
     fn settings(&self, check: &mut Check) -> Option<DerpMesh> {

@@ -47,7 +47,7 @@ pub(super) enum Outcome {
 struct OpenSpan {
     span: Span,
     context: TraceContext,
-    /// The latest, because a packet is routed again if its connection or link closes.
+    /// The latest step. A packet is routed again if its connection or link closes.
     step: Step,
 }
 

@@ -23,14 +23,14 @@ pub(crate) struct SharedRate {
 }
 
 impl SharedRate {
-    /// 0: no limit.
+    /// Creates a limit. 0 means no limit.
     pub(crate) fn new(bytes_per_second: u64, now: Instant) -> Self {
         let rate = Self::default();
         rate.set(bytes_per_second, now);
         rate
     }
 
-    /// Changes the limit. What was spent stays spent.
+    /// Changes the limit, without refilling the bucket.
     pub(crate) fn set(&self, bytes_per_second: u64, now: Instant) {
         let rate = Rate { per_second: bytes_per_second, burst: (bytes_per_second / BURSTS_PER_SECOND).max(1) };
         let mut bucket = self.bucket.lock();
@@ -46,7 +46,7 @@ impl SharedRate {
         self.bytes_per_second() > 0
     }
 
-    /// 0: no limit.
+    /// The limit, or 0 if there is none.
     pub(crate) fn bytes_per_second(&self) -> u64 {
         self.bytes_per_second.load(Ordering::Relaxed)
     }

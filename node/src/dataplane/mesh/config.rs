@@ -1,4 +1,4 @@
-//! `[mesh]`.
+//! The `[mesh]` section.
 
 use std::net::SocketAddr;
 

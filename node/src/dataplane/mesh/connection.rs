@@ -270,7 +270,8 @@ impl LinkHandler {
         match frame {
             ControlFrame::Stale(stale) => {
                 self.connection.mesh.metrics.stale_received();
-                // Only for claims of the node that it names. The key is a DERP client's, since packets go to no other kind.
+                // Accept a notice only about a claim of the node that it names. The key is a DERP client's, since packets
+                // go to no other kind.
                 if stale.rank_used.node == stale.target {
                     let client = NodePublic::from_bytes(stale.key.0);
                     self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);

@@ -29,7 +29,7 @@ impl LargeReads {
     }
 }
 
-/// How much rustls gets before it decrypts: one record, and the first byte of the next.
+/// How much input rustls gets before it decrypts: one record, and the first byte of the next.
 ///
 /// With more, it would move the incomplete record onto itself, which musl does byte by byte. With less, it would shrink its
 /// buffer.
@@ -124,7 +124,7 @@ impl AsyncWrite for LargeReads {
     }
 }
 
-/// At most an incomplete header is ever held back. The first byte is the size of a read.
+/// Checks that at most an incomplete header is ever held back. The first byte is the size of a read.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn fuzz(data: &[u8]) {
     let Some((read_len, stream)) = data.split_first() else { return };

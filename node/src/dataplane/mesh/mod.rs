@@ -80,7 +80,7 @@ pub struct Mesh {
     incoming: Slots<NodeId>,
     /// The origin of all connections' timers, so that one wakeup serves them all.
     started_at: Instant,
-    /// Dialled and accepted ones, with their peers.
+    /// The dialled and the accepted connections, with their peers.
     connections: parking_lot::Mutex<Vec<(NodeId, std::sync::Weak<link::Stripe>)>>,
     metrics: MeshMetrics,
 }

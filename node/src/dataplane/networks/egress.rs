@@ -23,8 +23,8 @@ use crate::dataplane::limits::buckets::Buckets;
 const EXEMPT_PACKETS: Rate = Rate { per_second: 20, burst: 500 };
 const EXEMPT_LEN_MAX: usize = 1_500;
 
-/// What the throttle charges for headers: Ethernet, IPv4 and UDP for a datagram; Ethernet, IPv4, TCP and TLS for each segment of a
-/// stream; and those and DERP for a packet.
+/// What the throttle charges for headers: Ethernet, IPv4 and UDP for a datagram; Ethernet, IPv4, TCP and TLS for each segment of
+/// a stream; and the same plus DERP for a packet.
 const DATAGRAM_OVERHEAD: u64 = 42;
 const SEGMENT_OVERHEAD: u64 = 88;
 const PACKET_OVERHEAD: u64 = SEGMENT_OVERHEAD + 37;
@@ -59,11 +59,11 @@ impl SendObserver for Datagrams {
 #[derive(Debug)]
 pub(crate) struct Egress {
     pub(crate) datagrams: Arc<Datagrams>,
-    /// Payload of tunnel streams. That of DERP is in the packet accounting.
+    /// The payload bytes of tunnel streams. DERP payload is in the packet accounting.
     stream_bytes: AtomicU64,
     /// Payload of probes, which the packet accounting counts although no client sent it.
     probe_bytes: AtomicU64,
-    /// Spares the packet path the lock.
+    /// Lets the packet path skip the lock while there is no throttle.
     is_throttled: AtomicBool,
     throttle: Mutex<Option<Throttle>>,
     senders: RandomState,
@@ -108,7 +108,7 @@ impl Egress {
         self.is_throttled.load(Ordering::Relaxed)
     }
 
-    /// 0 lifts the throttle.
+    /// Sets the throttle's rate. 0 lifts the throttle.
     pub(super) fn set_throttle(&self, bytes_per_second: u64, now: Instant) {
         *self.throttle.lock() = Throttle::new(bytes_per_second, now);
         self.is_throttled.store(bytes_per_second > 0, Ordering::Relaxed);

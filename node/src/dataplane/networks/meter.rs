@@ -45,7 +45,7 @@ pub(crate) struct Reading {
     /// By [`Direction`].
     pub(crate) bytes: [u64; 2],
     pub(crate) has_opened: bool,
-    /// When, in microseconds since the Unix epoch, and why.
+    /// When the connection closed, in microseconds since the Unix epoch, and why.
     pub(crate) has_closed: Option<(u64, &'static str)>,
 }
 
@@ -100,7 +100,7 @@ impl Meter {
         names.replace(current.clone()).filter(|before| !before.user.is_empty()).or(Some(current))
     }
 
-    /// `None` if nothing has happened.
+    /// Takes the changes since the last call. `None` if nothing has happened.
     pub(super) fn read(&self) -> Option<Reading> {
         // Idle meters are only read, so that their cache lines stay shared.
         let take = |bytes: &AtomicU64| if bytes.load(Ordering::Relaxed) == 0 { 0 } else { bytes.swap(0, Ordering::Relaxed) };

@@ -14,7 +14,7 @@ use super::{Direction, Meter};
 pub(crate) struct Metered<S> {
     stream: S,
     meter: Arc<Meter>,
-    /// By [`Direction`].
+    /// The current pause in each [`Direction`].
     pauses: [Option<Pin<Box<Sleep>>>; 2],
 }
 

@@ -1,4 +1,5 @@
-//! `causeway_network_*`. The only label is the network, so that the number of series does not grow with users or machines.
+//! The per-network metrics, `causeway_network_*`. The only label is the network, so that the number of series does not
+//! grow with users or machines.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -69,11 +69,11 @@ struct Current {
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) id: NetworkId,
-    /// Its `id` in the configuration, which a rename keeps. Stored data and metrics go by it.
+    /// Its `id` in the configuration, which a rename keeps. Stored data and metrics are keyed by it.
     pub(crate) key: String,
     /// Limits what its clients send.
     pub(crate) rate: SharedRate,
-    /// The node's, which all networks share.
+    /// The node's egress counter, which all networks share.
     pub(crate) egress: Arc<Egress>,
     pub(crate) counters: NetworkCounters,
     /// The names that an operator has pushed.
@@ -134,7 +134,7 @@ pub(crate) struct Networks {
     named: ArcSwap<HashMap<NetworkId, Arc<Network>>>,
     /// `None` if nothing records usage, so that closed meters do not pile up.
     meters: Option<Mutex<Vec<Arc<Meter>>>>,
-    /// Bring meters up to date with counters elsewhere, such as in the kernel.
+    /// Callbacks that bring meters up to date with counters elsewhere, such as in the kernel.
     meter_updates: Mutex<Vec<Box<dyn Fn() + Send>>>,
     limit_changes: AtomicU64,
     metrics: NetworkMetrics,
@@ -240,7 +240,7 @@ impl Networks {
         })
     }
 
-    /// By name, with the default network last.
+    /// All networks, ordered by name, with the default network last.
     pub(crate) fn all(&self) -> Vec<Arc<Network>> {
         let mut all: Vec<_> = self.named.load().values().cloned().collect();
         all.sort_by_cached_key(|network| network.name());
@@ -278,7 +278,7 @@ impl Networks {
     /// Calls `record` with each meter's changes since the last call, and removes the meters that are no longer in use.
     pub(crate) fn read_meters(&self, mut record: impl FnMut(&Arc<Meter>, Reading)) {
         let Some(meters) = &self.meters else { return };
-        // Taken out, so that logins do not wait for this.
+        // Take the list out of the lock, so that logins do not wait for the scan.
         let mut open = std::mem::take(&mut *meters.lock());
         open.retain_mut(|meter| {
             let is_in_use = Arc::get_mut(meter).is_none();

@@ -38,7 +38,7 @@ impl Expiry {
 }
 
 impl Machine {
-    /// Takes untrusted text.
+    /// Creates a machine from untrusted text, which is sanitised.
     pub(crate) fn new(id: &str, name: &str, user: &str) -> Self {
         Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into(), expiry: None }
     }

@@ -20,7 +20,7 @@ const SENDERS_MAX: usize = 10_000;
 
 #[derive(Debug)]
 struct Share {
-    /// The time at which all that it has sent is paid for, plus [`BURST`].
+    /// The time at which everything sent on this share is paid for, plus [`BURST`].
     paid_at: Instant,
     used_at: Instant,
 }
@@ -87,7 +87,7 @@ impl Throttle {
         is_admitted
     }
 
-    /// Counts bytes of a stream, and returns how long it must pause.
+    /// Counts bytes of a stream, and returns how long the stream must pause.
     pub(super) fn spend(&mut self, network: NetworkId, sender: u64, bytes: u64, now: Instant) -> Duration {
         let (seconds, mut levels) = (bytes as f64 / self.bytes_per_second, self.levels(network, sender, now));
         levels.charge(seconds, now);

@@ -44,7 +44,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As in the gRPC schema and in span names.
+    /// The name used in the gRPC schema and in span names.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
@@ -122,7 +122,7 @@ pub enum Action {
     ToDerper,
     /// Drop it.
     Drop {
-        /// Why.
+        /// Why the packet is dropped.
         reason: DropReason,
         /// Notify the origin that the claim it used is stale.
         tell_origin: bool,

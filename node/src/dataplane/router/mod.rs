@@ -160,7 +160,8 @@ impl Router {
         decide(self.parts.own, &LiveTables { parts: &self.parts, network, connection }, query)
     }
 
-    /// The destination's network, if the packet is dropped because that does not accept the sender's. Derpers are in the default network.
+    /// The destination's network, if the packet is dropped because that network does not accept the sender's. Derpers are in the
+    /// default network.
     fn isolating<'a>(
         &'a self,
         decision: &Decision,
@@ -176,7 +177,8 @@ impl Router {
         (!network.accepts(packet.payload.network())).then_some(&**network)
     }
 
-    /// To the sender, the destination is not connected. The claim is valid for others, so it is not reported as stale.
+    /// Drops a packet between isolated networks. To the sender, the destination appears not to be connected. The claim is valid
+    /// for others, so it is not reported as stale.
     fn drop_isolated(&self, isolating: &Network, arrival: &Arrival, packet: &ClientPacket) -> DropReason {
         isolating.counters.isolated.inc();
         let step = Step::because("the destination's network is isolated from the sender's");

@@ -19,7 +19,7 @@ use super::decide::{Action, Arrival, Decision, Role, RouteQuery};
 use crate::dataplane::forward::spans::Step;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, Verdict};
 
-/// No network accepts packets of this one, so a probe cannot reach a client.
+/// The network of probe packets. No other network accepts them, so a probe cannot reach a client.
 const NETWORK: NetworkId = NetworkId(u32::MAX);
 
 pub(super) fn is_probe(packet: &ClientPacket) -> bool {
@@ -58,7 +58,7 @@ impl Mailbox {
         Self { router, key, packets }
     }
 
-    /// Cancel safe.
+    /// Receives the next packet. Cancel safe.
     pub(crate) async fn recv(&mut self) -> Option<ProbePacket> {
         self.packets.recv().await
     }

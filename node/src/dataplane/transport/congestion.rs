@@ -29,7 +29,7 @@ fn wants_bbr(info: &TcpInfo, uses_bbr: bool) -> bool {
 pub(super) struct Distant {
     io: Transport,
     on_rtt: Box<dyn Fn(Duration) + Send>,
-    /// Since the last check.
+    /// The number of writes since the last check.
     writes: u8,
     /// The name of the congestion control that BBR has replaced.
     replaced: Option<Vec<u8>>,

@@ -61,7 +61,7 @@ impl TlsSocket {
     /// Performs the handshake.
     ///
     /// # Errors
-    /// That of the socket, or [`io::ErrorKind::InvalidData`] with a [`rustls::Error`].
+    /// The socket's error, or [`io::ErrorKind::InvalidData`] with a [`rustls::Error`].
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Box<Self>> {
         let tls = UnbufferedServerConnection::new(config).map_err(invalid)?;
         let session = Session {

@@ -26,8 +26,7 @@ pub(super) const RECHECKS_MAX: usize = 32;
 /// How often a network is asked again about the clients that were assigned to a later one without its decision.
 const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
 
-/// Reloads list files when they change, until cancelled. An invalid file is reported; see [`KeyList::reload`] for what it
-/// changes.
+/// Reloads list files when they change, until cancelled. An invalid file is reported, and only its valid lines apply.
 pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
     let mut ticks = interval(LOOK_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -41,7 +41,7 @@ impl ConnectionLimits {
         4 * unauthenticated >= 3 * self.unauthenticated
     }
 
-    /// The most recent logins in progress. More would only delay each other, by competing for CPU or bandwidth.
+    /// The limit on recent logins in progress. More would only delay each other, by competing for CPU or bandwidth.
     pub(super) const fn beginning(&self) -> usize {
         if self.unauthenticated < 4 { 1 } else { self.unauthenticated / 4 }
     }

@@ -45,7 +45,7 @@ fn high_half(address: Ipv6Addr) -> u64 {
 pub(super) struct SourceState {
     pub(super) bucket: TokenBucket,
     pub(super) pace: Pace,
-    /// By ID, and so oldest first.
+    /// The connections that have not logged in, by ID, and so oldest first.
     pub(super) unauthenticated: BTreeMap<u64, CancellationToken>,
     pub(super) authenticated: usize,
 }
