@@ -1,5 +1,5 @@
-//! For tests, of this crate and of others: an authoritative DNS server on loopback whose records change while it runs, and what releases
-//! stored.
+//! Test support for this crate and others: an authoritative DNS server on loopback whose records can change while it runs, and
+//! the data directories of earlier releases.
 
 pub mod released;
 #[doc(hidden)]
@@ -17,16 +17,16 @@ use hickory_server::store::in_memory::InMemoryZoneHandler;
 use hickory_server::zone_handler::{AxfrPolicy, Catalog, ZoneHandler, ZoneType};
 use tokio::net::{TcpListener, UdpSocket};
 
-/// The zone that it serves.
+/// The zone that the test server serves.
 pub const ZONE: &str = "test.";
 
-/// A connection over TCP is closed after so long without a question, and has so many answers under way.
+/// The idle timeout of a TCP connection. The constant below limits its pending answers.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_ANSWERS_MAX: usize = 16;
 
 const BIND_ATTEMPTS: usize = 16;
 
-/// A running server. Dropping it ends it.
+/// A running DNS server, which stops when it is dropped.
 pub struct DnsServer {
     zone: Arc<InMemoryZoneHandler<TokioRuntimeProvider>>,
     addr: SocketAddr,
@@ -63,7 +63,7 @@ impl DnsServer {
         Ok(Self { zone, addr, _server: server })
     }
 
-    /// Where it serves.
+    /// The address on which the server listens.
     #[must_use]
     pub const fn addr(&self) -> SocketAddr {
         self.addr
@@ -101,7 +101,7 @@ impl DnsServer {
     }
 }
 
-/// Both on one port; the port that UDP is given may be taken for TCP.
+/// Binds UDP and TCP to the same port. Retries, because the port that UDP is given may be taken for TCP.
 async fn bind(addr: SocketAddr) -> std::io::Result<(UdpSocket, TcpListener)> {
     let mut attempts = BIND_ATTEMPTS;
     loop {

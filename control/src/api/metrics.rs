@@ -1,4 +1,4 @@
-//! What the control plane counts and measures.
+//! The metrics of the control plane.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl ControlMetrics {
     }
 }
 
-/// Reads Raft's own numbers when they are scraped: nothing is kept twice.
+/// Reads Raft's and the fleet's state at scrape time, so that no value is stored twice.
 #[derive(Debug)]
 struct FleetCollector {
     status: Status,

@@ -1,4 +1,4 @@
-//! A machine without the mesh key, and what it keeps of its enrolment (`enrolment.md`).
+//! The data directory of a machine that waits to be enrolled, and the files that enrolment writes (`enrolment.md`).
 
 use std::path::{Path, PathBuf};
 
@@ -11,36 +11,36 @@ use crate::base::durable::write_durably;
 use crate::fleet::data_dir::{DataDir, DataDirError, INCARNATION_FILE, MESH_KEY_FILE};
 use crate::fleet::error::StartError;
 
-/// Where an enrolled machine keeps the mesh key. Once this file is there, the machine waits no more.
+/// The file in which an enrolled machine stores the mesh key. Its existence marks the enrolment as complete.
 #[must_use]
 pub fn mesh_key_file(data_dir: &Path) -> PathBuf {
     data_dir.join(MESH_KEY_FILE)
 }
 
-/// Which nonce a machine was enrolled by; zero if it had its mesh key from elsewhere.
+/// The incarnation under which a machine was enrolled. Zero if it got its mesh key in another way.
 #[must_use]
 pub fn incarnation(data_dir: &Path) -> Incarnation {
     let text = input::read_string(data_dir.join(INCARNATION_FILE)).unwrap_or_default();
     text.trim_end().parse().unwrap_or_default()
 }
 
-/// Such a machine. Holds its data directory, which the node takes over.
+/// A machine that has no mesh key yet. It holds the data directory until the node takes it over.
 #[derive(Debug)]
 pub struct Newcomer(DataDir);
 
 impl Newcomer {
-    /// Makes or opens the data directory.
+    /// Creates or opens the data directory.
     ///
     /// # Errors
-    /// As the node's start would have.
+    /// The errors that the node's start would return.
     pub fn open(data_dir: &Path, name: &str) -> Result<Self, StartError> {
         Ok(Self(DataDir::open(data_dir, name)?))
     }
 
-    /// Keeps the mesh keys. A crash leaves a machine that waits, or one that is enrolled.
+    /// Stores the mesh keys. After a crash, the machine is either fully enrolled or still waiting.
     ///
     /// # Errors
-    /// A file cannot be written; it names it.
+    /// A file cannot be written. The error names it.
     pub fn keep(&self, by: Incarnation, key: &MeshKey, next: Option<&MeshKey>) -> Result<(), DataDirError> {
         let write = |file: &str, text: &str| {
             let (path, text) = (self.0.path().join(file), Zeroizing::new(format!("{text}\n")));
@@ -50,7 +50,7 @@ impl Newcomer {
         if let Some(next) = next {
             write(&format!("{MESH_KEY_FILE}.next"), &Zeroizing::new(next.expose_hex()))?;
         }
-        // The last one: it says that all is there.
+        // Write the mesh key last, because it marks the enrolment as complete.
         write(MESH_KEY_FILE, &Zeroizing::new(key.expose_hex()))
     }
 }

@@ -1,7 +1,7 @@
-//! Lets a process that directly follows another serve without asking the fleet first, which takes four round trips.
+//! A marker file that lets a quickly restarted process serve without first querying the fleet, which takes four round trips.
 //!
-//! Those questions find a clone, a restored disk or a wrong clock. The previous process has ruled them out, if it used this very
-//! directory a moment ago.
+//! Those queries detect a clone, a restored disk or a wrong clock. The previous process has already ruled these out if it used
+//! the same directory a moment ago.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -13,10 +13,10 @@ use causeway_secret_file::input;
 
 const FILE: &str = "restart";
 const VERSION: u32 = 1;
-/// Too short for a machine to boot from an image of the disk.
+/// The maximum age of a valid marker. It is too short for a machine to boot from an image of the disk.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-/// The inode differs in a copy of the directory.
+/// The marker's contents. They include the directory's inode, which differs in a copy.
 fn content(data_dir: &Path, next_epoch: u64) -> io::Result<String> {
     let dir = data_dir.metadata()?;
     Ok(format!("{VERSION} {next_epoch} {} {}\n", dir.dev(), dir.ino()))

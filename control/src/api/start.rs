@@ -40,10 +40,10 @@ use crate::raft::fleet_state::check_record;
 use crate::watch::followers::follow_all;
 use crate::watch::{Follower, WatchMetrics, WatchService};
 
-/// Finds what would keep the node called `name` from using a data directory; changes nothing, and does not mind that the node runs.
+/// Checks that the node called `name` could use a data directory. Changes nothing, and is safe while the node runs.
 ///
 /// # Errors
-/// As its start would have.
+/// The errors that the node's start would return.
 pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
     if is_of(path, name)? && fleet::rejoin::requested(path)?.is_none() {
         refuse_evicted(path)?;
@@ -76,7 +76,7 @@ fn refuse_evicted(data_dir: &Path) -> Result<(), StartError> {
 pub struct ControlPlane;
 
 impl ControlPlane {
-    /// Opens the data directory, takes up the node's identity, looks for the fleet, and starts everything on `deps.tracker`.
+    /// Opens the data directory, loads the node's identity, looks for the fleet, and starts everything on `deps.tracker`.
     ///
     /// Waits about a second at most for peers, and not for Raft. The caller serves [`Handles::routes`] on the mesh port next.
     ///
@@ -134,7 +134,7 @@ impl ControlPlane {
             answers = starting.ask_seeds().await?;
         }
         starting.judge(&answers)?;
-        // The members may know an epoch that this disk does not, or outvote this clock.
+        // The members may know a higher epoch than this disk has, or show that this node's clock is wrong.
         if !is_quick_restart && (!is_epoch_stored || !answers.are_conclusive()) {
             let members = storage.checkpoint(own.id()).unwrap_or_default().fleet.nodes;
             let others = members.into_values().filter(|node| node.node_id != own.id().0).map(|node| node.mesh_addr);
@@ -148,7 +148,8 @@ impl ControlPlane {
 
         let (id, region) = (own.id(), own.record.region.as_ref().map_or(0, |region| region.id));
         let view = Arc::new(PresenceView::new(id, causeway_proto::id::RegionId(region)));
-        // Before the log is replayed and the first client arrives: the hybrid clock never goes back.
+        // Correct the clock before the log is replayed and the first client arrives, because the hybrid clock never
+        // goes back.
         let clocks = answers.peer_clocks();
         view.clock().synchronise(crate::watch::micros((deps.clock)()), clocks.correction_us());
         let owner_log = OwnerLog::new(id, own.epoch, own.boot_id, Arc::clone(&view));
@@ -286,7 +287,7 @@ fn handles(
     }
 }
 
-/// Hands what Raft applied to the node set and to TLS.
+/// Propagates the applied Raft state to the node set and to the TLS configuration.
 async fn follow_state(fleet: Arc<Fleet>, mesh_tls: Arc<MeshTls>, cancel: tokio_util::sync::CancellationToken) {
     let mut changes = fleet.consensus.machine().subscribe();
     changes.mark_changed();

@@ -1,4 +1,4 @@
-//! Files and directories that a power cut does not take away again.
+//! File and directory operations that survive a power cut.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use crate::base::platform::on_disk;
 /// Replaces a file so that after a crash it holds either the old or the new content: the new file has mode 0600.
 ///
 /// # Errors
-/// Any I/O error; the old content stands then.
+/// Any I/O error. The file then keeps its old content.
 pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     crate::base::platform::before_write()?;
     on_disk(|| atomic_file::replace(path, content, Mode::Masked(0o600)))
@@ -47,7 +47,7 @@ pub(crate) fn check_space(dir: &Path) -> io::Result<()> {
     on_disk(|| file.sync_all())
 }
 
-/// Makes a directory, mode 0700, and what is missing above it, so that a power cut takes none of them away again.
+/// Creates a directory with mode 0700, and any missing parents, and syncs them so that they survive a power cut.
 ///
 /// # Errors
 /// Any I/O error.
@@ -56,7 +56,7 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
 }
 
 fn make_dir_and_sync(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    // The directory itself counts although it is there: a crash may have come between making and syncing it.
+    // Sync the directory itself even if it exists, because a crash may have come between creating and syncing it.
     let missing_above = dir.ancestors().skip(1).take_while(|above| !above.as_os_str().is_empty() && !above.exists());
     let made: Vec<&Path> = std::iter::once(dir).chain(missing_above).collect();
     let mut builder = fs::DirBuilder::new();
@@ -64,7 +64,7 @@ fn make_dir_and_sync(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) 
     builder.create(dir)?;
     for dir in made {
         match sync(parent(dir)) {
-            // Somebody else's, such as the parent of a data directory that was made for us: it was there before.
+            // A parent that belongs to another user existed before, so it needs no sync.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced?,
         }

@@ -1,7 +1,9 @@
-//! Feature levels: a fleet uses nothing that one of its nodes does not know (`docs/protocols/versions.md`).
+//! Feature levels, which keep a fleet from using a feature that one of its nodes does not support
+//! (`docs/protocols/versions.md`).
 //!
-//! Every node tells the highest level that its release knows. Raft's state holds the fleet's own, which rises when something of a
-//! higher one is first wanted, if all members know it, and never falls. Until then nodes of older releases may join and come back.
+//! Every node advertises the highest level that its release supports. The fleet's level is stored in Raft. It rises when a
+//! feature of a higher level is first needed and all members support it, and it never falls. Until it rises, nodes of older
+//! releases may join and return.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +11,33 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use parking_lot::Mutex;
 
-/// What a node knows that tells no level: releases up to 0.1.0 do not.
+/// The level of a node that advertises none, which is the case for releases up to 0.1.0.
 pub const LEVEL_FIRST: u32 = 1;
 
-/// The highest level that this release knows.
+/// The highest level that this release supports.
 pub const LEVEL_KNOWN: u32 = 7;
 
-/// What a fleet may only do once all its nodes know it. Each belongs to one level for ever; the levels of a release that is out get no
-/// more of them.
+/// A feature that a fleet may use only once all its nodes support it. A feature's level never changes, and no feature is added to
+/// a level that has been released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// What the fleet's log holds is applied as it stands: the rules are the leader's, who checks them before it proposes.
+    /// The leader validates commands before it proposes them, and committed entries are applied without further checks.
     RulesBeforeLog,
-    /// Claims on other keys than those of DERP clients, each space apart from the others.
+    /// Claims on keys other than DERP client keys, in separate key spaces.
     KeySpaces,
-    /// What the fleet keeps that only its nodes can read.
+    /// Replicated secrets that only the fleet's nodes can read.
     Secrets,
-    /// Who may be away for maintenance.
+    /// Maintenance leases.
     Leases,
-    /// What operators have signed counts, whichever node passes it on; two CAs of operators while one is being changed.
+    /// Changes that an operator has signed, which any node may forward, and a second operator CA during a rotation.
     SignedChanges,
     /// The fleet's policy for admission and limits.
     Policy,
 }
 
 impl Feature {
-    /// The level that brings it.
+    /// The level that introduces this feature.
     #[must_use]
     pub const fn level(self) -> u32 {
         match self {
@@ -49,7 +51,8 @@ impl Feature {
     }
 }
 
-/// The level that a fleet needs before this may stand in its log. A command that grows a field needs the field's level if that is set.
+/// The level that a fleet needs before `command` may be appended to its log. A command that sets a newer field needs that field's
+/// level.
 pub(crate) const fn level_of(command: &Kind) -> u32 {
     match command {
         Kind::GrowFleet(grow) if grow.signed_changes.is_some() || !grow.former_operator_ca_der.is_empty() => {
@@ -71,7 +74,7 @@ pub(crate) const fn level_of(command: &Kind) -> u32 {
     }
 }
 
-/// A node was set back to a release below its fleet's level.
+/// A node was rolled back to a release that does not support its fleet's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the fleet uses feature level {fleet}, and this release supports at most {LEVEL_KNOWN}: install the release that the other nodes run, or a newer one"
@@ -88,12 +91,12 @@ impl TooNew {
     }
 }
 
-/// What a node told of its level: releases up to 0.1.0 tell none.
+/// The level that a node advertised, or the first level if it advertised none, as releases up to 0.1.0 do.
 pub(crate) fn level_told(feature_level: u32) -> u32 {
     feature_level.max(LEVEL_FIRST)
 }
 
-/// The levels of the nodes that are heard here at present. The watch followers write it.
+/// The feature levels of the nodes whose watch stream is live here. The watch followers update it.
 #[derive(Debug, Default)]
 pub struct HeardLevels(Mutex<BTreeMap<NodeId, u32>>);
 
@@ -106,7 +109,7 @@ impl HeardLevels {
         self.0.lock().remove(&node);
     }
 
-    /// A node's level; `None` while it is not heard: it may come back with another release.
+    /// A node's level. `None` while the node is unreachable, because it may come back with another release.
     pub(crate) fn of(&self, node: NodeId) -> Option<u32> {
         self.0.lock().get(&node).copied()
     }

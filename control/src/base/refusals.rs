@@ -1,4 +1,4 @@
-//! Calls of peers that were refused: the closed list of reasons, counted at one place.
+//! The reasons for refusing a peer's call, and the metric that counts them.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -8,13 +8,13 @@ use prometheus_client::registry::Registry;
 /// Why a call of a peer was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum CallRefused {
-    /// The connection proved no node identity.
+    /// The connection has no authenticated node identity.
     NoIdentity,
-    /// The peer spoke for another node.
+    /// The peer tried to act for another node.
     NotItself,
     /// A newer process of the peer's node has been seen.
     Superseded,
-    /// A field of the wrong shape.
+    /// A field is malformed.
     Malformed,
     /// The peer belongs to another fleet.
     OtherFleet,
@@ -24,11 +24,11 @@ pub(crate) enum CallRefused {
     ClockOff,
     /// The peer is not admitted.
     NotAdmitted,
-    /// The peer asked for something only the leader does.
+    /// The peer asked for an operation that it may not perform.
     NotAllowed,
-    /// Claims more than 1 h ahead.
+    /// A claim's timestamp is more than 1 h ahead.
     TooFarAhead,
-    /// More operations than a node may propose.
+    /// The peer exceeded its rate limit for proposals.
     TooFast,
 }
 
@@ -48,7 +48,7 @@ impl CallsRefused {
         registry.register("causeway_fleet_calls_refused", "Raft and fleet calls of peers refused", self.by_reason.clone());
     }
 
-    /// Counts a refusal and passes its status on.
+    /// Counts a refusal, and returns `status`.
     pub(crate) fn count(&self, reason: CallRefused, status: tonic::Status) -> tonic::Status {
         self.by_reason.get_or_create(&Refused { reason }).inc();
         status

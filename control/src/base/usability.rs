@@ -127,9 +127,10 @@ pub struct UsabilityBoard {
     own: watch::Sender<Arc<SelfReport>>,
     /// This node's health report. Only a new condition notifies the receivers.
     pub(crate) health: watch::Sender<Option<Arc<Known>>>,
-    /// For [`Self::own`].
+    /// The value that [`Self::own`] publishes.
     own_text: watch::Sender<Arc<Usability>>,
-    /// With the time of arrival. A report stays while its node is unreachable, so that silence does not look like recovery.
+    /// Each peer's report, with its time of arrival. A report is kept while its node is unreachable, so that an outage does
+    /// not look like a recovery.
     peers: Mutex<BTreeMap<NodeId, (Arc<SelfReport>, Instant)>>,
     /// Cloned by [`Self::hold_lease`].
     lease_holds: Arc<()>,

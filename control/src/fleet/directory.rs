@@ -1,4 +1,5 @@
-//! Merges what nodes say of themselves with what the fleet has admitted into the [`NodeSet`] that the rest of the node follows.
+//! Merges the records that nodes present with those of the admitted members into the [`NodeSet`], which the rest of the node
+//! follows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::presence::OWNERS_MAX;
 use crate::raft::fleet_state::check_record;
 use crate::raft::state_machine::FleetView;
 
-/// A node that the fleet has not admitted is forgotten when it was not heard for so long.
+/// A node that the fleet has not admitted is forgotten after this long without contact.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// The only writer of the node set.
@@ -27,9 +28,9 @@ pub(crate) struct Directory {
 
 #[derive(Debug, Default)]
 struct State {
-    /// What this node says of itself.
+    /// This node's current record.
     own: v1::NodeRecord,
-    /// What nodes said of themselves since the fleet last changed their record: the fresher of the two stands.
+    /// Records from introductions that are newer than the node's record in Raft. The newer of the two is used.
     introduced: BTreeMap<NodeId, Introduced>,
     fleet: Arc<FleetView>,
 }
@@ -37,9 +38,9 @@ struct State {
 #[derive(Debug)]
 struct Introduced {
     record: v1::NodeRecord,
-    /// When it last proved to be there; of one that others named: since then.
+    /// The time of the last authenticated contact or, if there was none, when another node first named this one.
     heard_at: Instant,
-    /// Never over a connection that proved the node.
+    /// Whether the node is known only from other nodes, without an authenticated connection.
     hearsay: bool,
 }
 
@@ -56,12 +57,12 @@ impl Directory {
         Self { own: id, state: Mutex::new(State { own, ..State::default() }), nodes }
     }
 
-    /// What this node says of itself.
+    /// This node's current record.
     pub(crate) fn own_record(&self) -> v1::NodeRecord {
         self.state.lock().own.clone()
     }
 
-    /// Changes what this node says of itself; joining tells the fleet.
+    /// Changes this node's record. The join task then submits it to the fleet.
     pub(crate) fn change_own_record(&self, change: impl FnOnce(&mut v1::NodeRecord)) {
         let mut state = self.state.lock();
         change(&mut state.own);
@@ -76,12 +77,13 @@ impl Directory {
         Arc::clone(&self.nodes.borrow())
     }
 
-    /// Takes note of a node that introduced itself, or was named by another.
+    /// Records a node that introduced itself, or that another node named.
     ///
-    /// `by_itself`: over a connection that proved the node; only such a record replaces a known one.
+    /// `by_itself` means that the record arrived over a connection that authenticated the node. Only such a record
+    /// replaces a known one.
     ///
     /// # Errors
-    /// A sentence naming the field that is malformed.
+    /// A message that names the malformed field.
     pub(crate) fn introduce(&self, record: v1::NodeRecord, by_itself: bool, now: Instant) -> Result<NodeId, &'static str> {
         let id = check_record(&record)?;
         if id == self.own {
@@ -104,14 +106,14 @@ impl Directory {
         Ok(id)
     }
 
-    /// Takes note that a node answered over a connection that proved it.
+    /// Records that a node answered over an authenticated connection.
     pub(crate) fn heard(&self, id: NodeId, now: Instant) {
         if let Some(node) = self.state.lock().introduced.get_mut(&id) {
             (node.heard_at, node.hearsay) = (now, false);
         }
     }
 
-    /// Forgets nodes that the fleet has not admitted and that were not heard for [`SILENT_MAX`].
+    /// Forgets nodes that the fleet has not admitted and that have been unreachable for [`SILENT_MAX`].
     pub(crate) fn forget_silent(&self, now: Instant) {
         let mut state = self.state.lock();
         let State { introduced, fleet, .. } = &mut *state;
@@ -123,8 +125,8 @@ impl Directory {
         }
     }
 
-    /// At most `max` other nodes that may be named to peers: those that the fleet admitted or that were heard here. Hearsay is not
-    /// passed on: nodes would keep reminding each other of one that has gone.
+    /// Up to `max` other nodes to list to peers: admitted nodes, and nodes that this one has had contact with. Second-hand
+    /// records are not forwarded, or nodes would keep reminding each other of a node that has gone.
     pub(crate) fn named_to_peers(&self, max: usize) -> Vec<v1::NodeRecord> {
         let state = self.state.lock();
         let nodes = self.nodes();
@@ -140,7 +142,7 @@ impl Directory {
         }
     }
 
-    /// Takes over what Raft has.
+    /// Updates the node set from the applied Raft state.
     pub(crate) fn update(&self, fleet: Arc<FleetView>) {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.fleet, fleet);
@@ -224,7 +226,7 @@ mod tests {
             directory.introduce(record.clone(), by_itself, start).expect("well formed");
         }
         assert_eq!(directory.named_to_peers(9).len(), 2, "not the one that others named");
-        // Named again is not heard.
+        // Being named again does not count as contact.
         let later = start + SILENT_MAX / 2;
         directory.introduce(named.clone(), false, later).expect("well formed");
         directory.heard(NodeId(heard.node_id), later);
@@ -234,7 +236,7 @@ mod tests {
         directory.forget_silent(later + SILENT_MAX);
         assert_eq!(directory.nodes().len(), 2);
         assert_eq!(addr_of(&directory, &admitted), "127.0.0.1:2", "what an admitted node said stands");
-        // Heard now, it may be told of.
+        // After direct contact, the node may be listed to peers.
         directory.introduce(named.clone(), false, later).expect("well formed");
         directory.introduce(named, true, later).expect("well formed");
         assert_eq!(directory.named_to_peers(9).len(), 2);

@@ -16,7 +16,7 @@ use causeway_rpc::wire::v1::{self, Availability, Proof};
 pub use moved::readdress_step;
 pub(crate) use probes::Observation;
 
-/// How this node's control messages get to another, the worst first.
+/// How this node's control messages reach another node. Ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
     Down,
@@ -27,7 +27,7 @@ pub(crate) enum Reach {
     Direct,
 }
 
-/// A node's part in Raft, the worst first.
+/// The state of a node's Raft log. Ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Log {
     /// Raft has stopped, or cannot make entries durable.
@@ -81,7 +81,8 @@ pub(crate) struct Evidence {
     pub(crate) is_stun_only: bool,
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
-    /// It answers a link, and still hears from real clients on other machines. It implies `has_clients`.
+    /// The node answers a link's probes, and still receives traffic from real clients on other machines. This implies
+    /// `has_clients`.
     pub(crate) works_for_clients: bool,
     /// Since a probe began to fail, its clients on other machines have stopped answering.
     pub(crate) has_lost_clients: bool,
@@ -104,7 +105,7 @@ pub(crate) struct Evidence {
     pub(crate) probes: Vec<Observation>,
 }
 
-/// What a node is worth to a new client, the worst first.
+/// How well a node serves a new client. Ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Service {
     /// It attracts clients and fails them, by its own report, or by a probe that another node or its clients' silence confirms.
@@ -116,15 +117,15 @@ pub(crate) enum Service {
     Usable,
 }
 
-/// What the evidence about a node amounts to.
+/// The conclusion drawn from the evidence about a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) state: v1::Verdict,
     /// Whether a failure has the node itself as its subject.
     pub(crate) has_own_fault: bool,
-    /// For the clients that it admits.
+    /// The service for clients that the node admits.
     pub(crate) listener: Service,
-    /// For a new client of its best network.
+    /// The service for a new client of the node's best network.
     pub(crate) service: Service,
     pub(crate) availability: Availability,
     /// The checks that its current process passes.
@@ -136,7 +137,7 @@ fn is_failure(finding: &Finding) -> bool {
     finding.severity == Severity::Failure
 }
 
-/// What the node's admission sources leave of its service. One network that works is enough.
+/// The service that the node's admission sources allow. One working network is enough.
 fn admission(evidence: &Evidence) -> Service {
     let fails = |code: Code| evidence.degradations.iter().any(|finding| finding.code == code && is_failure(finding));
     let has_outage = fails(Code::AdmissionUnavailable) || fails(Code::PolicyMissing);

@@ -41,7 +41,7 @@ impl HybridClock {
         previous
     }
 
-    /// Whether the peers have outvoted the local wall clock.
+    /// Whether a correction is applied, because most peers disagree with the local wall clock.
     pub(crate) fn is_corrected(&self) -> bool {
         self.correction_us.load(Ordering::Relaxed) != 0
     }
@@ -98,7 +98,7 @@ impl PeerClocks {
         self.set_offset(peer, offset);
     }
 
-    /// Records the clock of `peer` less the local one.
+    /// Records the offset of `peer`: its clock minus the local one.
     pub(crate) fn set_offset(&mut self, peer: NodeId, offset: i64) {
         if self.offsets_us.len() < PEERS_MAX || self.offsets_us.contains_key(&peer) {
             self.offsets_us.insert(peer, offset);

@@ -236,7 +236,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(command) = Command::decode(&bytes) {
-                // What precedes the operations: kind, node, epoch, boot id and sequence.
+                // The header before the operations: kind, node, epoch, boot id and sequence number.
                 let ops = bytes.get(1 + 8 + 8 + 16 + 8..).unwrap_or_default();
                 let all_known = causeway_proto::presence::unpack_log(ops).is_ok_and(|mut ops| ops.all(|op| op.is_ok()));
                 prop_assert!(command.encode() == bytes || !all_known, "all that is known is kept");

@@ -1,6 +1,8 @@
-//! A copy of the fleet's state outside Raft's directory. A node that cannot open its log takes members, evictions and settings from it.
+//! A copy of the fleet's state outside Raft's directory. A node that cannot open its log reads members, evictions and settings
+//! from this copy.
 //!
-//! The copy is a snapshot without claims, and a history file. It may lag behind the log, so it never entitles a node to vote among others.
+//! The copy is a snapshot without claims, and a history file. It may lag behind the log, so a node never votes on the basis of it
+//! in a fleet with other nodes.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Between openraft's types and our messages: the same bytes on the wire, in the log and in snapshots.
+//! Converts between openraft's types and the protobuf messages, which are used on the wire, in the log and in snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-//! The rules that nodes of release 0.1.0 check while they apply their log. Fleets of feature level 1, and all logs of that time, are
-//! applied by them for ever: change nothing here, nor what it calls. New rules belong to the leader, in `fleet/checked.rs`.
+//! The validation rules that nodes of release 0.1.0 check while applying their log. Fleets at feature level 1, and all logs
+//! written at that level, must always be applied with exactly these rules. Do not change this file or the functions that it
+//! calls. New rules are checked by the leader, in `fleet/checked.rs`.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
@@ -10,10 +11,10 @@ use super::map_settings;
 use crate::presence::OWNERS_MAX;
 
 impl FleetState {
-    /// Whether a command may be applied. `is_fenced` tells dead nodes, whose name may be taken over.
+    /// Checks whether a command may be applied. `is_fenced` identifies dead nodes, whose names may be taken over.
     ///
     /// # Errors
-    /// A sentence for whoever proposed it.
+    /// The reason for the refusal, worded for the proposer.
     pub(crate) fn check_by_first_rules(&self, command: &Kind, is_fenced: impl Fn(NodeId) -> bool) -> Result<(), String> {
         match command {
             Kind::Presence(_) => Err("presence is not the fleet's state".to_owned()),
@@ -31,7 +32,7 @@ impl FleetState {
                 Err(format!("node {id} is not in the fleet, or another node is listed under its name"))
             }
             Kind::FormFleet(_) | Kind::GrowFleet(_) | Kind::ListNode(_) | Kind::DropRegion(_) | Kind::RaiseLevel(_) => Ok(()),
-            // Of later levels.
+            // These commands belong to later feature levels.
             Kind::PutSecret(_)
             | Kind::DropSecret(_)
             | Kind::GrantLease(_)

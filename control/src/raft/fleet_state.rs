@@ -1,4 +1,5 @@
-//! Who belongs to the fleet: the part of the replicated state that is not presence. Pure and deterministic.
+//! The replicated state other than presence: the fleet's members, settings, secrets and leases. It is deterministic and
+//! does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,42 +19,44 @@ const NAME_LEN_MAX: usize = 64;
 /// Longest address or host name.
 const ADDR_LEN_MAX: usize = 300;
 
-/// The fleet as Raft has it.
+/// The fleet's state, as applied by Raft.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct FleetState {
-    /// Random, set when the fleet is formed; empty before.
+    /// A random ID that is set when the fleet is formed, and empty until then.
     pub(crate) fleet_id: String,
-    /// No new node is admitted.
+    /// Whether new nodes are refused.
     pub(crate) join_closed: bool,
     /// Certificate of the operators' CA; empty if there is none.
     pub(crate) operator_ca: Bytes,
-    /// That of the one before, while its certificates are good as well; else empty.
+    /// The certificate of the previous operator CA while it is still trusted, otherwise empty.
     pub(crate) former_operator_ca: Bytes,
-    /// Operators change the fleet with their signature only.
+    /// Whether operators' changes must be signed.
     pub(crate) signed_changes: bool,
     /// Admitted nodes, each pinned to its public key.
     pub(crate) nodes: BTreeMap<NodeId, v1::NodeRecord>,
     /// Nodes that may never return.
     pub(crate) evicted: BTreeMap<NodeId, v1::NodeRecord>,
-    /// Those of `evicted` that only a recovery gave up. They may still connect and relay.
+    /// The nodes in `evicted` that a recovery gave up, but that no operator has evicted by name. They may still connect
+    /// and relay.
     pub(crate) given_up: BTreeSet<NodeId>,
-    /// What the DERP map is made of beside the nodes.
+    /// The inputs of the DERP map other than the node records.
     pub(crate) derp_map: MapState,
-    /// As [`FleetState::level`]; 0 if it was never raised.
+    /// The stored feature level, or 0 if it was never raised. Read it with [`FleetState::level`].
     pub(crate) feature_level: u32,
-    /// What only the fleet's nodes can read, in the order in which it came.
+    /// The records that only the fleet's nodes can read, in order of creation.
     pub(crate) secrets: Vec<v1::Secret>,
-    /// Who may be away for maintenance. Each is in the fleet.
+    /// The maintenance leases. Every holder is a member of the fleet.
     pub(crate) leases: BTreeMap<NodeId, v1::Lease>,
-    /// When operators signed what was done not long ago, by [`v1::NoteOrder::id`].
+    /// The signing time of each recently used order, by [`v1::NoteOrder::id`].
     pub(crate) orders: BTreeMap<Bytes, u64>,
     pub(crate) policy: PolicyState,
 }
 
-/// Checks what a node says of itself, before it is believed or stored. One of the [first rules](super::first_rules): change nothing.
+/// Validates a node's record before it is used or stored. This is one of the [first rules](super::first_rules), so it must not
+/// change.
 ///
 /// # Errors
-/// A sentence naming the field.
+/// A message that names the invalid field.
 pub(crate) fn check_record(record: &v1::NodeRecord) -> Result<NodeId, &'static str> {
     let public_key: [u8; 32] = record.public_key.as_ref().try_into().map_err(|_| "public_key: a key is 32 bytes")?;
     let id = NodeId::of_public_key(&public_key);
@@ -81,7 +84,7 @@ pub(crate) fn check_record(record: &v1::NodeRecord) -> Result<NodeId, &'static s
 }
 
 impl FleetState {
-    /// What every node of the fleet knows, now and later. It never falls.
+    /// The fleet's feature level, which every current and future member supports. It never decreases.
     pub(crate) fn level(&self) -> u32 {
         level_told(self.feature_level)
     }
@@ -91,9 +94,9 @@ impl FleetState {
         [&self.operator_ca, &self.former_operator_ca].into_iter().filter(|ca| !ca.is_empty())
     }
 
-    /// Applies a command that is not presence, as it was committed. `is_fenced` tells dead nodes.
+    /// Applies a committed command other than a presence command. `is_fenced` identifies dead nodes.
     ///
-    /// In fleets of level 1 some nodes check the first rules only now, so all do.
+    /// At level 1, older nodes check the first rules at this point, so every node must do the same to stay consistent.
     pub(crate) fn apply(&mut self, command: Kind, is_fenced: impl Fn(NodeId) -> bool) -> Reply {
         if self.level() < Feature::RulesBeforeLog.level()
             && let Err(reason) = self.check_by_first_rules(&command, is_fenced)
@@ -149,7 +152,7 @@ impl FleetState {
         }
     }
 
-    /// Who asks again is away since the first time.
+    /// Stores a lease. A renewal keeps the original start time.
     fn grant_lease(&mut self, lease: v1::Lease) {
         let id = NodeId(lease.node_id);
         if self.nodes.contains_key(&id) {
@@ -170,14 +173,14 @@ impl FleetState {
         }
     }
 
-    /// Whether these settings would change anything of a fleet that has no other node yet.
+    /// Whether this is a single-node fleet whose access settings `grow` would change.
     pub(crate) fn can_grow(&self, grow: &v1::GrowFleet) -> bool {
         let changes = self.join_closed != grow.join_closed
             || (!grow.operator_ca_der.is_empty() && self.operator_ca != grow.operator_ca_der);
         !self.fleet_id.is_empty() && self.nodes.len() == 1 && self.evicted.is_empty() && changes
     }
 
-    /// Takes the settings of a fleet that is no longer alone.
+    /// Applies new access settings: the join policy, the operator CAs, and whether changes must be signed.
     pub(crate) fn grow(&mut self, command: &v1::GrowFleet) {
         self.join_closed = command.join_closed;
         if !command.operator_ca_der.is_empty() {
@@ -187,7 +190,7 @@ impl FleetState {
         self.signed_changes = command.signed_changes.unwrap_or(self.signed_changes);
     }
 
-    /// Other nodes of that name.
+    /// The other nodes that have the same name as `record`.
     pub(super) fn namesakes(&self, record: &v1::NodeRecord) -> impl Iterator<Item = NodeId> {
         let others = self.nodes.iter().filter(|(id, node)| id.0 != record.node_id && node.name == record.name);
         others.map(|(id, _)| *id)
@@ -195,7 +198,7 @@ impl FleetState {
 
     /// Admits a node or replaces its record.
     fn put_node(&mut self, record: v1::NodeRecord) {
-        // The dead nodes of that name leave the DERP map to this one.
+        // This node replaces the dead nodes of the same name in the DERP map.
         let namesakes: Vec<NodeId> = self.namesakes(&record).collect();
         self.derp_map.unlisted.extend(namesakes);
         self.nodes.insert(NodeId(record.node_id), record);

@@ -1,4 +1,4 @@
-//! Who leads, who votes, and which voters make a quorum.
+//! The leader and members of the Raft group, and the quorum calculation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,25 +6,25 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_rpc::quorum::Tally;
 
-/// A leader that no quorum has acknowledged for so long has lost it, or is about to.
+/// A leader that no quorum has acknowledged for this long has lost its quorum, or is about to.
 const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Who leads and who belongs to the group, as of a moment.
+/// The leader and members of the Raft group at one point in time.
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     pub(crate) leader: Option<NodeId>,
-    /// This node leads.
+    /// Whether this node is the leader.
     pub(crate) leads: bool,
     pub(crate) term: u64,
-    /// The union of the `voter_sets`. Empty before the group is made or joined.
+    /// The union of the `voter_sets`. Empty before the group is created or joined.
     pub(crate) voters: BTreeSet<NodeId>,
     /// A quorum is a majority of each. During a change of voters there are two: the old and the new.
     pub(crate) voter_sets: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
     pub(crate) members: BTreeSet<NodeId>,
-    /// On the leader: since a quorum last acknowledged it.
+    /// On the leader, the time since a quorum last acknowledged it.
     pub(crate) quorum_ack_age: Option<Duration>,
-    /// Why Raft ended here, if it did.
+    /// Why Raft has stopped on this node, if it has.
     pub(crate) stopped: Option<String>,
 }
 

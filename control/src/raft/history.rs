@@ -1,8 +1,8 @@
 //! Which branch of the Raft log a node is on (`docs/operations/recovery.md`).
 //!
-//! A recovery ends the log of one node with entries that make it the only voter and evict the lost ones. That forks the log, because the lost
-//! voters may still run. Each fork is a [`History`]. Nodes speak Raft only within one history, and a node that meets a newer one adopts it,
-//! or leaves Raft and keeps relaying if it is among the lost.
+//! A recovery appends entries to one node's log that make that node the only voter and evict the lost ones. That forks the log,
+//! because the lost voters may still run. Each fork is a [`History`]. Nodes speak Raft only within one history, and a node that
+//! meets a newer one adopts it, or leaves Raft and keeps relaying if it is among the lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,10 +25,11 @@ pub(crate) type HistoryId = (u64, u64);
 pub(crate) trait Branch {
     fn id(&self) -> HistoryId;
 
-    /// The entries that begin it; none for a fleet that was never recovered.
+    /// The entries that begin this history. Empty for a fleet that was never recovered.
     fn entries(&self) -> Vec<Entry>;
 
-    /// Whether a log that is applied up to `applied`, and does not conflict with this history, includes those entries.
+    /// Whether a log that is applied up to `applied`, and does not conflict with this history, includes the entries
+    /// that begin it.
     fn is_reached(&self, applied: Option<LogId>) -> bool;
 
     fn has_lost(&self, node: NodeId) -> bool;
@@ -107,7 +108,7 @@ impl HistoryFile {
     }
 }
 
-/// Reads `data` as a history file, also with the right checksum.
+/// Decodes `data` as a history file, both as it is and with a correct checksum appended.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn fuzz(data: &[u8]) {
     drop(HistoryFile::decode(data));

@@ -32,7 +32,7 @@ use crate::base::epoch::EpochCounter;
 use crate::base::level::TooNew;
 use crate::presence::Table;
 
-/// Between attempts to reopen the log after a failure.
+/// Interval between attempts to reopen the log after a failure.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
 /// Damaged files that have not changed are tried again after this many intervals.
 const DAMAGED_INTERVALS: usize = 100;
@@ -46,7 +46,7 @@ pub(crate) struct Instance {
     pub(super) reversion: Reversion,
     /// Raft's main task has ended. A panic leaves its metrics as they were, so they cannot be relied on for that.
     ended: AtomicBool,
-    /// Why no successor runs yet.
+    /// Why this instance was stopped, while no successor is running yet.
     replaced_because: Mutex<Option<Outage>>,
 }
 
@@ -79,7 +79,7 @@ impl Instance {
         Ok(&self.started()?.1)
     }
 
-    /// Cloned out at once: holding the guard would block Raft.
+    /// A copy of Raft's metrics. They are cloned at once, because holding the guard would block Raft.
     pub(super) fn metrics(&self) -> RaftMetrics<TypeConfig> {
         let mut metrics = self.watched.borrow_watched().clone();
         if self.has_ended() {
@@ -174,7 +174,7 @@ impl Launcher {
     fn launch(&self, rebuilt_at: Option<u64>) -> BoxFuture<'_, Result<Arc<Instance>, OpenError>> {
         Box::pin(async move {
             let Opened { log, snapshots, history } = self.storage.open(self.own).await?;
-            // A log that was restored from a backup may never reach that index.
+            // A log that was restored from a backup may never reach `rebuilt_at`, so cap it at the log's end.
             let rebuilt_at = rebuilt_at.map(|index| log.last().map_or(index, |last| last.index.min(index)));
             let replica = Replica::new(self.machine.clone(), snapshots.clone(), history.clone(), rebuilt_at);
             let mut settings = types::settings(self.profile).map_err(|error| OpenError::Raft(error.to_string()))?;
@@ -235,7 +235,7 @@ impl Supervisor {
         self.newest_seen.lock().clone()
     }
 
-    /// The newest history that this node has met, if that has lost it.
+    /// The newest history that this node has seen, if it lists this node among its lost voters.
     pub(super) fn given_up_by(&self) -> Option<History> {
         let newest = self.newest_seen.lock();
         (newest.has_lost(self.launcher.own) && newest.id() > self.instance().history.id()).then(|| newest.clone())
@@ -263,7 +263,7 @@ impl Supervisor {
         self.recovering.load(Ordering::Relaxed) || self.newest_seen.lock().id() > self.instance().history.id()
     }
 
-    /// The request is on disk when this returns.
+    /// Requests a recovery that gives up the `lost` voters. The request is on disk when this returns.
     pub(super) fn recover(&self, lost: Vec<u64>) -> std::io::Result<()> {
         let (instance, state) = (self.instance(), self.machine().read(LastState::of));
         if instance.started.is_none() {

@@ -1,23 +1,23 @@
-//! Checks what an operator sets of the DERP map. Every message names the field as the settings file has it.
+//! Validates the DERP map settings of an operator. Every error names the field as it appears in the settings file.
 
 use causeway_proto::derpmap::REGION_ID_MAX;
 use causeway_rpc::wire::v1;
 
-/// Regions that settings can name.
+/// Maximum number of regions in the settings.
 const REGIONS_MAX: usize = 1024;
-/// Nodes of each other region that are cross-listed at most.
+/// Maximum number of nodes that are cross-listed from each other region.
 const CROSS_LISTED_MAX: u32 = 4;
-/// Longest grace, in seconds.
+/// Maximum grace period, in seconds.
 const GRACE_MAX_S: u32 = 86_400;
-/// Grace unless it is set, in seconds.
+/// Default grace period, in seconds.
 pub(crate) const GRACE_DEFAULT_S: u32 = 600;
 /// Longest code, name or host name.
 const TEXT_LEN_MAX: usize = 253;
 
-/// Checks settings on their own. What the map made of them looks like is the linter's to judge.
+/// Validates the settings in isolation. The linter checks the resulting map.
 ///
 /// # Errors
-/// A sentence naming the field and what would be right.
+/// A message that names the field and the expected value.
 pub(crate) fn check(settings: &v1::DerpMapSettings) -> Result<(), String> {
     let mode = v1::DerpMapMode::try_from(settings.mode).map_err(|_| "mode: not supported by this release".to_owned())?;
     if settings.cross_listed_per_region > CROSS_LISTED_MAX {

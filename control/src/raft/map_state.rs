@@ -1,12 +1,12 @@
-//! What the DERP map is made of beside the nodes' records: settings, nodes that are left out, regions that are kept for a while. Part of
-//! the replicated state, so pure and deterministic.
+//! The inputs of the DERP map other than the node records: settings, unlisted nodes and retired regions. They are part of the
+//! replicated state, so this module is deterministic and does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::v1;
 
-/// Regions without nodes that are kept at most; beyond that a region leaves the map at once.
+/// Maximum number of empty regions that stay in the map. Any further region is removed at once.
 pub(crate) const RETIRED_REGIONS_MAX: usize = 64;
 
 /// The records of the fleet's nodes.
@@ -15,21 +15,21 @@ pub(crate) type Nodes = BTreeMap<NodeId, v1::NodeRecord>;
 /// The replicated state of the map.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct MapState {
-    /// `None`: never set, so clients were never told any scores.
+    /// `None` if the settings were never set, in which case clients have never received region scores.
     pub(crate) settings: Option<v1::DerpMapSettings>,
-    /// Nodes that have been away for too long. Each is in the fleet.
+    /// Members that have been unavailable for too long to stay in the map.
     pub(crate) unlisted: BTreeSet<NodeId>,
-    /// Regions whose last node has gone, for as long as they are kept.
+    /// Regions whose last node has gone, until their grace period ends.
     pub(crate) retired: BTreeMap<RegionId, v1::Region>,
 }
 
 impl MapState {
-    /// The fleet's mode.
+    /// The fleet's DERP map mode.
     pub(crate) fn mode(&self) -> v1::DerpMapMode {
         self.settings.as_ref().map_or(v1::DerpMapMode::Plain, v1::DerpMapSettings::mode)
     }
 
-    /// What is set for a region.
+    /// The settings of one region.
     pub(crate) fn region_settings(&self, region: RegionId) -> Option<&v1::DerpRegionSettings> {
         self.settings.as_ref()?.regions.iter().find(|settings| settings.id == region.0)
     }
@@ -43,7 +43,7 @@ impl MapState {
         listed
     }
 
-    /// The regions of listed nodes as the map has them: with the mode `single-region` only that one.
+    /// The regions of the listed nodes, as they appear in the map. In `single-region` mode, only that region.
     pub(crate) fn regions(&self, nodes: &Nodes) -> BTreeMap<RegionId, v1::Region> {
         let listed = self.listed(nodes);
         let single = self.settings.as_ref().and_then(|settings| settings.single_region.clone());
@@ -53,7 +53,7 @@ impl MapState {
             _ => {
                 let mut regions = BTreeMap::new();
                 for record in listed {
-                    // Nodes may differ in what they say of their region: the first one stands.
+                    // If nodes describe their region differently, the first one wins.
                     regions.entry(region_id(record)).or_insert_with(|| record.region.clone().unwrap_or_default());
                 }
                 regions
@@ -61,7 +61,8 @@ impl MapState {
         }
     }
 
-    /// After a change: keeps the regions of before that have no nodes any more, and forgets those that have some again.
+    /// Updates the retired regions after a change: adds those in `before` that are now empty, and removes those that
+    /// have nodes again.
     pub(crate) fn retire(&mut self, before: BTreeMap<RegionId, v1::Region>, nodes: &Nodes) {
         self.unlisted.retain(|node| nodes.contains_key(node));
         let now = self.regions(nodes);
@@ -73,7 +74,7 @@ impl MapState {
         }
     }
 
-    /// Whether a node that is left out may be listed: no other one has its name.
+    /// Whether an unlisted node may be listed again, which requires that no listed node has its name.
     pub(crate) fn may_list(&self, node: NodeId, nodes: &Nodes) -> bool {
         let Some(record) = nodes.get(&node) else { return false };
         !self.listed(nodes).iter().any(|other| other.name == record.name && other.node_id != node.0)

@@ -19,7 +19,7 @@ impl Consensus {
     /// Admits a learner; only on the leader.
     ///
     /// # Errors
-    /// [`NotDone`]; another change of members being under way counts as [`NotDone::TimedOut`].
+    /// [`NotDone`]. If another membership change is in progress, the error is [`NotDone::TimedOut`].
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), NotDone> {
         let added = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft()?.add_learner(node.0, EmptyNode {}, false)).await;
         member_change(added.map_err(|_| NotDone::TimedOut)?)

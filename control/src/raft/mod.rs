@@ -1,4 +1,4 @@
-//! One Raft group: openraft with our log, state machine and network.
+//! The fleet's Raft group: openraft, with this crate's log storage, state machine and network.
 
 mod checkpoint;
 mod codec;
@@ -62,27 +62,28 @@ use types::{Command, Reply, TypeConfig};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, Replica>;
 
-/// A snapshot is due when the log behind the last one exceeds this, or that snapshot's size if it is larger.
+/// A snapshot is due when the log after the last snapshot exceeds this, or that snapshot's size if it is larger.
 ///
-/// Only payloads count. That of a single login or logout has about 100 bytes, and its entry takes three times that in memory.
+/// Only payloads count. A single login or logout has a payload of about 100 bytes, and its entry takes three times that in
+/// memory.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 2 << 20;
-/// How often the log's size is looked at.
+/// Interval between checks of the log's size.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often an idle log is synced.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A proposal that is not committed by then has an unknown outcome.
+/// A proposal that is not committed within this time has an unknown outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the group cannot be opened. Names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The snapshot.
+    /// The snapshot cannot be opened.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// openraft refuses its settings or what it finds on disk.
+    /// openraft rejects its settings or the stored state.
     #[error("cannot start Raft: {0}")]
     Raft(String),
 }
@@ -90,21 +91,21 @@ pub enum OpenError {
 /// Why a proposal or a consistent read was not answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotDone {
-    /// Ask that node; `None`: no leader is known at the moment.
+    /// The request must go to this leader. `None` if no leader is known at the moment.
     #[error("this node is not the leader")]
     Forward(Option<NodeId>),
-    /// Not committed in time; it may yet be.
+    /// The proposal was not committed in time, but may still be committed later.
     #[error("no quorum answered in time")]
     TimedOut,
-    /// Raft does not run here any more.
+    /// Raft has stopped on this node.
     #[error("Raft is not running on this node: {0}")]
     Stopped(String),
-    /// The fleet is not ready for the proposal; says why.
+    /// The fleet is not ready for the proposal, for the given reason.
     #[error("{0}")]
     NotYet(String),
 }
 
-/// A running group on this node.
+/// A handle to the Raft group on this node.
 #[derive(Clone)]
 pub(crate) struct Consensus {
     supervisor: Arc<Supervisor>,
@@ -180,7 +181,7 @@ impl Consensus {
         self.instance().outage().map(|outage| outage.to_string())
     }
 
-    /// The running Raft, if its idea of the leader counts.
+    /// The running Raft instance, unless a change of history makes its view of the leader obsolete.
     fn active(&self) -> Option<Arc<Instance>> {
         Some(self.instance()).filter(|instance| !instance.has_ended() && instance.is_in_history() && !self.is_changing_history())
     }
@@ -212,7 +213,7 @@ impl Consensus {
         }
     }
 
-    /// The newest history that this node has met, its own included.
+    /// The newest history that this node has seen, its own included.
     pub(crate) fn newest_history(&self) -> History {
         std::cmp::max_by_key(self.supervisor.newest_seen(), self.history(), Branch::id)
     }
@@ -237,12 +238,12 @@ impl Consensus {
         self.supervisor.recover(lost.iter().map(|node| node.0).collect())
     }
 
-    /// How far log and state are, for comparison with other nodes.
+    /// The position of the log and the applied state, for comparison with other nodes.
     pub(crate) fn progress(&self) -> peer::Progress {
         let instance = self.instance();
         let (metrics, in_history) = (instance.metrics(), instance.is_in_history());
         let (applied, (checksum, checksum_since)) = self.machine().read(|state| (state.applied_index(), state.checksum));
-        // The state may still be that of the run before.
+        // The state may still belong to the previous run of Raft.
         let is_current = in_history && self.machine().subscribe().borrow().history == Some(instance.history.id());
         // A voter that was given up may have started without Raft, and its log still counts when the recovery is undone.
         let without_raft = if self.given_up_by().is_some() && !self.is_damaged() { applied } else { 0 };
@@ -270,7 +271,7 @@ impl Consensus {
         self.is_rebuilding() || (is_empty && self.machine().read(|state| !state.fleet.fleet_id.is_empty()))
     }
 
-    /// Leader and members, as of now.
+    /// The current leader and members.
     pub(crate) fn group(&self) -> Group {
         let instance = self.instance();
         let metrics = instance.metrics();
@@ -281,7 +282,7 @@ impl Consensus {
             vec![BTreeSet::from([NodeId(instance.history.id().1)])]
         };
         let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
-        // A leader that is the only voter is its own quorum; openraft notes that with each write only.
+        // A leader that is the only voter is its own quorum, but openraft records that only on a write.
         let alone = voters.len() == 1;
         let quorum_ack_age = metrics.last_quorum_acked.map(|at| if alone { Duration::ZERO } else { at.elapsed() });
         Group {
@@ -339,7 +340,7 @@ impl Consensus {
         }
     }
 
-    /// Returns once a leader is known that is not `was`.
+    /// Waits until a leader other than `was` is known, and returns it.
     pub(crate) async fn leader_other_than(&self, was: Option<NodeId>) -> NodeId {
         let mut instances = self.supervisor.current.subscribe();
         loop {
@@ -362,12 +363,12 @@ impl Consensus {
         }
     }
 
-    /// Lets another voter lead, if this node does. Returns once it is heard to.
+    /// Transfers leadership to `heir`, if this node is the leader. Returns once a new leader is known.
     #[inline(never)]
     pub(crate) fn hand_over_to(&self, heir: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let was = self.leader();
-            // Of a task that has ended nobody expects anything.
+            // If Raft has stopped, there is no leadership to transfer.
             if let Ok(raft) = self.raft()
                 && raft.trigger().transfer_leader(heir.0).await.is_ok()
             {
@@ -376,7 +377,7 @@ impl Consensus {
         })
     }
 
-    /// Notices whatever happens to the group from now on, elections above all, until Raft restarts.
+    /// Subscribes to changes of the group, such as elections, until Raft restarts.
     pub(crate) fn happenings(&self) -> Happenings {
         Happenings(self.instance().watched.clone())
     }
@@ -391,7 +392,7 @@ impl Consensus {
         self.active().is_some_and(|instance| instance.watched.borrow_watched().state == ServerState::Leader)
     }
 
-    /// Lets Raft's main task panic.
+    /// Makes Raft's main task panic.
     #[cfg(test)]
     pub(crate) async fn panic(&self) {
         let ended: Result<(), _> = self.raft().expect("Raft runs").with_raft_state(|_| panic!("on purpose")).await;
@@ -404,7 +405,7 @@ impl Consensus {
         matches!(raft.is_initialized().await, Ok(false))
     }
 
-    /// Makes the group of `voters`; only on a pristine node, which must be one of them. Whether it was pristine.
+    /// Initialises the group with `voters`, which must include this node. Returns `false` if the node already had Raft state.
     ///
     /// # Errors
     /// [`NotDone::Stopped`].
@@ -436,7 +437,8 @@ impl Consensus {
         })
     }
 
-    /// Waits until everything that is in the log is applied here: on the leader, what it proposes next meets the state there is then.
+    /// Waits until every entry in the log is applied on this node. The leader can then validate its next proposal against the
+    /// state to which it will be applied.
     ///
     /// # Errors
     /// [`NotDone::TimedOut`] without a quorum; [`NotDone::Stopped`].
@@ -489,7 +491,7 @@ impl Consensus {
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
             let instance = self.instance();
             let Ok(snapshots) = instance.snapshots() else { continue };
-            // Sizes and indexes are those of one run's files.
+            // Sizes and indexes are only valid within one run of Raft.
             if !std::ptr::eq(measured.as_ptr(), Arc::as_ptr(&instance)) {
                 (due, measured) = (SnapshotDue::default(), Arc::downgrade(&instance));
             }
@@ -498,7 +500,8 @@ impl Consensus {
             let (applied, snapshot) = (index(metrics.last_applied), index(metrics.snapshot));
             let bytes_max = bytes_min.max(snapshots.size());
             let is_due = due.is_to_be_taken(instance.log.appended(), bytes_max, applied, snapshot);
-            // A node that is set back to a release that does not know the fleet's level must find that out when it starts.
+            // The snapshot records the feature level, so that a node that is rolled back to an older release detects that
+            // at startup.
             let level = self.machine().read(|state| state.fleet.level());
             if (is_due || !snapshots.is_marked_for(level))
                 && let Err(error) = self.snapshot().await
@@ -520,11 +523,11 @@ fn wait_failed(error: &WaitError, on_timeout: NotDone) -> NotDone {
     }
 }
 
-/// What happens to a group: elections, members, entries.
+/// A subscription to changes of the group: elections, membership and log entries.
 pub(crate) struct Happenings(WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>);
 
 impl Happenings {
-    /// Returns when something has happened since the last call; never again once Raft has ended.
+    /// Waits for a change that is newer than the last call. Never returns once Raft has stopped.
     pub(crate) async fn next(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending().await
@@ -532,7 +535,7 @@ impl Happenings {
     }
 }
 
-/// The claims as an operator sees them.
+/// Converts a claim of the table for the operator API.
 pub(crate) fn committed_claim(space: KeySpace, claim: &crate::presence::table::TableClaim) -> v1::CommittedClaim {
     v1::CommittedClaim {
         rank: Some(claim.rank.into()),

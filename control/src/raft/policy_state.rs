@@ -14,7 +14,7 @@ const REVISIONS_KEPT: usize = 2;
 pub(crate) struct PolicyState {
     /// The newest first.
     pub(crate) revisions: Vec<v1::PolicyRevision>,
-    /// Of one revision that is not committed yet.
+    /// The parts of the one revision that is being uploaded.
     pub(crate) parts: Vec<v1::PolicyPart>,
 }
 
@@ -62,7 +62,7 @@ mod tests {
         let commit = |revision_id| v1::CommitPolicy { revision_id, parts: 2, ..Default::default() };
         for id in 1..=3 {
             state.put_part(part(id, 0));
-            // Another leader's upload came between.
+            // Another leader's upload has intervened.
             state.put_part(part(9, 0));
             state.put_part(part(id, 1));
             assert!(!state.commit(commit(id), &mut secrets));

@@ -1,4 +1,4 @@
-//! The receiving half: Raft calls of peers, each checked against the peer's certificate, handed to openraft.
+//! The Raft server: checks each call against the peer's certificate, and passes it to openraft.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::base::identity::PeerIdentity;
 use crate::base::peers::MESSAGE_SIZE_MAX;
 use crate::base::refusals::{CallRefused, CallsRefused};
 
-/// Whether a process is the newest one seen of its node; takes note of it if so.
+/// Returns whether a process is the newest known one of its node, and records it if so.
 pub(crate) type IsNewest = Arc<dyn Fn(NodeId, Epoch, BootId) -> bool + Send + Sync>;
 
 /// Answers the Raft calls of peers.
@@ -54,7 +54,7 @@ impl RaftService {
         })
     }
 
-    /// The run of Raft that may see a call: one of the caller's history.
+    /// The Raft instance that handles a call. The caller must be in the same history as this node.
     fn instance_for<T>(&self, request: &Request<T>) -> Result<Arc<Instance>, Status> {
         let (peer, instance) = (self.peer_of(request)?, self.consensus.instance());
         let theirs = request.metadata().get_bin(HISTORY_METADATA).map(|value| History::decode(value.to_bytes().ok()?).ok());
@@ -87,7 +87,7 @@ impl RaftService {
     }
 }
 
-/// What every call must show before openraft sees it.
+/// The checks that every call must pass before it reaches openraft.
 #[derive(Clone)]
 struct Gate {
     refused: CallsRefused,
@@ -95,8 +95,8 @@ struct Gate {
 }
 
 impl Gate {
-    /// Checks group and sender: a node speaks in Raft only for itself, and only its newest process does. Two processes of one data
-    /// directory share a vote: heard by the same voters, both could lead in one term.
+    /// Checks the group and the sender. A node may send Raft messages only for itself, and only from its newest process. Two
+    /// processes of one data directory share a vote, so if the voters accepted both, both could lead in the same term.
     fn check(
         &self,
         peer: NodeId,
@@ -148,7 +148,7 @@ impl RaftApi for RaftService {
     async fn append(&self, request: Request<Streaming<v1::RaftAppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let peer = self.peer_of(&request)?;
         let instance = self.instance_for(&request)?;
-        // A malformed request ends the stream: what came before it is answered.
+        // A malformed request ends the stream. Earlier requests are still answered.
         let gate = self.gate.clone();
         let requests = request.into_inner().scan((), move |(), message| append_request(&gate, message, peer));
         let (checked, raft) = (Arc::clone(&instance), instance.raft()?.clone());

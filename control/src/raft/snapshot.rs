@@ -1,4 +1,4 @@
-//! Snapshots on disk: one file, written aside, synced and renamed. The newest one stands.
+//! Stores snapshots on disk. Each is written to a temporary file, synced and renamed. Only the newest one is used.
 
 mod format;
 
@@ -20,10 +20,10 @@ use crate::base::durable::{make_dir, sync_dir, write_durably};
 use crate::base::level::{LEVEL_FIRST, TooNew};
 use crate::presence::{Table, TableSnapshot};
 
-/// Largest snapshot that is received: 10^7 claims are half of it.
+/// Maximum size of a received snapshot. 10^7 claims take half of it.
 const SNAPSHOT_SIZE_MAX: u64 = 1 << 30;
 const SUFFIX: &str = "snapshot";
-const SUFFIX_ASIDE: &str = "tmp";
+const SUFFIX_TEMP: &str = "tmp";
 
 /// Why a snapshot cannot be used. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum SnapshotError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
     /// A newer release wrote it.
@@ -41,7 +41,7 @@ pub enum SnapshotError {
     TooNew {
         /// The file.
         path: PathBuf,
-        /// What to do.
+        /// The feature level that this release does not support.
         source: TooNew,
     },
     /// The content is not what was written.
@@ -49,50 +49,50 @@ pub enum SnapshotError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         what: String,
     },
 }
 
-/// A complete snapshot in a file. It is held open: whoever has it can read it to its end, although a newer one has taken its place.
+/// A complete snapshot file. It is held open, so a reader can finish even after a newer snapshot has replaced it.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
     length: u64,
     path: PathBuf,
-    /// Of one that is not in its place yet.
-    _aside: Option<Arc<Aside>>,
+    /// The temporary file, until the snapshot is renamed into place.
+    _temp: Option<Arc<TempFile>>,
 }
 
-/// A file on its way to become a snapshot; it is deleted with the last handle unless it has become one.
+/// A temporary snapshot file. It is deleted on drop, unless it has been renamed into place.
 #[derive(Debug)]
-struct Aside(PathBuf);
+struct TempFile(PathBuf);
 
-impl Drop for Aside {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // Already gone once it was renamed.
         drop(fs::remove_file(&self.0));
     }
 }
 
-impl Aside {
+impl TempFile {
     fn create(&self) -> io::Result<File> {
         crate::base::platform::before_write()?;
         File::options().read(true).write(true).create(true).truncate(true).open(&self.0)
     }
 
     fn complete(self, file: File, length: u64) -> SnapshotFile {
-        SnapshotFile { file: Arc::new(file), length, path: self.0.clone(), _aside: Some(Arc::new(self)) }
+        SnapshotFile { file: Arc::new(file), length, path: self.0.clone(), _temp: Some(Arc::new(self)) }
     }
 }
 
 impl SnapshotFile {
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub(crate) const fn length(&self) -> u64 {
         self.length
     }
 
-    /// Up to `bytes_max` bytes from `at` on; none at the end.
+    /// Reads up to `bytes_max` bytes at offset `at`. The result is empty at the end of the file.
     ///
     /// # Errors
     /// Any I/O error.
@@ -130,22 +130,22 @@ struct Inner {
     dir: PathBuf,
     incoming: AtomicU64,
     current: RwLock<Option<(SnapshotMeta, SnapshotFile)>>,
-    /// Held while a file takes the place of the current one.
+    /// Held while the current snapshot is replaced.
     replacing: Mutex<()>,
 }
 
 impl SnapshotStore {
-    /// Makes the directory, clears away what a crash left half written, and reads the current snapshot once.
+    /// Creates the directory, deletes temporary files left by a crash, and verifies the current snapshot by reading it.
     ///
     /// # Errors
     /// [`SnapshotError`], naming the file.
     pub(crate) fn open(dir: PathBuf) -> Result<Self, SnapshotError> {
         let io_error = |source| SnapshotError::Io { path: dir.clone(), source };
         make_dir(&dir).map_err(io_error)?;
-        for aside in files(&dir, SUFFIX_ASIDE).map_err(io_error)? {
-            fs::remove_file(&aside).map_err(io_error)?;
+        for temp in files(&dir, SUFFIX_TEMP).map_err(io_error)? {
+            fs::remove_file(&temp).map_err(io_error)?;
         }
-        // Names sort by index. More than one is left if a crash came between the rename and the clearing.
+        // File names sort by index. Several remain after a crash between the rename and the deletion of older ones.
         let newest = files(&dir, SUFFIX).map_err(io_error)?.into_iter().max();
         let current = newest.map(open_file).transpose()?;
         let inner = Inner { dir, incoming: AtomicU64::default(), current: RwLock::new(current), replacing: Mutex::default() };
@@ -166,9 +166,9 @@ impl SnapshotStore {
         read_file(&files(dir, SUFFIX).ok()?.into_iter().max()?).ok()
     }
 
-    fn aside(&self) -> Aside {
+    fn temp(&self) -> TempFile {
         let number = self.inner.incoming.fetch_add(1, Ordering::Relaxed);
-        Aside(self.inner.dir.join(format!("{number}.{SUFFIX_ASIDE}")))
+        TempFile(self.inner.dir.join(format!("{number}.{SUFFIX_TEMP}")))
     }
 
     fn place(&self, meta: &SnapshotMeta) -> PathBuf {
@@ -177,25 +177,24 @@ impl SnapshotStore {
         self.inner.dir.join(format!("{index:020}-{term:020}.{SUFFIX}"))
     }
 
-    /// Writes a snapshot. Returns the one that is current then, which is another if a newer one was installed meanwhile. Blocks on the
-    /// disk.
+    /// Writes a snapshot and returns the current one, which differs if a newer one was installed meanwhile. Blocks on the disk.
     ///
     /// # Errors
-    /// Any I/O error; the older snapshot stands then.
+    /// Any I/O error. The previous snapshot then stays current.
     pub(crate) fn write(
         &self,
         meta: &SnapshotMeta,
         fleet: &FleetState,
         table: &TableSnapshot,
     ) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let aside = self.aside();
-        let file = format::write(aside.create()?, meta, fleet, table)?;
+        let temp = self.temp();
+        let file = format::write(temp.create()?, meta, fleet, table)?;
         let length = file.metadata()?.len();
-        self.adopt(meta, &aside.complete(file, length))
+        self.adopt(meta, &temp.complete(file, length))
     }
 
-    /// Makes a synced file the current snapshot and drops older ones, unless it is older itself: the log behind it may be gone. Returns
-    /// the current one.
+    /// Makes a synced file the current snapshot and deletes older ones. A file that is older than the current snapshot is
+    /// ignored, because the log after it may have been purged. Returns the current snapshot.
     fn adopt(&self, meta: &SnapshotMeta, snapshot: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         let _one_at_a_time = self.inner.replacing.lock();
         if let Some(current) = self.current().filter(|(current, _)| current.last_log_id > meta.last_log_id) {
@@ -206,11 +205,11 @@ impl SnapshotStore {
             fs::rename(&snapshot.path, &path)?;
             sync_dir(&self.inner.dir)?;
         }
-        let current = (meta.clone(), SnapshotFile { path: path.clone(), _aside: None, ..snapshot.clone() });
+        let current = (meta.clone(), SnapshotFile { path: path.clone(), _temp: None, ..snapshot.clone() });
         *self.inner.current.write() = Some(current.clone());
         for older in files(&self.inner.dir, SUFFIX)?.into_iter().filter(|other| *other != path) {
             if let Err(error) = fs::remove_file(&older) {
-                // It takes room and does no harm: the newest counts at the next start, too.
+                // The old file only wastes space: the next start also picks the newest one.
                 tracing::warn!(path = %older.display(), %error, "failed to delete an outdated Raft snapshot");
             }
         }
@@ -240,7 +239,7 @@ impl SnapshotStore {
         self.inner.current.read().as_ref().map_or(0, |(_, snapshot)| snapshot.length())
     }
 
-    /// Whether releases that do not know `level` notice that by the current snapshot.
+    /// Whether the current snapshot is marked so that releases which do not support `level` refuse it.
     pub(crate) fn is_marked_for(&self, level: u32) -> bool {
         level == LEVEL_FIRST || self.current().is_some_and(|(_, snapshot)| format::is_marked_for(&snapshot.file, level))
     }
@@ -258,8 +257,8 @@ impl SnapshotStore {
             return Err(Status::invalid_argument(format!("a snapshot of {length} bytes is too large")));
         }
         let disk = |error: io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
-        let aside = self.aside();
-        let mut file = aside.create().map_err(disk)?;
+        let temp = self.temp();
+        let mut file = temp.create().map_err(disk)?;
         let mut pieces = std::pin::pin!(pieces);
         let mut total = 0;
         while let Some(piece) = pieces.next().await {
@@ -275,8 +274,8 @@ impl SnapshotStore {
             return Err(Status::invalid_argument("the snapshot is shorter than announced"));
         }
         let file = crate::base::platform::blocking(move || file.sync_all().map(|()| file)).await.flatten().map_err(disk)?;
-        // Reads all of it once, so that openraft is only ever given a whole one.
-        let received = aside.complete(file, length);
+        // Verify the whole file, so that openraft never sees an incomplete snapshot.
+        let received = temp.complete(file, length);
         let check = received.clone();
         let checked = crate::base::platform::blocking(move || check.read()).await;
         match checked {
@@ -303,7 +302,7 @@ fn open_file(path: PathBuf) -> Result<(SnapshotMeta, SnapshotFile), SnapshotErro
     let io_error = |source| SnapshotError::Io { path: path.clone(), source };
     let file = File::open(&path).map_err(io_error)?;
     let length = file.metadata().map_err(io_error)?.len();
-    let snapshot = SnapshotFile { file: Arc::new(file), length, path, _aside: None };
+    let snapshot = SnapshotFile { file: Arc::new(file), length, path, _temp: None };
     Ok((snapshot.read()?.meta, snapshot))
 }
 

@@ -1,21 +1,22 @@
-//! Decides when the log is long enough for a snapshot, and whether there is one by now.
+//! Decides when the log has grown enough for a new snapshot.
 
 use super::log::Appended;
 
-/// Keeps count of what the snapshots cover. Pure: told of the log and the snapshots from time to time.
+/// Tracks how much of the log the snapshots cover. It does no I/O: the caller periodically passes in the current positions.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotDue {
-    /// Bytes of the log that a snapshot stands for.
+    /// The bytes of the log that a snapshot already covers.
     covered_bytes: u64,
-    /// The end of what a snapshot is due for.
+    /// The log position that the due snapshot must reach.
     until: Option<Appended>,
 }
 
 impl SnapshotDue {
-    /// Whether a snapshot is to be asked for now, given the last indices that are applied and that the newest snapshot holds.
+    /// Whether to request a snapshot now, given the last applied index and the index of the newest snapshot.
     ///
-    /// A snapshot holds what is applied, which comes later than appended; so one is due until it holds what made it due. It may be asked
-    /// for more than once: a wish is not heeded while one is being built.
+    /// A snapshot contains only applied entries, which trail the appended ones. It therefore stays due until a snapshot includes
+    /// the entries that triggered it. It may be requested repeatedly, because openraft ignores a request while it is building a
+    /// snapshot.
     pub(super) fn is_to_be_taken(&mut self, appended: Appended, bytes_max: u64, applied: u64, snapshot: u64) -> bool {
         if self.until.is_none() && appended.bytes - self.covered_bytes > bytes_max {
             self.until = Some(appended);

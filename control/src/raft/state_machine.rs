@@ -1,6 +1,6 @@
-//! Applies committed commands to the fleet's state and the presence table, and tells the rest of the node what changed.
+//! Applies committed commands to the fleet's state and the presence table, and notifies the rest of the node of the changes.
 //!
-//! In memory: after a restart openraft installs the last snapshot and replays the log behind it.
+//! The state is held in memory. After a restart, openraft installs the last snapshot and replays the log after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -80,19 +80,19 @@ impl Replicated {
         reply
     }
 
-    /// Whether Raft takes a node for dead.
+    /// Whether Raft has fenced the node as dead.
     pub(crate) fn is_fenced(&self, node: NodeId) -> bool {
         self.table.owner(node).is_some_and(TableOwner::is_fenced)
     }
 }
 
-/// What others follow of the replicated state: everything but the claims. A new one is published when it changes.
+/// The replicated state without the claims, for subscribers. A new view is published on every change.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct FleetView {
     pub(crate) fleet: Arc<FleetState>,
     /// Nodes whose present epoch is fenced.
     pub(crate) fenced: BTreeSet<NodeId>,
-    /// Owners, their epochs and fences, as the leader's fence monitor takes them.
+    /// Each owner's epoch and fence, as input for the leader's fence monitor.
     pub(crate) owners: BTreeMap<NodeId, Member>,
     /// The index of the last entry that changed any of it, or a later one.
     pub(crate) applied_index: u64,
@@ -119,17 +119,17 @@ impl StateMachine {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Reads the replicated state. Keep it short: applying waits meanwhile.
+    /// Reads the replicated state. `read` must be quick, because it blocks the applying of entries.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Replicated) -> T) -> T {
         read(&self.inner.state.read())
     }
 
-    /// Everything but the claims, as it changes.
+    /// Subscribes to the replicated state without the claims.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<FleetView>> {
         self.inner.changed.subscribe()
     }
 
-    /// Changes the state behind Raft's back.
+    /// Corrupts the state, bypassing Raft.
     #[cfg(test)]
     pub(crate) fn corrupt(&self) {
         let mut state = self.inner.state.write();
@@ -140,10 +140,10 @@ impl StateMachine {
     fn apply_entry(&self, entry: Entry, history: &History) -> Reply {
         let (mut events, mut fleet_changed) = (Vec::new(), false);
         let reply = self.inner.state.write().apply(entry, &mut events, &mut fleet_changed);
-        // Applying is one at a time, so the view sees events in log order although the lock is free again.
+        // Entries are applied one at a time, so the view sees events in log order although the lock has been released.
         self.inner.view.ingest_table(&events);
         fleet_changed |= events.iter().any(|event| match event {
-            // A part of a log changes what is followed only when it opens an epoch, which shows as a replacement.
+            // Ordinary operations do not affect the `FleetView`. A new epoch does, but is reported as `Replaced`.
             TableEvent::Advanced { .. } => false,
             TableEvent::Replaced { .. }
             | TableEvent::Fenced { .. }
@@ -271,7 +271,8 @@ impl RaftStateMachine<TypeConfig> for Replica {
             if let Some(responder) = responder {
                 responder.send(reply);
             }
-            // What follows may be of a kind that this release does not know: it must neither be skipped nor get into a snapshot.
+            // Stop if the fleet's level is too new. Later entries may be of unknown kinds, and must neither be skipped nor reach
+            // a snapshot.
             self.read(|state| TooNew::check(state.fleet.level())).map_err(io::Error::other)?;
         }
         Ok(())
@@ -302,7 +303,7 @@ impl RaftStateMachine<TypeConfig> for Replica {
     }
 }
 
-/// A frozen copy of the state on its way to disk.
+/// An immutable copy of the state, to be written as a snapshot.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,

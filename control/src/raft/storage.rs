@@ -1,4 +1,4 @@
-//! A group's files as a whole: opening them, and moving them to another [`History`] while Raft is stopped.
+//! Manages all files of a Raft group: opens them, and moves them to another [`History`] while Raft is stopped.
 
 mod salvage;
 
@@ -19,7 +19,7 @@ use super::state_machine::Replicated;
 use super::types::{LeaderId, Vote};
 use crate::base::durable::{check_space, make_dir, remove_durably, write_durably};
 
-/// Where a node keeps its part of the group.
+/// The paths of this node's Raft files.
 #[derive(Debug, Clone)]
 pub(crate) struct Storage {
     dir: PathBuf,
@@ -166,7 +166,7 @@ impl Storage {
     ) -> io::Result<()> {
         // An earlier recovery may not have got as far as evicting its lost voters.
         lost.extend(history.lost.iter().filter(|node| !state.evicted.contains(node)));
-        // Those may still run, and must not mistake this history for one that they can follow.
+        // Voters that were given up earlier may still run, and must not mistake this history for one that they can follow.
         lost.extend(&state.given_up);
         lost.sort_unstable();
         lost.dedup();

@@ -25,7 +25,7 @@ pub(crate) type Membership = openraft::Membership<u64, EmptyNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
-/// The one group of today. It stands in directories and on the wire so that more can follow.
+/// The ID of the only Raft group. It appears in paths and on the wire, so that more groups can be added.
 pub(crate) const GROUP_ID: u32 = 0;
 
 /// A command of the log: an encoded [`v1::RaftCommand`].
@@ -54,24 +54,24 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying a command came to.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     /// A blank entry or a change of members.
     Nothing,
-    /// Done, or it had been done before. For owner logs: the last sequence the table has.
+    /// The command took effect, now or earlier. For an owner log, `seq` is the table's last sequence number.
     Applied {
         /// 0 for commands without a sequence.
         seq: u64,
     },
     /// The command left a gap in an owner log.
     Gap {
-        /// Where to continue.
+        /// The sequence number from which the owner must continue.
         expected_seq: u64,
     },
-    /// Only a reset that states at least this sequence is accepted now.
+    /// Only a reset at this sequence number or later is accepted now.
     NeedsReset {
-        /// The lowest sequence a reset may state.
+        /// The lowest sequence number that the reset may have.
         at_least_seq: u64,
     },
     /// A higher epoch of the owner, or the same one of another process, has been seen.
@@ -81,11 +81,11 @@ pub(crate) enum Reply {
         /// Its process.
         boot_id: BootId,
     },
-    /// Not done; says why.
+    /// The command was refused, for the given reason.
     Refused(String),
 }
 
-/// Settings of a profile.
+/// The openraft settings for a timing profile.
 ///
 /// # Errors
 /// None in practice: a test checks both profiles.
@@ -105,14 +105,15 @@ pub(crate) fn settings(profile: RaftProfile) -> Result<Arc<Config>, ConfigError>
         quorum_loss_probe_interval: Some(election_max * 5 / 2),
         // The table is in memory: a restarted leader must be elected again before it answers.
         enable_leader_restore: Some(false),
-        // A follower on an older copy of its disk is sent everything again; otherwise it would stop the leader.
+        // Resend the log to a follower whose disk was restored from an older copy. Otherwise that follower would stop
+        // the leader.
         allow_log_reversion: Some(true),
         removed_leader_step_down: StepDownPolicy::After(1000),
         max_payload_entries: 128,
         max_in_snapshot_log_to_keep: 1000,
         replication_lag_threshold: 64,
         install_snapshot_timeout: 600_000,
-        // Entries hold hundreds of operations each, so bytes decide: see `snapshot.rs`.
+        // Entries hold hundreds of operations each, so snapshots are triggered by bytes instead (see `snapshot_due.rs`).
         snapshot_policy: SnapshotPolicy::Never,
         api_channel_size: Some(4096),
         api_batch_linger_ms: Some(0),

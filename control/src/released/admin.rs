@@ -64,18 +64,18 @@ impl Admin {
         self.set_map_settings(new.into(), dry_run).await.map(Into::into).map_err(AdminError::without_retry)
     }
 
-    /// Removes a node from the fleet permanently, whatever that costs: its claims end, its connections are refused, it can only come back as
-    /// a new node.
+    /// Removes a node from the fleet permanently, even if it is running or quorum is lost. Its claims are deleted and its
+    /// connections are refused. It can come back only as a new node.
     ///
-    /// A voter passes it on to the leader, and any node what an operator has signed.
+    /// A voter forwards the request to the leader. Other nodes do so only if an operator has signed it.
     ///
     /// # Errors
-    /// [`AdminError`]; [`AdminError::Unavailable`] names the voters if this node is none.
+    /// [`AdminError`]; [`AdminError::Unavailable`] names the voters if this node is not one.
     pub async fn evict(&self, node: &str) -> Result<NodeId, AdminError> {
         self.evict_accepting(node, EvictionCost { alive: true, lose_quorum: true }).await
     }
 
-    /// As [`Self::evict`], if it costs no more than the operator accepts.
+    /// As [`Self::evict`], but refuses unless the operator has `accepted` the consequences.
     ///
     /// # Errors
     /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as [`Self::evict`].
@@ -83,26 +83,27 @@ impl Admin {
         self.evict_node(node, accepted).await.map_err(AdminError::without_retry)
     }
 
-    /// Raises the fleet's feature level to what this release knows, so that older ones are let in no more; answers with the level.
+    /// Raises the fleet's feature level to the highest that this release supports, so that older releases can no longer join.
+    /// Returns the level.
     ///
     /// # Errors
-    /// [`AdminError::Unavailable`] names the nodes that do not know it, or the voters if this node is none.
+    /// [`AdminError::Unavailable`] names the nodes that do not support the level, or the voters if this node is not one.
     pub async fn raise_feature_level(&self) -> Result<u32, AdminError> {
         self.raise_level().await.map_err(AdminError::without_retry)
     }
 }
 
 impl Secrets {
-    /// Keeps one, in place of what has its name. It is known here then.
+    /// Stores a secret, replacing any of the same name, and waits briefly for this node to apply the change.
     ///
     /// # Errors
-    /// [`AdminError::Unavailable`] names the nodes whose release does not know of secrets, or the voters if this node is none and no operator
-    /// has `signed` it.
+    /// [`AdminError::Unavailable`] names the nodes whose release does not support secrets. It names the voters if this node is
+    /// not one and no operator has `signed` the change.
     pub async fn put(&self, secret: &Secret, signed: Option<&wire::v1::SignedOrder>) -> Result<(), AdminError> {
         self.store(secret, signed).await.map_err(AdminError::without_retry)
     }
 
-    /// Forgets the one with this name.
+    /// Deletes the secret with this name.
     ///
     /// # Errors
     /// As [`Self::put`].

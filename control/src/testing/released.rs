@@ -28,7 +28,7 @@ pub fn copy_data_dir(to: &Path) -> io::Result<()> {
     copy(&file("data"), to)
 }
 
-/// Copies a directory. Secrets are for their owner only, which version control does not keep.
+/// Copies a directory, and restricts secret files to their owner, because version control does not preserve permissions.
 ///
 /// # Errors
 /// Any I/O error.

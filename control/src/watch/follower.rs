@@ -211,7 +211,7 @@ struct Task<'a> {
     peer: NodeId,
     /// The epoch that is live in the view, and when its last message arrived.
     live: Option<(Epoch, Instant)>,
-    /// That of the latest hello, also while the stream is down.
+    /// The epoch of the latest hello, which is kept while the stream is down.
     last_epoch: Option<Epoch>,
     backoff: Backoff,
 }
@@ -244,7 +244,7 @@ impl Task<'_> {
             CloseReason::Refused { reason, .. } => {
                 self.follower.metrics.refuse(*reason);
                 self.mark_down();
-                // Not worth a warning: this is how the stream of a node closes that is evicted while it runs.
+                // An eviction needs no warning: it is the normal end of the stream of a node that is evicted while it runs.
                 if !matches!(reason, RefusedReason::Evicted) {
                     tracing::warn!(peer = %self.peer, error = %close, "refused a watch stream");
                 }

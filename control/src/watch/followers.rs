@@ -1,4 +1,4 @@
-//! Keeps one watch follower running for every other node of the node set.
+//! Runs one watch follower for every other node in the node set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ struct Following {
     cancel: CancellationToken,
 }
 
-/// Starts and ends followers as nodes come and go, and tells the view their regions.
+/// Starts and stops followers as nodes come and go, and passes each node's region to the view.
 pub(crate) async fn follow_all(
     follower: Arc<Follower>,
     view: Arc<PresenceView>,

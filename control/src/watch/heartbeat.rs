@@ -1,4 +1,5 @@
-//! Omits from a heartbeat what the previous one on its stream has said, so that its size does not grow with the fleet.
+//! Delta encoding of watch heartbeats. A heartbeat omits what is unchanged since the previous one, so that its size
+//! does not grow with the fleet.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use crate::base::reports::Known;
 use crate::base::usability::SelfReport;
 
-/// What a node says in a heartbeat.
+/// The full contents of a node's heartbeat.
 pub(super) struct State {
     pub(super) hears: Arc<[NodeId]>,
     pub(super) usability: Arc<SelfReport>,
@@ -33,12 +34,12 @@ impl State {
     }
 }
 
-/// The sum of the heartbeats on a stream.
+/// The state accumulated from the heartbeats of one stream.
 #[derive(Default)]
 pub(super) struct Received {
     pub(super) hears: Vec<NodeId>,
     pub(super) usability: SelfReport,
-    /// Without node and epoch.
+    /// The health report, without its node and epoch.
     pub(super) health: Report,
 }
 

@@ -1,4 +1,4 @@
-//! The operator's side of the DERP map: how it is made, and what a change of that edits.
+//! Reads and changes the DERP map settings for the operator API.
 
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
@@ -13,17 +13,18 @@ use crate::raft::fleet_state::FleetState;
 use crate::raft::map_settings;
 
 impl Admin {
-    /// How the DERP map is made.
+    /// The current DERP map settings.
     #[must_use]
     #[doc(hidden)]
     pub fn map_settings(&self) -> v1::DerpMapSettings {
         self.fleet.consensus.machine().read(|state| state.fleet.derp_map.settings.clone()).unwrap_or_default()
     }
 
-    /// Replaces how the DERP map is made, unless `dry_run`; tells what that edits, as this node sees the fleet.
+    /// Replaces the DERP map settings, unless `dry_run` is set. Returns the resulting changes to the map, as this node
+    /// sees the fleet.
     ///
     /// # Errors
-    /// [`AdminError::Invalid`] naming the field; [`AdminError::Unavailable`] names the voters if this node is none.
+    /// [`AdminError::Invalid`] naming the field; [`AdminError::Unavailable`] names the voters if this node is not one.
     #[doc(hidden)]
     pub async fn set_map_settings(
         &self,
@@ -46,7 +47,7 @@ impl Admin {
     }
 }
 
-/// The map that comes of a change, and what differs from the one of before.
+/// Builds the map that results from a change, and its differences from the current map.
 fn tell(before: &FleetState, after: &FleetState) -> Result<v1::SetDerpMapSettingsResponse, AdminError> {
     let (old, new) = (build(before).unwrap_or_default(), build(after));
     let new = new.ok_or_else(|| AdminError::Unavailable("the fleet has no node that a map could list".to_owned()))?;

@@ -1,4 +1,5 @@
-//! The node's access to the fleet's policy: the committed revisions, and a sealed copy of the one in force outside the log.
+//! The node's access to the fleet's policy: the committed revisions, and a sealed copy of the enforced revision outside the
+//! log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use crate::base::level::Feature;
 use crate::fleet::Fleet;
 use crate::fleet::error::AdminError;
 
-/// Begins the file, and names its format: a sealed [`Revision`].
+/// The prefix that identifies the file's format: a sealed [`Revision`].
 const MAGIC: &str = "CWPOLICY1";
 
 /// Where a node keeps the revision that it enforces.
@@ -53,7 +54,7 @@ impl PolicyStore {
     /// The revision `steps_back` before the current one. One that does not exist has the number 0.
     ///
     /// # Errors
-    /// It cannot be unsealed.
+    /// The revision cannot be unsealed.
     pub fn committed(&self, steps_back: usize) -> Result<Revision, String> {
         self.fleet.policy(steps_back)
     }
@@ -67,7 +68,7 @@ impl PolicyStore {
     /// The content that `draft` stands for.
     ///
     /// # Errors
-    /// It is out of date, too large, or refers to an unknown file.
+    /// The draft is out of date, too large, or refers to an unknown file.
     pub fn resolve(&self, draft: &Draft) -> Result<Content, AdminError> {
         self.fleet.resolve_policy(draft)
     }
@@ -80,8 +81,8 @@ impl PolicyStore {
 
     /// The ID of the committed revision, if it is to replace `in_force`.
     ///
-    /// A node that replays its log passes through old revisions. It therefore goes back, as after a recovery, only once it has
-    /// caught up with a leader.
+    /// A node that replays its log passes through old revisions. It therefore returns to an older revision, as it must after a
+    /// recovery, only once it has caught up with a leader.
     #[must_use]
     pub fn successor(&self, in_force: &Revision) -> Option<u64> {
         let is_caught_up = self.fleet.is_caught_up();
@@ -105,7 +106,7 @@ impl PolicyStore {
         self.fleet.is_caught_up() && self.number() == 0
     }
 
-    /// Waits until the current revision is another than `number`.
+    /// Waits until the current revision's number differs from `number`.
     pub async fn changed_from(&self, number: u64) {
         drop(self.fleet.consensus.machine().subscribe().wait_for(|view| view.fleet.policy.number() != number).await);
     }

@@ -10,12 +10,12 @@ use crate::fleet::Fleet;
 use crate::fleet::error::AdminError;
 use crate::fleet::records::{RecordWatch, record};
 
-/// Something that only the fleet's nodes can read.
+/// A named value that only the fleet's nodes can read.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
-    /// Tells it from others of its kind. Everybody may know it.
+    /// Distinguishes the secret from others of its kind. The name is not confidential.
     pub name: String,
-    /// What is kept.
+    /// The plaintext.
     pub value: Zeroizing<Vec<u8>>,
 }
 
@@ -39,7 +39,7 @@ impl Secrets {
         Self { fleet, kind, changes }
     }
 
-    /// Those that this node's mesh keys open, in the order in which they came; `None` before the node is in a fleet.
+    /// The secrets that this node can decrypt, in order of creation. `None` until the node is in a fleet.
     #[must_use]
     pub fn known(&self) -> Option<Vec<Secret>> {
         let state = self.changes.current()?;
@@ -52,26 +52,26 @@ impl Secrets {
         Some(known)
     }
 
-    /// The names of all of them, in that order.
+    /// The names of all secrets of this kind, in order of creation.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         record::of_kind(&self.fleet.records.state(), self.kind).map(|record| record.name.clone()).collect()
     }
 
-    /// Waits until they may have changed. Cancel safe.
+    /// Waits until the secrets may have changed. Cancel safe.
     pub async fn changed(&mut self) {
         self.changes.changed().await;
     }
 
-    /// Keeps one, unless there is one of this kind. Any node may ask for that.
+    /// Stores a secret, unless one of this kind exists. Any node may call this.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] if there is one; others as [`Self::put`].
+    /// [`AdminError::Refused`] if one exists, otherwise as [`Self::put`].
     pub async fn put_first(&self, secret: &Secret) -> Result<(), AdminError> {
         self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await.map_err(AdminError::without_retry)
     }
 
-    /// Stores one, in place of any with its name, and waits briefly for this node to apply that.
+    /// Stores a secret, replacing any of the same name, and waits briefly for this node to apply the change.
     ///
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
@@ -82,7 +82,7 @@ impl Secrets {
         Ok(())
     }
 
-    /// Deletes the one with this name.
+    /// Deletes the secret with this name.
     ///
     /// # Errors
     /// As [`Self::store`].

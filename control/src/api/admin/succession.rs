@@ -1,4 +1,4 @@
-//! What the fleet knows about the nodes whose place a joining server may take.
+//! The state of current and former members, which a joining server may replace.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;

@@ -38,7 +38,7 @@ impl Admin {
         Ok(())
     }
 
-    /// The place that [`Self::redeem`] would assign.
+    /// The name and region that [`Self::redeem`] would assign.
     ///
     /// # Errors
     /// [`AdminError::Refused`] says why it would fail.

@@ -1,4 +1,4 @@
-//! Makes the DERP map. Pure: equal state gives equal maps, in the order of region ids and node names.
+//! Builds the DERP map. Equal states give equal maps, ordered by region ID and node name.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
         }
         map.regions.insert(*id, region);
     }
-    // Whoever has such a region as its home stays reachable there, through others, until it has chosen another one.
+    // Clients whose home is a retired region stay reachable there, through substitute nodes, until they choose another home.
     for (id, region) in state.retired.iter().filter(|(id, _)| !places.contains_key(id)) {
         let mut region = new_region(*id, region, state);
         region.no_measure_no_home = true;
@@ -42,7 +42,7 @@ pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
     Some(map)
 }
 
-/// How a node stands in the map of a fleet that lists it itself; `None` if its record says nothing of a relay.
+/// A node's own entry in the DERP map. `None` if its record has no relay endpoint.
 #[must_use]
 pub fn entry(record: &v1::NodeRecord) -> Option<Node> {
     record.relay.as_ref().map(|relay| new_node(record.name.clone(), region_id(record), relay))
@@ -88,7 +88,7 @@ pub(crate) fn published_entry(state: &MapState, record: &v1::NodeRecord) -> Opti
     }
 }
 
-/// A region and what it lists of its own.
+/// A region and its own nodes, before any cross-listing.
 struct Place {
     region: v1::Region,
     nodes: Vec<Node>,
@@ -113,28 +113,28 @@ fn places(state: &MapState, nodes: &Nodes) -> BTreeMap<RegionId, Place> {
     places
 }
 
-/// How a region is made, whatever the fleet's mode says of the others.
+/// The mode of a region: its own setting, or else the fleet's.
 fn mode_of(state: &MapState, region: RegionId) -> v1::DerpMapMode {
     let of_region = state.region_settings(region).filter(|settings| settings.mode.is_some());
     of_region.map_or_else(|| state.mode(), v1::DerpRegionSettings::mode)
 }
 
-/// What stands for all nodes of a balanced region. A region that joins a balanced fleet before it is told its balancer is plain.
+/// The load balancer of a balanced region. A region of a balanced fleet is listed as plain until its balancer is set.
 fn balancer(state: &MapState, region: RegionId) -> Option<&v1::RelayEndpoint> {
     let balanced = mode_of(state, region) == v1::DerpMapMode::Balanced;
     state.region_settings(region).filter(|_| balanced)?.balancer.as_ref()
 }
 
-/// Regions that the map would have whose mode is `balanced` although they have no balancer.
+/// The regions in the map that have the mode `balanced` but no balancer.
 pub(crate) fn without_balancer(state: &MapState, nodes: &Nodes) -> Vec<RegionId> {
     let lacks = |id: &RegionId| mode_of(state, *id) == v1::DerpMapMode::Balanced && balancer(state, *id).is_none();
     state.regions(nodes).into_keys().filter(lacks).collect()
 }
 
-/// How many nodes of each other region one lists, where there are so many regions.
+/// How many nodes of each other region a region lists, in a map with this many `regions`.
 fn per_region(fleet: &FleetState, regions: usize) -> usize {
     match fleet.derp_map.settings.as_ref().map_or(0, |settings| settings.cross_listed_per_region) {
-        // Whoever is a substitute may be drained: another one must be named beside it. Releases that know no drains name one.
+        // A substitute may be drained, so list a second one. Releases without maintenance leases list only one.
         0 if regions == 2 && fleet.level() >= Feature::Leases.level() => 2,
         0 => 1,
         set => set as usize,
@@ -172,7 +172,8 @@ pub(crate) fn new_node(name: String, region: RegionId, relay: &v1::RelayEndpoint
     }
 }
 
-/// Once an operator has set anything, scores are always told: leaving them out would leave clients with those of before.
+/// The region scores. Once an operator has set anything they are always sent, because clients keep their old scores if
+/// the map has none.
 fn home_params(state: &MapState) -> Option<HomeParams> {
     let settings = state.settings.as_ref()?;
     let scores = settings.regions.iter().filter_map(|region| Some((RegionId(region.id), region.score?))).collect();

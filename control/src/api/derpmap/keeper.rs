@@ -1,5 +1,5 @@
-//! Grace times of the DERP map, run by the leader: who is away only briefly, or cannot be used by clients only briefly, stays listed,
-//! because each edit of a region closes the connections to it on all clients.
+//! Applies the grace periods of the DERP map, on the leader. A node that is down or unusable only briefly stays listed, because
+//! every edit of a region makes all clients close their connections to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,12 +21,13 @@ use crate::raft::map_state::{is_relay, region_id};
 use crate::raft::types::Reply;
 use crate::watch::WATCH_SILENCE_MAX;
 
-/// How often the leader looks.
+/// Interval between the leader's checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A new leader waits so long until it has heard who stands aside: it shall not list again whom its predecessor took out.
+/// A new leader waits this long to learn which nodes refuse clients, so that it does not relist nodes that its
+/// predecessor removed.
 const SETTLE_TIME: Duration = WATCH_SILENCE_MAX;
 
-/// Since when nodes are away and regions without nodes, as the present leader has seen it.
+/// How long nodes have been unavailable and regions have been empty, as seen by the current leader.
 #[derive(Debug, Default)]
 pub(crate) struct MapKeeper {
     away_since: BTreeMap<NodeId, Instant>,
@@ -40,7 +41,7 @@ fn grace(fleet: &FleetState) -> Duration {
 }
 
 impl MapKeeper {
-    /// What is due by now. A command that is not committed is due again.
+    /// The commands that are due now. A command that was not committed is returned again.
     pub(crate) fn due(&mut self, fleet: &FleetState, away: &BTreeSet<NodeId>, now: Instant) -> Vec<Kind> {
         let (map, nodes) = (&fleet.derp_map, &fleet.nodes);
         self.away_since.retain(|node, _| away.contains(node) && nodes.contains_key(node));
@@ -57,7 +58,7 @@ impl MapKeeper {
         let back = map.unlisted.iter().filter(|node| !away.contains(node) && map.may_list(**node, nodes));
         let mut due: Vec<Kind> = back.map(|node| list(*node, true)).collect();
         let listed: BTreeSet<NodeId> = map.listed(nodes).iter().map(|record| NodeId(record.node_id)).collect();
-        // A map of nodes that are all away is still better than none.
+        // Unlist nodes only while an available one remains: a map of unavailable nodes is better than an empty map.
         if listed.iter().any(|node| !away.contains(node)) {
             // A client that meets the wrong certificate does not try the next entry.
             let is_superseded = |node: &NodeId| listed.difference(away).any(|other| pins_conflict(&nodes[node], &nodes[other]));
@@ -72,8 +73,8 @@ impl MapKeeper {
     }
 }
 
-/// Who counts as away: the fenced, and who stands aside while its region lists another node that clients can use. A region's only node
-/// stays, so that clients come back to it.
+/// The nodes that count as unavailable: fenced nodes, and nodes that refuse clients while their region lists a usable node. A
+/// region's only node stays listed, so that clients return to it.
 fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let map = &fleet.derp_map;
     let region =
@@ -81,7 +82,7 @@ fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>)
     let listed = map.listed(&fleet.nodes);
     let replaced = |node: &&NodeId| {
         let Some(record) = fleet.nodes.get(*node) else { return false };
-        // One that was taken out comes back for want of any other node, not of a better one: that would only edit the region once more.
+        // An unlisted node is relisted only if its region has no other node at all. Anything else would cause a needless edit.
         let is_out = map.unlisted.contains(*node);
         listed.iter().any(|other| {
             let id = NodeId(other.node_id);
@@ -92,7 +93,7 @@ fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>)
     fenced.iter().chain(aside.iter().filter(replaced)).copied().collect()
 }
 
-/// While this node leads: proposes what is due.
+/// While this node is the leader, proposes the changes to the map that are due.
 pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let states = fleet.consensus.machine().subscribe();
     let mut keeper = MapKeeper::default();
@@ -163,7 +164,7 @@ mod tests {
         let away = BTreeSet::from([id("a1")]);
         assert_eq!(keeper.due(&fleet, &away, start), []);
         assert_eq!(keeper.due(&fleet, &away, start + GRACE - SECOND), []);
-        // Back for a moment: the time starts anew.
+        // The node is back for a moment, which restarts its grace period.
         assert_eq!(keeper.due(&fleet, &BTreeSet::new(), start + GRACE), []);
         assert_eq!(keeper.due(&fleet, &away, start + GRACE), []);
         let due = keeper.due(&fleet, &away, start + 2 * GRACE);

@@ -10,7 +10,8 @@ use crate::fleet::verdict::Service;
 /// How long a node must be broken to leave the map, and usable to return, unless the grace period is shorter.
 const STABLE_TIME: Duration = Duration::from_secs(60);
 
-/// A fault that all nodes share shows at the last one this much later than at the first, so no node leaves sooner.
+/// A fault that affects all nodes may be detected at the last one this much later than at the first, so no node is
+/// removed sooner.
 const DETECTION_SPREAD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -19,7 +20,7 @@ pub(super) struct Quarantine(BTreeMap<NodeId, Case>);
 #[derive(Debug, Default)]
 struct Case {
     is_held: bool,
-    /// Since when the evidence has called for the opposite.
+    /// Since when the evidence has contradicted the node's current quarantine state.
     contested_since: Option<Instant>,
     returned_at: Option<Instant>,
     /// It broke again soon after its return, so it stays out for the whole grace period.

@@ -1,4 +1,5 @@
-//! Which DERP map this node serves: the newest that Raft has applied; until Raft answers after a start, the one served last, from disk.
+//! Chooses the DERP map that this node serves: the newest one that Raft has applied or, right after a start, the last one stored
+//! on disk.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,16 +22,16 @@ use crate::raft::history::HistoryId;
 use crate::raft::map_state::Nodes;
 use crate::raft::state_machine::FleetView;
 
-/// Room for what stands around the map in its file.
+/// Maximum size of the file's metadata around the map.
 const FILE_HEAD_LEN_MAX: usize = 256;
 
-/// The file of the last map.
+/// The file that stores the last served map.
 #[derive(Debug, Clone)]
 pub(crate) struct MapFile {
     path: PathBuf,
 }
 
-/// Its content.
+/// The contents of the map file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Kept {
     /// Index of the Raft log at which the map was made.
@@ -46,7 +47,7 @@ impl MapFile {
         Self { path }
     }
 
-    /// The map of before; a file that cannot be used counts as none, because Raft soon has a map.
+    /// Reads the stored map. An unusable file is ignored, because Raft will soon provide a map.
     fn read(&self) -> Option<Kept> {
         let unusable = |reason: String| {
             tracing::warn!(
@@ -79,18 +80,19 @@ impl MapFile {
     }
 }
 
-/// The map as this node serves it; the only writer of it.
+/// The only writer of the map that this node serves.
 #[derive(Debug)]
 pub(crate) struct ServedMap {
     own: NodeId,
     file: MapFile,
-    /// What Raft applied before is history that is being replayed: showing it would be a needless edit.
+    /// The log position of the served map. Older states come from replaying the log, and serving them would edit the
+    /// map needlessly.
     newest: (HistoryId, u64),
     served: watch::Sender<Option<Arc<DerpMap>>>,
 }
 
 impl ServedMap {
-    /// Starts with the map on disk. A standalone node, which is all there is, lists itself if there is none.
+    /// Starts with the map on disk. If there is none, a standalone node starts with a map of itself.
     pub(crate) fn new(file: MapFile, own: &v1::NodeRecord, standalone: bool) -> Self {
         let id = NodeId(own.node_id);
         let kept = file.read();
@@ -105,14 +107,14 @@ impl ServedMap {
         self.served.subscribe()
     }
 
-    /// Follows what Raft applies.
+    /// Updates the served map whenever Raft applies a change.
     pub(crate) async fn follow(mut self, mut states: watch::Receiver<Arc<FleetView>>, cancel: CancellationToken) {
         states.mark_changed();
         while let Some(Ok(())) = cancel.run_until_cancelled(states.changed()).await {
             let state = Arc::clone(&states.borrow_and_update());
             let Some(kept) = self.take(&state) else { continue };
             let file = self.file.clone();
-            // Only after a crash is an older file met, and then it serves until Raft answers.
+            // The file is stale only after a crash, and is then served only until Raft catches up.
             match crate::base::platform::blocking(move || file.write(&kept)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
@@ -129,7 +131,7 @@ impl ServedMap {
         }
     }
 
-    /// Serves the map of a newer state; what is to be kept, if it differs from what was served.
+    /// Serves the map of a newer state. Returns the contents to store, if the map has changed.
     fn take(&mut self, state: &FleetView) -> Option<Kept> {
         let position = (state.history?, state.applied_index);
         if position < self.newest || !state.fleet.nodes.contains_key(&self.own) {

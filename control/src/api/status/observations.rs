@@ -130,7 +130,7 @@ impl Status {
         if node == self.own() { *self.fleet.reports.host.lock() } else { self.fleet.report_of(node)?.condition.host }
     }
 
-    /// Changes what this node reports for links.
+    /// Updates the relay facts that this node reports for use by links.
     pub fn update_relay_facts(&self, update: impl FnOnce(&mut RelayFacts)) {
         update(&mut self.fleet.reports.relay.lock());
     }
@@ -141,7 +141,7 @@ impl Status {
         if node == self.own() { Some(self.fleet.reports.relay.lock().clone()) } else { self.fleet.reports.last_relay_facts(node) }
     }
 
-    /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.
+    /// Whether some prober cannot log in at this node, so that [`Self::record_login`] has an effect.
     #[must_use]
     pub fn has_failing_prober(&self) -> bool {
         !self.fleet.reports.failing_probers.lock().is_empty()

@@ -13,13 +13,13 @@ use crate::base::log_target;
 use crate::fleet::verdict::Reach;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than a redial.
+/// How long a peer must be lost before that is logged. It is longer than a redial.
 const PEER_DELAY: Duration = Duration::from_millis(1_500);
-/// Longer than an election.
+/// How long quorum must be lost before that is logged. It is longer than an election.
 const QUORUM_DELAY: Duration = Duration::from_millis(4_500);
-/// Longer than the restart of a voter that the quorum needs.
+/// The delay while a voter that the quorum needs is restarting. It is longer than a restart.
 const RESTART_DELAY: Duration = Duration::from_secs(15);
-/// For a peer or quorum that this process has not seen yet, because the nodes of a fleet start at different times.
+/// The delay for a peer or quorum that this process has not seen yet, because the nodes of a fleet start at different times.
 const START_DELAY: Duration = Duration::from_secs(30);
 
 /// An absence, and how long it must last to be logged.
@@ -78,7 +78,7 @@ impl Tracker {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Kept for the line that says that it has left the fleet.
+    /// The peer's name, which is needed to log that it has left the fleet.
     name: String,
     tracker: Tracker,
 }
@@ -152,7 +152,7 @@ impl Status {
             }
             return;
         }
-        // There is none while this node is in no fleet, or after its Raft has stopped, which is logged where it happens.
+        // There is no finding while this node is in no fleet, or after its Raft has stopped, which is logged elsewhere.
         let Some(finding) = self.quorum_problem(&seen) else { return };
         let stopped: Vec<NodeId> = seen.unreachable.iter().copied().filter(|voter| self.has_shut_down(*voter)).collect();
         let awaits_restart = !stopped.is_empty()

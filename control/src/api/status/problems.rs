@@ -42,7 +42,8 @@ impl Status {
         std::iter::once(reason).chain(seeds).collect()
     }
 
-    /// Why this node must not take clients, if it is the one with the wrong mesh key: several members say so, and it reaches none.
+    /// The reason to refuse clients if this node has the wrong mesh key: several members have a different key, and it reaches no
+    /// member.
     #[must_use]
     pub fn wrong_mesh_key(&self) -> Option<String> {
         let (others, nodes) = (self.fleet.members_with_other_key(), self.fleet.directory.nodes());

@@ -1,5 +1,5 @@
-//! Seeds from DNS: the addresses of names, and of the hosts that a service names. Asked again as the records' TTL says; while a name
-//! cannot be resolved, its last good answer stands.
+//! Discovers seeds from A, AAAA and SRV records. Names are resolved again when their TTL expires. While a name cannot be
+//! resolved, its last good answer is used.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -23,29 +23,29 @@ use super::{Discovery, SEEDS_MAX};
 use crate::base::log_target;
 use crate::base::task::spawn;
 
-/// The mesh port of names that give none.
+/// The default mesh port, for names without one.
 pub const MESH_PORT: u16 = 7443;
-/// Names that are looked up at most.
+/// Maximum number of names to resolve.
 pub const DNS_NAMES_MAX: usize = 16;
-/// Hosts of one service that are looked up at most.
+/// Maximum number of targets to resolve for one SRV name.
 const TARGETS_MAX: usize = 64;
-/// Lookups under way at a time, per name.
+/// Maximum number of concurrent lookups per name.
 const LOOKUPS_AT_A_TIME: usize = 8;
-/// A server gets so long to answer, so many times.
+/// Timeout of one query to a DNS server. The constant below is the number of attempts.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 2;
 const NAME_LEN_MAX: usize = 253;
 
-/// When names are asked for again.
+/// The intervals at which names are resolved again.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// Not before, whatever the TTL.
+    /// The minimum interval, whatever the TTL.
     pub floor: Duration,
-    /// Not later, whatever the TTL.
+    /// The maximum interval, whatever the TTL.
     pub ceiling: Duration,
-    /// After a first failure; doubled with each further one.
+    /// The delay after a first failure. It doubles with each further failure.
     pub retry_first: Duration,
-    /// The longest of these.
+    /// The maximum delay after a failure.
     pub retry_max: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// `failures`: rounds in a row in which a name could not be resolved.
+    /// The delay until the next round. `failures` counts the consecutive rounds in which a name could not be resolved.
     fn wait(&self, ttl: Duration, failures: u32) -> Duration {
         let ttl = ttl.clamp(self.floor, self.ceiling);
         let Some(doublings) = failures.checked_sub(1) else { return ttl };
@@ -74,7 +74,7 @@ impl Pace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsName {
     name: String,
-    /// `None`: the SRV records say.
+    /// `None` if the port comes from SRV records.
     port: Option<u16>,
 }
 
@@ -105,14 +105,15 @@ impl FromStr for DnsName {
     }
 }
 
-/// What DNS answered last.
+/// The seeds from the latest DNS answers.
 #[derive(Debug)]
 pub struct DnsSeeds {
     seeds: watch::Receiver<Option<Arc<[String]>>>,
 }
 
 impl DnsSeeds {
-    /// Looks `names` up on a task of `tracker` until cancelled: at `servers`, or, if there are none, as the system is configured.
+    /// Resolves `names` periodically on a task of `tracker`, until cancelled. Queries `servers`, or the system's resolvers if
+    /// that is empty.
     #[must_use]
     pub fn start(
         names: Vec<DnsName>,
@@ -131,13 +132,13 @@ impl DnsSeeds {
         Self { seeds }
     }
 
-    /// Waits until every name has been asked for once, answered or not.
+    /// Waits until every name has been queried once, successfully or not.
     pub async fn asked_once(&mut self) {
-        // An error means that the task was cancelled: nobody needs an answer any more.
+        // An error means that the task was cancelled, so the answer is no longer needed.
         drop(self.seeds.wait_for(Option::is_some).await);
     }
 
-    /// Waits until the answer is another one.
+    /// Waits until the seeds change.
     pub async fn changed(&mut self) {
         drop(self.seeds.changed().await);
     }
@@ -180,15 +181,16 @@ impl Watch {
                 }
                 changed
             });
-            // Nodes that were started together shall not ask together for ever.
+            // Add jitter, so that nodes that started together do not keep querying at the same time.
             let spread = rand::rng().random_range(0.9..1.1);
             tokio::time::sleep(self.pace.wait(ttl, self.failures).mul_f64(spread)).await;
         }
     }
 
-    /// Asks for every name once; the shortest TTL among the answers.
+    /// Resolves every name once. Returns the shortest TTL among the answers.
     async fn round(&mut self) -> Duration {
-        // Made anew each time, so that a changed system configuration is followed. It keeps no answers: their TTL is kept here.
+        // The resolver is recreated each round, to pick up changes of the system configuration. It has no cache: this task
+        // tracks TTLs.
         let resolver = resolver(&self.servers);
         let answers = self.names.iter().map(|watched| async {
             match &resolver {
@@ -295,7 +297,7 @@ async fn look_up(resolver: &TokioResolver, name: &DnsName) -> Result<Answer<Sock
     }
 }
 
-/// The hosts of a service, as far as they can be resolved. Priority and weight say nothing to a node that wants to meet them all.
+/// The resolvable targets of an SRV name. Priority and weight are ignored, because a node contacts all seeds.
 async fn service(resolver: &TokioResolver, name: &str) -> Result<Answer<SocketAddr>, Failure> {
     let records = resolver.srv_lookup(name).await?;
     let targets: BTreeSet<(String, u16)> = records

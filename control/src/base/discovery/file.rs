@@ -13,7 +13,8 @@ use crate::base::log_target;
 /// Largest file that is read.
 const FILE_SIZE_MAX: usize = 256 << 10;
 
-/// A file, read again when its time of change or length changes. While it is missing or malformed the last good list stands.
+/// A seed file, which is reread when its modification time or length changes. While it is missing or malformed, the last
+/// good list is used.
 #[derive(Debug)]
 pub struct SeedFile {
     path: PathBuf,
@@ -28,10 +29,10 @@ impl SeedFile {
         Self { path, read_at: None, seeds: Vec::new() }
     }
 
-    /// Finds what is wrong with a file as it is now.
+    /// Validates the file's current contents.
     ///
     /// # Errors
-    /// A sentence that does not name the file.
+    /// A description of the problem, without the file's name.
     pub fn check(path: &Path) -> Result<(), String> {
         read(path).map(drop)
     }

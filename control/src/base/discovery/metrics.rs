@@ -1,4 +1,4 @@
-//! What discovery counts.
+//! The metrics of seed discovery.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;

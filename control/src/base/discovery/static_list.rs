@@ -10,7 +10,7 @@ pub struct StaticList {
 }
 
 impl StaticList {
-    /// Keeps what is an address; the rest is logged.
+    /// Keeps the valid addresses, and logs the invalid ones.
     #[must_use]
     pub fn new(mut seeds: Vec<String>) -> Self {
         seeds.retain(|seed| {

@@ -1,7 +1,8 @@
-//! The keys that open the fleet's secrets: those of the current and next mesh key, and of a few earlier ones.
+//! The keys that decrypt the fleet's secrets. They are derived from the current and next mesh key, and from a few
+//! earlier ones.
 //!
-//! Secrets are resealed through Raft, which may not have quorum when the operator removes the old mesh key. So each node keeps the earlier
-//! sealing keys in its data directory, sealed with the current ones. They authenticate nobody.
+//! Secrets are resealed through Raft, which may not have quorum when the operator removes the old mesh key. So each node keeps
+//! the earlier sealing keys in its data directory, sealed with the current ones. These keys are never used for authentication.
 
 use std::io;
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ pub(crate) struct Keyring {
 
 #[derive(Debug)]
 struct Keys {
-    /// The first one seals.
+    /// All keys. The first one encrypts new values.
     all: Vec<SealingKey>,
     /// How many of them come from the mesh key files.
     configured: usize,
@@ -61,12 +62,12 @@ impl Keyring {
         self
     }
 
-    /// Identifies the key that seals now.
+    /// Identifies the key that encrypts new values.
     pub(crate) fn key_id(&self) -> [u8; 32] {
         Sha256::digest(self.keys.read().all[0].bytes()).into()
     }
 
-    /// From now on `current` seals.
+    /// Makes `current` the key that encrypts new values.
     pub(crate) fn set(&self, current: &MeshKey, other: Option<&MeshKey>) {
         let writing = on_disk(|| self.writing.lock());
         let mut keys = self.keys.write();
@@ -107,7 +108,7 @@ impl Keyring {
         self.keys.read().all[0].seal(about, value)
     }
 
-    /// The value, and whether the key that seals now opened it.
+    /// Decrypts a value. Also returns whether it was sealed with the current key.
     pub(crate) fn unseal(&self, about: &str, sealed: &[u8]) -> Option<(Zeroizing<Vec<u8>>, bool)> {
         self.keys.read().all.iter().enumerate().find_map(|(position, key)| Some((key.open(about, sealed)?, position == 0)))
     }

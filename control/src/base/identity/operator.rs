@@ -1,4 +1,5 @@
-//! Who an operator is: the holder of a certificate under the operators' CA. Its one Organization is his role.
+//! Authenticates operators. An operator holds a certificate from the operator CA, and its single Organization field
+//! names the role.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,15 +11,15 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Longest chain of certificates that is looked at.
+/// Maximum length of a certificate chain.
 const CHAIN_LEN_MAX: usize = 4;
 
 /// What an operator may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Reads.
+    /// May only read.
     Viewer,
-    /// Reads and changes.
+    /// May read and make changes.
     Operator,
 }
 
@@ -31,7 +32,7 @@ impl Role {
         }
     }
 
-    /// What the one Organization of a certificate allows, and whose it is.
+    /// The role in a certificate's single Organization field, and the name of its holder.
     #[must_use]
     pub fn in_certificate(certificate: &[u8]) -> Option<(Self, String)> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -42,7 +43,7 @@ impl Role {
     }
 }
 
-/// Why a signature is none of an operator.
+/// Why a signature is not a valid operator's signature.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SignatureError {
     #[error("the signature has no certificate")]
@@ -59,7 +60,7 @@ pub(crate) enum SignatureError {
     Forged,
 }
 
-/// The name of the operator whose signature this is, under one of `cas`.
+/// Verifies a signature against the `cas`, and returns the operator's name.
 pub(crate) fn signer(signed: &v1::SignedOrder, cas: &[&Bytes], now: SystemTime) -> Result<String, SignatureError> {
     let der = |bytes: &Bytes| CertificateDer::from(bytes.to_vec());
     let chain: Vec<_> = signed.certificates.iter().take(CHAIN_LEN_MAX).map(der).collect();
@@ -71,7 +72,7 @@ pub(crate) fn signer(signed: &v1::SignedOrder, cas: &[&Bytes], now: SystemTime) 
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     let verified = certificate.verify_for_usage(algorithms, &anchors, issuers, now, KeyUsage::client_auth(), None, None);
     verified.map_err(|error| match error {
-        // The second one if both CAs have the same name.
+        // webpki returns the second error if both CAs have the same name.
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => SignatureError::OtherCa,
         webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. } => SignatureError::Expired,
         other => SignatureError::Certificate(other),
@@ -161,7 +162,7 @@ pub(crate) mod tests {
         assert_eq!(signer(&bare, &[&ours.der], now), Err(SignatureError::NoCertificate));
         let swapped = v1::SignedOrder { certificates: by(&ours, "operator").certificates, ..good.clone() };
         assert_eq!(signer(&swapped, &[&ours.der], now), Err(SignatureError::Forged));
-        // What the key signs elsewhere, without the label.
+        // A signature that the same key made without the domain label is rejected.
         let elsewhere = v1::SignedOrder { order: signed_bytes(&good.order).into(), ..good };
         assert_eq!(signer(&elsewhere, &[&ours.der], now), Err(SignatureError::Forged));
     }

@@ -1,4 +1,4 @@
-//! A connection to another node that ends with its eviction, or for another reason of ours.
+//! A connection to another node that fails when that node is evicted, or when this node has another reason to close it.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tonic::transport::server::Connected;
 use super::{MeshStream, MeshTls, PeerIdentity};
 use crate::base::platform::ByteStream;
 
-/// A connection that knows its peer. Reading and writing fail once it is over.
+/// An authenticated connection to a peer. Reads and writes fail once this node has terminated it.
 pub struct PeerStream {
     stream: Box<dyn ByteStream>,
     peer: PeerIdentity,
@@ -21,7 +21,8 @@ pub struct PeerStream {
     writing: Over,
 }
 
-/// Says why the connection is over. Reading and writing have one each: they may wait in different tasks, and both must wake.
+/// Resolves to the reason for terminating the connection. The reader and the writer each have a copy, because they may wait
+/// in different tasks and both must wake.
 #[derive(Clone)]
 struct Over {
     ends: Shared<BoxFuture<'static, &'static str>>,
@@ -29,7 +30,7 @@ struct Over {
 }
 
 impl PeerStream {
-    /// It is over when its peer is evicted.
+    /// Wraps a connection that is terminated when its peer is evicted.
     pub(crate) fn new(stream: impl ByteStream + 'static, peer: PeerIdentity, tls: Arc<MeshTls>) -> Self {
         Self::boxed(Box::new(stream), peer, async move {
             tls.evicted(peer.node_id).await;
@@ -37,7 +38,8 @@ impl PeerStream {
         })
     }
 
-    /// It is over when `over` says why. What `over` owns is dropped by then, or with the connection.
+    /// Wraps a connection that is terminated when `over` resolves, with that reason. `over` is dropped then, or with
+    /// the connection.
     pub fn until(stream: MeshStream, peer: PeerIdentity, over: impl Future<Output = &'static str> + Send + 'static) -> Self {
         Self::boxed(Box::new(stream), peer, over)
     }
@@ -55,7 +57,7 @@ impl PeerStream {
 
 impl Over {
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        // It answers only once.
+        // Cache the reason, because the future completes only once.
         if self.because.is_none()
             && let Poll::Ready(reason) = self.ends.poll_unpin(cx)
         {

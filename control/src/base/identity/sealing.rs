@@ -1,4 +1,4 @@
-//! Seals what only the fleet's nodes may read, with a key that follows from the mesh key.
+//! Seals (encrypts and authenticates) values that only the fleet's nodes may read, with a key derived from the mesh key.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use causeway_proto::key::MeshKey;
@@ -7,7 +7,7 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// What one mesh key seals and opens.
+/// The encryption key that is derived from one mesh key.
 pub(crate) struct SealingKey(LessSafeKey, Zeroizing<[u8; 32]>);
 
 impl std::fmt::Debug for SealingKey {
@@ -17,7 +17,7 @@ impl std::fmt::Debug for SealingKey {
 }
 
 impl SealingKey {
-    /// The same on every node.
+    /// Derives the key. The result is the same on every node.
     ///
     /// # Panics
     /// Never: the lengths are constants that fit.
@@ -37,10 +37,10 @@ impl SealingKey {
         &self.1
     }
 
-    /// Seals `value` together with what everybody may know `about` it. A nonce comes first.
+    /// Encrypts `value`, with `about` as associated data. The output starts with the nonce.
     ///
     /// # Panics
-    /// Never: nothing that is kept is as long as the cipher's limit.
+    /// Never: no stored value comes near the cipher's length limit.
     pub(crate) fn seal(&self, about: &str, value: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut sealed = value.to_vec();
@@ -50,7 +50,7 @@ impl SealingKey {
         [&nonce[..], &sealed].concat()
     }
 
-    /// Opens what was sealed; `None` if another key did that, or anything of it was changed since.
+    /// Decrypts a sealed value. `None` if it was sealed with another key or has been modified.
     pub(crate) fn open(&self, about: &str, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let mut value = Zeroizing::new(sealed.to_vec());

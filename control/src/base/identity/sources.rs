@@ -23,7 +23,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// `node` has authenticated a connection from `source`.
+    /// Records that `node` has authenticated a connection from `source`.
     pub(super) fn record(&self, node: NodeId, source: IpAddr) {
         let mut sources = self.addresses.lock();
         if sources.len() >= OWNERS_MAX && !sources.contains_key(&node) {

@@ -24,7 +24,7 @@ struct Failure {
 }
 
 impl FailingProbers {
-    /// Takes the latest report of `prober`.
+    /// Processes the latest report of `prober`.
     pub(crate) fn update(&mut self, own: NodeId, prober: NodeId, report: &Condition) {
         let mut probes = report.probes.iter().chain(&report.own_probe);
         // A prober that has just restarted has no result yet.
@@ -57,7 +57,7 @@ impl FailingProbers {
         }
     }
 
-    /// The IDs of those that a recent login contradicts.
+    /// The IDs of the probers whose failure a recent login contradicts.
     pub(crate) fn contradicted(&self, now: Instant) -> Vec<u64> {
         let is_recent = |at| now.saturating_duration_since(at) < LOGIN_AGE_MAX;
         self.0.iter().filter(|(_, failure)| failure.login_at.is_some_and(is_recent)).map(|(prober, _)| prober.0).collect()

@@ -1,4 +1,4 @@
-//! What this node knows of the others beyond their watch streams: their health reports, and how its last call to each ended.
+//! Stores the health reports of all nodes, and the outcome of this node's last call to each.
 
 mod logins;
 pub(crate) mod routes;
@@ -22,7 +22,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(6);
 /// The outcome of the last exchange of reports with a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Contact {
-    /// It answered. `clock_offset_us` is its wall clock less ours.
+    /// It answered. `clock_offset_us` is its wall clock minus this node's.
     Answered {
         clock_offset_us: i64,
     },
@@ -69,7 +69,7 @@ impl Known {
         Report { node_id: self.node.0, epoch: self.epoch, ..self.changes_since(None, now) }
     }
 
-    /// For a receiver that knows the node, its epoch and its `last` report.
+    /// The report as a delta, for a receiver that already has the node's ID, its epoch and its `last` report.
     pub(crate) fn changes_since(&self, last: Option<&Self>, now: Instant) -> Report {
         Report {
             sequence: self.sequence,
@@ -80,7 +80,7 @@ impl Known {
         }
     }
 
-    /// Every release sorts the list.
+    /// Whether the author can dial `node`. Every release sorts the list.
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         self.condition.reaches.binary_search(&node.0).is_ok()
     }
@@ -96,7 +96,7 @@ pub(crate) struct Reports {
     /// The last report of each node in `contacts`, however old.
     last: Mutex<BTreeMap<NodeId, Arc<Known>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// For each node whose watch stream carries its reports: when the last one arrived, and its wall clock less ours.
+    /// For each node whose watch stream carries its reports: when the last one arrived, and its wall clock minus this node's.
     pub(crate) streamed: Mutex<BTreeMap<NodeId, (Instant, i64)>>,
     /// This node's latest probes, for its next report.
     pub(crate) own_probes: Mutex<Vec<Probe>>,
@@ -171,7 +171,7 @@ impl Reports {
         probes.filter(|probe| !probe.failed.is_empty()).cloned().collect()
     }
 
-    /// Like the node's findings, this holds while the node is down.
+    /// What `node` last reported about admitting clients. Like its findings, this is kept while the node is down.
     pub(crate) fn last_admits(&self, node: NodeId) -> Admits {
         self.last.lock().get(&node).map(|known| known.condition.admits()).unwrap_or_default()
     }

@@ -12,7 +12,7 @@ impl RecordStore {
     pub(crate) fn export_tunnels(&self, missing: &mut Vec<String>) -> Vec<Record> {
         let state = self.state();
         let mut records = Vec::new();
-        // Their order says which relay key an invitation pins.
+        // The order of the records determines which relay key an invitation pins.
         for record in &state.secrets {
             match record.kind.as_str() {
                 INVITATION => records.push(record.clone()),

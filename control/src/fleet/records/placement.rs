@@ -8,7 +8,7 @@ use causeway_rpc::wire::v1;
 use crate::fleet::error::AdminError;
 use crate::raft::fleet_state::FleetState;
 
-/// For new regions. Headscale's embedded relay has 999.
+/// The IDs available for new regions. Headscale's embedded relay uses 999.
 const REGION_IDS: Range<u64> = 901..999;
 
 pub(super) fn place_of(record: &v1::NodeRecord) -> Use {

@@ -17,7 +17,7 @@ pub(super) const TUNNEL_SETTING: &str = "tunnels";
 
 pub(super) const TOKENS_MAX: usize = 256;
 const INVITATIONS_MAX: usize = 1000;
-/// Records of any other kind.
+/// Maximum number of records of any other kind.
 const OF_KIND_MAX: usize = 16;
 /// Longest kind or name.
 const NAME_LEN_MAX: usize = 64;

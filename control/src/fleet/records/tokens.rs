@@ -17,7 +17,7 @@ use super::record::{self, Record, TOKEN, TOKENS_MAX};
 use super::store::RecordStore;
 use crate::fleet::error::AdminError;
 
-/// So many uses fit in one record.
+/// The number of uses that fit in one record.
 pub(crate) const USES_MAX: u32 = 32;
 /// How long a use reserves its name and region ID for a node that has not joined yet.
 const RESERVATION: Duration = Duration::from_secs(600);
@@ -39,7 +39,7 @@ pub(super) const fn is_join_token(token: &Token) -> bool {
 }
 
 impl RecordStore {
-    /// Includes those of revoked tokens.
+    /// All token records, including those of revoked tokens.
     pub(crate) fn token_records(&self) -> Vec<Record> {
         record::of_kind(&self.state(), TOKEN).cloned().collect()
     }
@@ -51,7 +51,7 @@ impl RecordStore {
         if token.secret_hash.is_empty() { None } else { Some(token) }
     }
 
-    /// Includes those that have expired.
+    /// All tokens, including those that have expired.
     pub(crate) fn tokens(&self) -> Vec<Token> {
         record::of_kind(&self.state(), TOKEN).filter_map(|record| self.open_token(record)).collect()
     }
@@ -64,13 +64,13 @@ impl RecordStore {
         self.tokens().into_iter().flat_map(|token| token.uses)
     }
 
-    /// The place that a committed redemption got.
+    /// The name and region that a committed redemption was assigned.
     pub(crate) fn recorded_use(&self, redemption: &Redemption) -> Option<Use> {
         let attempt = redemption.wanted.as_ref()?.attempt;
         self.token_uses().find(|place| place.attempt == attempt)
     }
 
-    /// The token, and the place that the redemption would get now.
+    /// The token, and the name and region that the redemption would be assigned now.
     pub(crate) fn plan_redemption(&self, redemption: &Redemption, now_us: u64) -> Result<(Token, Use), AdminError> {
         let token = self.usable_join_token(redemption, now_us)?;
         let state = self.state();
@@ -88,7 +88,7 @@ impl RecordStore {
         }
         for other in self.token_uses() {
             let has_joined = state.nodes.values().chain(state.evicted.values()).any(|record| record.name == other.node);
-            // A machine that tries again gets the same place.
+            // A machine that retries gets the same name and region.
             if !has_joined && other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
                 taken.push(other);
             }

@@ -1,4 +1,4 @@
-//! Whether tunnels are enabled, and who is invited.
+//! The tunnel settings: whether tunnels are enabled, and the invitations.
 //!
 //! Nodes from feature level 4 keep these records without interpreting them.
 

@@ -1,4 +1,4 @@
-//! What the probes of one node amount to. A failed probe may be the prober's fault, so it counts only with corroboration.
+//! Evaluates the probes of one node. A failed probe may be the prober's fault, so it counts only with corroboration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use causeway_rpc::wire::v1::Proof;
 
 use super::{Evidence, Service};
 
-/// So many probers must agree to fail a check that never passed, or to take a node out of the DERP map.
+/// The number of probers that must agree to fail a check that never passed, or to take a node out of the DERP map.
 const WITNESSES_MIN: usize = 2;
 
 /// One prober's latest probe of a node.
@@ -17,7 +17,8 @@ const WITNESSES_MIN: usize = 2;
 pub(crate) struct Observation {
     pub(crate) by: NodeId,
     pub(super) by_name: String,
-    /// It is of the node's current process. Otherwise only its failures count: a restart repairs nothing until a probe says so.
+    /// Whether the probe is of the node's current process. If not, only its failures count, because a restart is not assumed to
+    /// fix anything.
     pub(super) is_current: bool,
     pub(super) passed: BTreeSet<Proof>,
     pub(super) failed: Vec<FailedCheck>,
@@ -43,7 +44,7 @@ impl Observation {
         Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed, is_contradicted: false })
     }
 
-    /// What a prober last found before it went down. Its death must not acquit its targets.
+    /// The last failures that a prober found before it went down. They still count against its targets.
     pub(crate) fn of_lost_prober(by: NodeId, by_name: &str, failed: Vec<FailedCheck>) -> Self {
         Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed, is_contradicted: false }
     }
@@ -115,7 +116,8 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     Probed { proofs, findings, service, is_verified, is_pending }
 }
 
-/// The prober that reports these failures, if there is only one. A node that has never reached itself is no second.
+/// The prober that reports these failures, if there is only one. A node that has never reached itself does not count as
+/// a second prober.
 fn sole_witness<'a>(evidence: &Evidence, failures: &Failures<'a>) -> Option<&'a Observation> {
     let mut witnesses = failures.iter().filter(|(seen, check)| seen.by != evidence.node || check.passed_before);
     let (first, _) = witnesses.next()?;

@@ -1,7 +1,8 @@
-//! Log, vote and commit marker on disk, on `raft-log`: one checksummed write-ahead log per group with group commit.
+//! Stores the Raft log, the vote and the commit marker on disk. It uses `raft-log`: one checksummed write-ahead log per
+//! group, with group commit.
 //!
-//! A torn tail (a record cut short, or zeros where it should be) is cut off at start. Damage before the tail refuses to open.
-//! The first failed write or sync stops Raft on this node, until the log is reopened.
+//! A torn tail (a record cut short, or zeros where it should be) is truncated at startup. A log that is damaged before its
+//! tail fails to open. The first failed write or sync stops Raft on this node, until the log is reopened.
 
 use std::fmt::Debug;
 use std::io;
@@ -27,7 +28,7 @@ use crate::base::platform;
 use crate::raft::codec::{payload_from, payload_to};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
-/// Appends wait so long for company before a sync; nearly zero would mean one sync per append.
+/// How long an append waits for others to share its sync. A value near zero would cause one sync per append.
 const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(150);
 /// Disk and memory are freed in whole chunks.
 const CHUNK_SIZE_MAX: usize = 4 << 20;
@@ -35,11 +36,11 @@ const CHUNK_SIZE_MAX: usize = 4 << 20;
 const CHUNK_RECORDS_MAX: usize = 32_768;
 /// Entries kept in memory for followers.
 const LOG_CACHE_BYTES: usize = 8 << 20;
-/// For reading a chunk at start.
+/// Size of the buffer for reading a chunk at startup.
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// Bytes of entries per read for replication; one entry is always returned.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// A payload longer than this was never written by us.
+/// No valid payload is longer than this, so a greater length indicates damage.
 const PAYLOAD_BYTES_MAX: u32 = 64 << 20;
 
 /// Why the log cannot be opened. Names the file.
@@ -50,7 +51,7 @@ pub enum LogError {
     Io {
         /// The directory or file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
     /// A record before the tail is damaged.
@@ -58,17 +59,17 @@ pub enum LogError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         source: io::Error,
     },
 }
 
-/// How far the log was appended, as of a moment.
+/// The size and end of the log at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Appended {
     /// Bytes that the log's files had when the process started, and of the entries appended since then.
     pub(crate) bytes: u64,
-    /// The last index; entries of all those bytes are at most there.
+    /// The last index. It covers all the entries that `bytes` counts.
     pub(crate) index: u64,
 }
 
@@ -82,7 +83,7 @@ pub(crate) struct DiskLog {
 }
 
 impl DiskLog {
-    /// Opens or makes the log in `dir`, cutting off a torn tail.
+    /// Opens or creates the log in `dir`, and truncates a torn tail.
     ///
     /// # Errors
     /// [`LogError`], naming the file.
@@ -108,7 +109,7 @@ impl DiskLog {
 
     /// Finds damage by opening a copy, because opening locks the directory and may truncate a file.
     pub(crate) fn check(dir: &Path) -> Result<(), LogError> {
-        // Without room for the copy, or if a running node purges a file meanwhile, there is no verdict.
+        // Skip the check if there is no room for the copy, or if a running node purges a file meanwhile.
         let Ok(copy) = tempfile::tempdir() else { return Ok(()) };
         if chunks(dir).any(|name| std::fs::copy(dir.join(&name), copy.path().join(&name)).is_err()) {
             return Ok(());
@@ -125,7 +126,7 @@ impl DiskLog {
         }
     }
 
-    /// Releases the directory, although clones remain. They fail from now on.
+    /// Closes the log and unlocks its directory. Remaining clones fail from now on.
     pub(crate) fn close(&self) {
         let log = self.log.write().take();
         // This waits for the pending syncs.
@@ -141,7 +142,7 @@ impl DiskLog {
         self.read().ok()?.log_state().last().map(|id| (*id).into())
     }
 
-    /// How far the log is appended now.
+    /// The current size and end of the log.
     pub(crate) fn appended(&self) -> Appended {
         let index = self.last().map_or(0, |id| id.index);
         Appended { bytes: self.appended_bytes.load(Ordering::Relaxed), index }
@@ -226,12 +227,13 @@ fn files_bytes(dir: &Path) -> io::Result<u64> {
     std::fs::read_dir(dir)?.map(|entry| Ok(entry?.metadata()?.len())).sum()
 }
 
-/// The failure that ended the library's writer, if it has ended: whoever writes after that is told of a closed channel only.
+/// The error that stopped the library's writer thread, or else `error`. Later writes only report a closed channel.
 fn first_failure(log: &raft_log::RaftLog<LogTypes>, error: io::Error) -> io::Error {
     log.wait_worker_idle().err().unwrap_or(error)
 }
 
-/// Tells damage from other failures and finds the file: the library names the chunk in its message only.
+/// Distinguishes damage from other failures, and finds the affected file. The library names the chunk only in its error
+/// message.
 fn explain(dir: &Path, source: io::Error) -> LogError {
     let message = source.to_string();
     let named = message.split_once("ChunkId(").and_then(|(_, rest)| rest.split_once(')')).map(|(chunk, _)| chunk);
@@ -306,7 +308,8 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed.map(StoredLogId::from) else { return Ok(()) };
         self.write(|log| {
-            // A marker beyond the log or behind the last one tells nothing; the library refuses it.
+            // The library refuses a commit marker that is beyond the log or not after the previous marker. Neither adds
+            // information.
             let state = log.log_state();
             if Some(&committed) > state.last() || Some(&committed) <= state.committed() {
                 return Ok(());

@@ -1,7 +1,7 @@
-//! The sending half: openraft's network traits on gRPC channels.
+//! The Raft client: implements openraft's network traits on gRPC channels.
 //!
-//! Entries, heartbeats with votes, and snapshots have a connection each. A peer that cannot be reached is `Unreachable` (openraft backs
-//! off), one that breaks off midway is `Network`.
+//! Log entries, snapshots, and heartbeats and votes use three separate connections. A peer that cannot be reached is reported as
+//! `Unreachable`, which makes openraft back off. A call that breaks off midway is reported as `Network`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -36,20 +36,21 @@ use crate::raft::codec::{entry_to, log_id_from, log_id_to, stored_membership_to,
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::types::{GROUP_ID, TypeConfig, Vote};
 
-/// Between attempts to reach a peer that fails.
+/// Delay between attempts to reach a failing peer.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// Append requests on their way into the transport: enough to fill a long pipe, few enough to notice a slow one.
+/// Maximum number of append requests queued for the transport: enough to fill a high-latency path, and few enough to
+/// notice a slow one.
 const APPENDS_IN_FLIGHT_MAX: usize = 16;
-/// A new stream then follows a change of address or of mesh key.
+/// A heartbeat stream is reopened after this many heartbeats, so that it picks up a new address or mesh key.
 const HEARTBEATS_PER_STREAM: u32 = 25;
-/// Bytes of a snapshot piece.
+/// Size of a snapshot piece.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
-/// Snapshot pieces on their way into the transport.
+/// Maximum number of snapshot pieces queued for the transport.
 const SNAPSHOT_PIECES_IN_FLIGHT_MAX: usize = 4;
-/// A snapshot transfer that takes longer is given up and started anew.
+/// A snapshot transfer that takes longer than this is aborted and restarted.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Makes the connections that openraft asks for.
+/// Creates the connections that openraft asks for.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     own: NodeId,
@@ -113,7 +114,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One use of one peer. The channel below outlives it and is shared.
+/// One of openraft's connections to a peer, for one kind of traffic. The underlying channel is shared and outlives it.
 #[derive(Debug)]
 pub(crate) struct Connection {
     network: Network,
@@ -193,7 +194,7 @@ impl Connection {
     }
 }
 
-/// Sorts a failed call by what openraft does next: back off, or try again at once.
+/// Maps a failed call to the error that makes openraft either back off or retry at once.
 fn failed(status: &Status) -> RPCError<TypeConfig> {
     match status.code() {
         tonic::Code::Unavailable | tonic::Code::FailedPrecondition | tonic::Code::PermissionDenied => {
@@ -285,7 +286,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
     }
 }
 
-/// What went into the transport.
+/// Counts the requests that were passed to the transport.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     requests: u64,
@@ -322,11 +323,11 @@ fn append_request(request: &AppendEntriesRequest<TypeConfig>, sender: &v1::RaftS
     }
 }
 
-/// The replies of an append stream, with a watchdog that openraft leaves to us.
+/// The replies of an append stream, with the inactivity timeout that openraft does not provide.
 struct AppendReplies {
     replies: tonic::Streaming<v1::RaftAppendReply>,
     sent: tokio::sync::watch::Receiver<Sent>,
-    /// The bytes are those of the last time when nothing was outstanding.
+    /// The requests that have been answered. The byte count is updated only when no request is outstanding.
     answered: Sent,
     silence_max: Duration,
     _guard: DropGuard,
@@ -351,7 +352,7 @@ impl AppendReplies {
             let silence =
                 async { if outstanding { tokio::time::sleep(silence_max).await } else { std::future::pending().await } };
             tokio::select! {
-                // All three may be dropped and started anew without losing anything.
+                // All three branches are cancel safe.
                 reply = self.replies.message() => {
                     return match reply {
                         Ok(Some(reply)) => {
@@ -431,7 +432,8 @@ impl NetSnapshot<TypeConfig> for Connection {
     }
 }
 
-/// Reads a snapshot's file into pieces. The receiver going away is no error here: its call tells why.
+/// Reads a snapshot file and sends it in pieces. A closed receiver is not an error here, because the gRPC call reports
+/// the cause.
 async fn read_pieces(
     snapshot: SnapshotFile,
     header: v1::RaftSnapshotHeader,

@@ -1,4 +1,4 @@
-//! What a snapshot file looks like: every block has a checksum.
+//! The snapshot file format, in which every block has a checksum.
 //!
 //! ```text
 //! "CWSNAP01"; from feature level 2 on "CWSNAP02", which release 0.1.0 refuses by name: it would lose what it does not know
@@ -33,7 +33,7 @@ const fn magic_for(level: u32) -> [u8; 8] {
     if level == LEVEL_FIRST { MAGIC_FIRST } else { MAGIC }
 }
 
-/// Whether releases that do not know `level` notice that by this file.
+/// Whether this file is marked so that releases which do not support `level` refuse it.
 pub(super) fn is_marked_for(file: &File, level: u32) -> bool {
     let mut magic = [0; MAGIC.len()];
     file.read_exact_at(&mut magic, 0).is_ok() && magic == magic_for(level)
@@ -71,7 +71,7 @@ pub(super) fn encode(mut out: impl Write, meta: &SnapshotMeta, fleet: &FleetStat
     out.write_all(&count)
 }
 
-/// Blocks are never stored with their bare length: one byte is added so that an empty block differs from the end.
+/// Writes one block. Its stored length is one more than its size, so that an empty block differs from the end mark.
 fn write_block(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     let length = u32::try_from(bytes.len() + 1).map_err(|_| io::Error::other("a snapshot block is too long"))?;
     out.write_all(&length.to_be_bytes())?;
@@ -116,7 +116,7 @@ pub(super) fn read(path: &Path, file: &File) -> Result<SnapshotContent, Snapshot
     })
 }
 
-/// Reads from a place of its own, so that several may read one open file.
+/// Reads with its own offset, so that several readers can share one open file.
 pub(super) struct ReadFrom<'a> {
     pub(super) file: &'a File,
     pub(super) at: u64,
@@ -130,7 +130,7 @@ impl Read for ReadFrom<'_> {
     }
 }
 
-/// The blocks of a file up to its end mark; a failure ends the iteration and is kept.
+/// Iterates over the blocks of a file up to its end mark. An error ends the iteration and is stored in `failed`.
 struct Blocks<R> {
     input: R,
     count: u64,

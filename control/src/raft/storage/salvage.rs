@@ -1,4 +1,4 @@
-//! What a node can still do with Raft files that it cannot open.
+//! Salvages the fleet's state from Raft files that cannot be opened.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -92,7 +92,7 @@ impl Storage {
         Outage { reason: error.to_string(), remedy }
     }
 
-    /// Changes when one of the files does.
+    /// A fingerprint of the Raft files, which changes whenever one of them does.
     pub(in crate::raft) fn stamp(&self) -> BTreeSet<(PathBuf, u64, SystemTime)> {
         let entries = [self.dir.clone(), self.log_dir(), self.snapshot_dir()].into_iter().flat_map(std::fs::read_dir).flatten();
         let stamp = |entry: std::fs::DirEntry| {

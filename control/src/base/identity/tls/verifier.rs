@@ -1,4 +1,4 @@
-//! Verifies peers' certificates under the fleet's CA, and remembers whose mesh key a refused one was minted from.
+//! Verifies peers' certificates against the fleet's CA, and records which mesh key a refused certificate was derived from.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -17,11 +17,11 @@ use crate::base::identity::fleet_ca::fingerprint_of_common_name;
 /// The fingerprint in the issuer name of a certificate that did not verify.
 pub(super) type SeenIssuer = Arc<OnceLock<String>>;
 
-/// Refuses evicted nodes with an alert of their own, so that one that was away when it was evicted learns of it.
+/// Refuses evicted nodes with a distinct TLS alert, so that a node that was down during its eviction learns of it.
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     pub(super) evicted: BTreeSet<NodeId>,
-    /// The evicted node that came, if one did.
+    /// The evicted node that tried to connect, if any.
     pub(super) refused: Arc<OnceLock<NodeId>>,
     pub(super) inner: NamingVerifier<dyn ClientCertVerifier>,
 }
@@ -41,14 +41,14 @@ impl<V: ?Sized> NamingVerifier<V> {
     }
 }
 
-/// The fingerprint of the mesh key that a certificate says it was minted from.
+/// The mesh key fingerprint in a certificate's issuer name.
 pub(super) fn issuer_of(certificate: &[u8]) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let name = parsed.issuer().iter_common_name().next()?.as_str().ok()?;
     fingerprint_of_common_name(name).map(str::to_owned)
 }
 
-/// What both kinds of verifier must answer about signatures: as the inner one does.
+/// Implements the signature methods of both verifier traits by delegating to the inner verifier.
 macro_rules! signatures_by_inner {
     () => {
         fn verify_tls12_signature(
