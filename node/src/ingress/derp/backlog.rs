@@ -1,7 +1,8 @@
 //! Keeps the queue between a client and this node short, in one direction (`docs/operations/throughput.md`).
 //!
-//! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and grows until it fills a socket buffer or a modem. All the
-//! client's other packets wait behind it. So do pings or pongs, which lets the node measure that queue, and drop a packet as a router would.
+//! DERP runs over TCP, so a transfer inside the tunnel sees no loss, and speeds up until it fills the buffer of a
+//! socket or a modem. All the client's other packets wait behind it, including pings and pongs. The node uses those to
+//! measure the queue, and drops packets as a router would. One round of drops is called a signal.
 
 mod count;
 mod rate;
@@ -12,15 +13,16 @@ use std::time::{Duration, Instant};
 pub(super) use count::BulkCount;
 use rate::Rate;
 
-/// A ping needs both this time and this many bulk packets since the last.
+/// The next ping is due only after both this time and this many bulk packets.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
 const PACKETS_PER_PING: u64 = 4;
 const PINGS_IN_FLIGHT_MAX: usize = 32;
 
-/// After this time without a pong, everything is measured anew, because the path may have changed.
+/// After this time without a pong, the measurements start again, because the path may have changed.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a queue in the sender's socket must last. It grows for a while after each loss on the link.
+/// How long a queue in the sender's socket must persist before drops begin. It grows for a while after each loss on the
+/// link.
 const STANDING_IN_SOCKET: Duration = Duration::from_millis(500);
 
 /// A queue this far above the limit is still too short for another bulk flow. On a slow link, or with a transfer in the other
@@ -32,7 +34,7 @@ const REACTION_MIN: Duration = Duration::from_millis(150);
 
 /// A slow flow needs this many packets in the queue to stay busy after a drop.
 const QUEUED_MIN: f64 = 16.0;
-/// In the link's buffer, they may take at most this multiple of the target.
+/// In the link's buffer, those packets may cause at most this multiple of the target delay.
 const TARGET_FACTOR_MAX: u32 = 3;
 
 /// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
@@ -40,18 +42,20 @@ const TARGET_FACTOR_MAX: u32 = 3;
 const DROPS_GROWTH: u64 = 4;
 const DROPS_MAX: u64 = 64;
 
-/// A signal drops at most one in so many full-size packets.
+/// A signal drops at most one in this many full-size packets.
 const DROP_SPACING: u64 = 4;
 /// The same for smaller packets. They may belong to a call, which keeps its rate behind another flow's queue, and so resembles a transfer
 /// that fills the link.
 const DROP_SPACING_REDUCED: u64 = 32;
 
-/// So many signals must end the delay, or keep the RTT below this share of its peak from one signal to the next. Otherwise the flow ignores
-/// losses, or other traffic fills the queue. Single samples prove nothing, because a full socket drains in steps.
+/// Within this many signals, the delay must end, or the RTT must stay below this fraction of its peak from one signal
+/// to the next. Otherwise the flow ignores losses, or other traffic fills the queue. Single samples prove nothing,
+/// because a full socket drains in steps.
 const ATTEMPTS: u32 = 3;
 const RESPONSE: f64 = 0.9;
 
-/// The time without drops, once they are useless. It doubles, unless the last pause ended long ago.
+/// How long drops are paused once they have proved useless. The pause doubles each time, unless the last one ended long
+/// ago.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
@@ -62,11 +66,11 @@ const PAUSE_GROWTH_MAX: f64 = 1.5;
 struct Ping {
     payload: [u8; 8],
     sent_at: Instant,
-    /// The bulk packets before it.
+    /// The bulk packets counted before this ping.
     packets: BulkCount,
 }
 
-/// What a pong shows.
+/// The measurement that one pong provides.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     ping: Ping,
@@ -79,7 +83,7 @@ struct Sample {
 /// What the connection knows of the path to the client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
-    /// Its shortest RTT, which may be from long before the transfer.
+    /// The shortest RTT of the path, which may date from long before the transfer.
     pub(super) min_rtt: Duration,
     /// TCP's own RTT, which excludes the time in either end's socket buffer. A proxy hides it.
     pub(super) network_rtt: Option<Duration>,
@@ -93,7 +97,7 @@ pub(super) enum Transfer {
 }
 
 impl Transfer {
-    /// How long a queue on the link must last.
+    /// How long a queue on the link must persist before drops begin.
     const fn standing_min(self) -> Duration {
         match self {
             // A shorter delay may be a retransmission or a Wi-Fi scan.
@@ -109,11 +113,11 @@ impl Transfer {
 struct Pause {
     length: Duration,
     end: Instant,
-    /// A longer RTT ends it early.
+    /// An RTT above this ends the pause early.
     round_trip_max: Duration,
 }
 
-/// The drops that remain of a signal.
+/// The remaining drops of a signal.
 #[derive(Debug)]
 struct Signal {
     next: Instant,
@@ -144,7 +148,7 @@ pub(super) struct Backlog {
     peak: Duration,
     /// The highest RTT since the last signal.
     recent_peak: Duration,
-    /// The latest, which may be over.
+    /// The latest pause, which may be over.
     pause: Option<Pause>,
     /// The number of drops in the next signal.
     drops: u64,
@@ -220,7 +224,7 @@ impl Backlog {
         Some(round_trip)
     }
 
-    /// Updates what is known of the link.
+    /// Updates the estimates of the link's RTT and capacity.
     fn measure(&mut self, Sample { ping, round_trip, in_flight, path }: Sample, target: Duration, now: Instant) {
         self.answered_at = now;
         self.base = self.base.min(round_trip);

@@ -28,7 +28,8 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// The pause for a sender that has credit again after `wait`, unless its packets have waited too long already.
+    /// Returns the pause for a sender that has credit again after `wait`, or `None` if its packets have already waited
+    /// too long.
     pub(super) fn pause(&mut self, wait: Duration, round_trip: Duration, now: Instant) -> Option<Pause> {
         let new_deadline = now + round_trip + DELAY_MAX;
         let deadline = self.unanswered.front().map_or(new_deadline, |(_, deadline)| *deadline);

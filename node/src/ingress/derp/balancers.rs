@@ -15,17 +15,18 @@ section! {
     }
 }
 
-/// From whom PROXY headers are taken, who then must send them; per listener.
+/// For each listener, the networks of the load balancers. Their connections must start with a PROXY
+/// header.
 #[derive(Clone, Debug, Default)]
 pub struct Balancers {
-    /// Of the TLS listener.
+    /// The load balancers in front of the TLS listener.
     pub derp: Vec<Cidr>,
-    /// Of the plain one.
+    /// The load balancers in front of the plain HTTP listener.
     pub plain_http: Vec<Cidr>,
 }
 
 impl Balancers {
-    /// Of that listener.
+    /// Returns the load balancers in front of `port`.
     #[must_use]
     pub fn of(&self, port: Port) -> &[Cidr] {
         match port {

@@ -1,4 +1,4 @@
-//! `[derp]` and `[own_port]`.
+//! The `[derp]` and `[own_port]` configuration sections and their validation.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,16 +26,16 @@ section! {
     }
 }
 
-/// The DERP door.
+/// The validated settings of the DERP listeners.
 #[derive(Debug, Clone)]
 pub struct Derp {
-    /// TLS listener.
+    /// The address of the TLS listener.
     pub listen: SocketAddr,
-    /// Plain HTTP listener: `None` is off.
+    /// The address of the plain HTTP listener, if enabled.
     pub plain_http_listen: Option<SocketAddr>,
-    /// That listener serves everything to everybody, DERP included.
+    /// Whether the plain listener serves DERP and all other endpoints to any address.
     pub plain_http_serves_derp: bool,
-    /// File that keeps the server key over restarts.
+    /// The file that preserves the server key across restarts.
     pub server_key_file: Option<PathBuf>,
     /// The key in that file, if it exists already.
     pub server_key: Option<NodePrivate>,
@@ -65,7 +65,7 @@ impl Section for DerpSection {
     }
 }
 
-/// `None` if the file is missing: it is made at the start.
+/// Returns `None` if the file is missing. It is then created at startup.
 fn read_server_key(file: &Path, check: &mut Check) -> Option<NodePrivate> {
     if !check.files.exists(file) {
         return None;
@@ -80,7 +80,7 @@ pub(crate) fn stand_in(data_dir: &Path, configured: Option<&NodePrivate>) -> Pat
     data_dir.join(format!("server-key{}", replaces.unwrap_or_default()))
 }
 
-/// As /etc/causeway is for the service.
+/// Whether the file's directory is on a read-only mount, as /etc/causeway is for the service.
 pub(crate) fn is_read_only(file: &Path) -> bool {
     let existing = file.ancestors().skip(1).find(|dir| dir.exists());
     existing.is_some_and(|dir| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS))

@@ -1,4 +1,4 @@
-//! The life of a logged-in connection: dispatches every frame it sends, writes what waits for it.
+//! Serves a logged-in DERP connection: one task dispatches the frames that it receives, and another writes its queue.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,18 +31,18 @@ use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::transport::{Transport, Writing};
 
-/// Pongs to one connection.
+/// Rate limit for pongs to one connection.
 const PONG_RATE: Rate = Rate { per_second: 10, burst: 20 };
 
-/// Most that is added to the keep-alive period, so that the clients of a node do not tick together.
+/// Maximum jitter added to the keepalive period, so that a node's keepalives are not synchronised.
 const KEEP_ALIVE_JITTER: Duration = Duration::from_secs(5);
 
-/// A client that was let go may say so long what it had begun to say.
+/// How long the node keeps reading after it has closed a connection, to receive packets that are in flight.
 const LAST_WORDS: Duration = Duration::from_secs(1);
-/// The same while clients wait for the next process, which a sleeping phone must not delay.
+/// The same while clients wait for the node to restart, which a sleeping phone must not delay.
 const LAST_WORDS_HURRIED: Duration = Duration::from_millis(10);
 
-/// Why a connection was ended by this side after its login.
+/// Why the node closed a connection after its login.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Violation {
     #[error(transparent)]
@@ -118,7 +118,7 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     // A notice for the closed queue would cut the reader off.
     encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {
-        // The client hears that this is the end, and ends it too; packets that it sent before are read until then.
+        // Half-close, and keep reading the packets in flight until the client closes too.
         let last_words = async {
             drop(io.shutdown().await);
             cancel.cancelled().await;
@@ -129,7 +129,7 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     match &end {
         WriterEnd::Stalled => server.ended(&connection, "write_stalled"),
         WriterEnd::Io(_) => server.ended(&connection, "write_error"),
-        // Counted by the reader, or by whoever closed.
+        // Counted by the reader, or by the code that closed the connection.
         WriterEnd::Closed | WriterEnd::Cancelled => {}
     }
     tracing::debug!(client = %connection.facts().key, ?end, "stopped writing");
@@ -150,17 +150,17 @@ impl DerpServer {
     }
 }
 
-/// Puts a client's frames into bytes, counts them, and remembers whose packets it was written.
+/// Encodes and counts the frames for a client, and tracks which peers have sent it packets.
 struct DerpEncode {
     server: Arc<DerpServer>,
     connection: Arc<ClientConnection>,
     tracked: TrackedPeers,
-    /// Of a stock derper that watches.
+    /// Statistics of presence updates, if the client is an upstream derper that watches connections.
     mesh_updates: MeshUpdates,
     /// Payload bytes of the current batch.
     unmetered: u64,
     downlink: Option<Arc<Downlink>>,
-    /// Of the current batch.
+    /// Bulk packets in the current batch.
     bulk_packets: BulkCount,
 }
 
@@ -226,7 +226,7 @@ impl Encode for DerpEncode {
     }
 }
 
-/// How many changes of who is connected are written at once, and how often until nothing is left.
+/// Counts the presence changes in the current batch, and the batches until the queue is empty.
 #[derive(Default)]
 struct MeshUpdates {
     changes: u32,
@@ -263,7 +263,7 @@ struct ConnectionHandler {
     registration: Registration,
     pongs: TokenBucket,
     paused_until: Option<Instant>,
-    /// Of the packets from this client.
+    /// Backlog control for the packets from this client.
     backlog: Option<Box<Backlog>>,
     /// Present if backlog control applies.
     downlink: Option<Arc<Downlink>>,
@@ -376,7 +376,7 @@ impl ConnectionHandler {
                 tracing::info!(client = %peer, found, "a derper requested that a client be disconnected");
                 Ok(())
             }
-            // A server decodes nothing else.
+            // The server's decoder yields no other frame types.
             other => {
                 tracing::debug!(frame = ?other.frame_type(), "frame ignored");
                 self.server.metrics.unknown_frames.inc();
@@ -393,7 +393,8 @@ impl ConnectionHandler {
         ClientPacket { src, dst, payload: Payload::new(payload).in_network(self.connection().network) }
     }
 
-    /// Routes a packet whose frame began with `header`, and its followers in `buffer`.
+    /// Routes a packet whose frame began with `header`, together with the packets after it in `buffer` that have the
+    /// same header.
     fn burst(
         &mut self,
         arrival: &Arrival,
@@ -485,7 +486,7 @@ impl ConnectionHandler {
         self.connection().meter.count(Direction::Sent, (packets * payload_len) as u64);
     }
 
-    /// Tells the sender that there is no route to `peer`, now and then.
+    /// Notifies the sender that there is no route to `peer`. These notices are rate-limited.
     fn not_here(&self, peer: NodePublic, now: Instant) -> Result<(), Violation> {
         if self.connection().notify_not_here(peer, now).map_err(|_| Violation::ControlLane)? {
             self.server.metrics.not_here.inc();
@@ -505,7 +506,7 @@ impl ConnectionHandler {
 
     fn watch(&self) -> Result<(), Violation> {
         self.need_mesh_key(FrameType::WatchConns)?;
-        // Connected to itself: nothing to tell.
+        // A server that has connected to itself gets no updates.
         if self.connection().facts().key != self.server.public_key() {
             self.server.parts.registry.watch(self.connection())?;
         }

@@ -1,5 +1,5 @@
-//! The connection of a doctor that an operator has admitted. It is in no registry, network or limit, and has no access to the
-//! router: the packets that it addresses to itself come back, and all others are discarded.
+//! Serves a `causeway doctor` connection that an operator has admitted. It belongs to no registry, network or limit,
+//! and has no access to the router. Packets that it addresses to itself are echoed, and all others are discarded.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use super::{DerpServer, UpgradedStream};
 use crate::dataplane::transport::Transport;
 
-/// Longer than a measurement.
+/// Time limit of the connection, longer than a measurement takes.
 const LIFETIME: Duration = Duration::from_secs(20);
 
-/// More than the doctor has in flight.
+/// Queue limit, higher than the number of packets that the doctor has in flight.
 const QUEUED_PACKETS_MAX: usize = 32;
 const READ_ROOM: usize = 32 * 1024;
 

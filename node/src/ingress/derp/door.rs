@@ -1,4 +1,4 @@
-//! The door of DERP: TLS and plain HTTP before it, its clients on the packet path.
+//! The DERP listeners, for TLS and plain HTTP: binds the ports, starts their tasks, and handles reloads and drains.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,33 +23,33 @@ use crate::server::listener::tcp::{BindError, Listener};
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// How long a node that ends keeps packets for clients that have not arrived elsewhere.
+/// How long a node that is shutting down keeps packets for clients that have not yet reconnected elsewhere.
 const LATE_AT_THE_END: Duration = Duration::from_secs(1);
 
-/// What the door needs of the configuration.
+/// The configuration that the DERP listeners need.
 #[derive(Debug)]
 pub struct DerpSettings {
     /// `derp.listen`.
     pub listen: SocketAddr,
     /// `derp.plain_http_listen`.
     pub plain_http_listen: Option<SocketAddr>,
-    /// Whose PROXY headers are taken.
+    /// The load balancers whose PROXY headers are trusted.
     pub balancers: Balancers,
-    /// Keys by which stock derpers are known.
+    /// The mesh keys that authenticate upstream derpers.
     pub mesh_keys: MeshKeys,
-    /// Where stock derpers may mesh from; empty: nowhere.
+    /// The networks from which upstream derpers may mesh. Empty allows none.
     pub mesh_sources: Vec<Cidr>,
-    /// What connections may use.
+    /// Limits on connections.
     pub connections: ConnectionLimits,
-    /// TLS handshakes at the same time.
+    /// Maximum concurrent TLS handshakes.
     pub handshakes: usize,
-    /// Connections at the same time of proxies whose client is not known yet.
+    /// Maximum concurrent proxy connections whose client is not known yet.
     pub proxied: usize,
-    /// What one client may use.
+    /// Limits for each client.
     pub clients: ClientLimits,
 }
 
-/// The door, bound.
+/// The DERP listeners, bound but not yet serving.
 #[derive(Debug)]
 pub struct DerpDoor {
     /// `None` if the embedding program owns the listener.
@@ -58,7 +58,7 @@ pub struct DerpDoor {
     settings: DerpSettings,
 }
 
-/// The door, open.
+/// The running DERP listeners.
 #[derive(Debug)]
 pub struct OpenDerpDoor {
     front: Arc<Frontend>,
@@ -132,7 +132,8 @@ impl Door for DerpDoor {
             metrics: node.ports.clone(),
         });
         node.handles.register(Arc::clone(&front));
-        // Only where clients verify our certificate are they refused for its sake. The plain port also answers an ACME directory.
+        // An unusable certificate closes only the TLS port. The plain port does not need it, and also answers ACME
+        // challenges.
         let ports =
             [(http::Port::Derp, tls, Arc::clone(&node.gate)), (http::Port::Plain, plain_http, Arc::clone(&node.accepting))];
         for (port, listener, gate) in ports {
@@ -158,7 +159,7 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
     fn let_go(&self, DrainPlan { over, .. }: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             self.clients.let_go(over).await;
-            // A node that ends has less time for those that are on their way than one that is drained.
+            // A shutdown waits less long than a drain for clients that are reconnecting elsewhere.
             if over.is_zero() {
                 self.clients.all_arrived(LATE_AT_THE_END).await;
             } else {
@@ -169,8 +170,8 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
     }
 }
 
-/// Reports that a limit is reached, until 5 % of it is free again: the listener must not reopen for each client that leaves.
-/// A last resort uses every free slot.
+/// Returns the health check that reports a full node. It keeps reporting until 5 % of the limit is free again, so that
+/// the listener does not reopen for each client that leaves. A node that serves as a last resort uses every free slot.
 fn full(connections: Arc<ConnectionGate>, stance: SharedStance) -> impl Fn() -> Vec<String> + Send + Sync {
     let was_full = AtomicBool::new(false);
     move || {

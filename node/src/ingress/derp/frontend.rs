@@ -1,4 +1,4 @@
-//! What stands before DERP: from an accepted socket over TLS and HTTP to the upgrade, each step with a limit and a deadline.
+//! Takes an accepted socket through TLS and HTTP to the DERP upgrade. Each step has a limit and a deadline.
 
 use std::collections::HashMap;
 use std::io;
@@ -40,40 +40,40 @@ use crate::server::listener::plaintext;
 use crate::server::listener::refusal::RefusalReason;
 use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
-/// A socket that waits longer for its turn to shake hands is closed before anything is read.
+/// A socket that waits longer than this for a handshake slot is closed before anything is read.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// What the front is made of.
+/// The settings and node services that a [`Frontend`] needs.
 #[derive(Clone)]
 pub struct FrontendParts {
     /// TLS with the current certificate.
     pub tls: TlsAcceptor,
     /// That certificate.
     pub certificate: Arc<ServerCertificate>,
-    /// What HTTP answers from.
+    /// The state from which HTTP requests are answered.
     pub site: Arc<Site>,
-    /// DERP.
+    /// The DERP server.
     pub derp: Arc<DerpServer>,
-    /// Who may connect.
+    /// Enforces the connection limits.
     pub gate: Arc<ConnectionGate>,
-    /// Whether new clients are taken, by whatever way they come.
+    /// Whether the node accepts new clients, on any port or tunnel.
     pub accepting: Arc<Gate>,
-    /// Whose PROXY headers are taken.
+    /// The load balancers whose PROXY headers are trusted.
     pub balancers: Balancers,
-    /// Connections at the same time of proxies whose client is not known yet.
+    /// Maximum concurrent proxy connections whose client is not known yet.
     pub proxied: usize,
-    /// TLS handshakes at the same time.
+    /// Maximum concurrent TLS handshakes.
     pub handshakes: usize,
-    /// Where TLS, HTTP and login run.
+    /// The runtime for TLS handshakes, HTTP and logins.
     pub control: Handle,
-    /// Whose reactor the sockets of tunnels move to.
+    /// The runtime to whose reactor the sockets of tunnels move.
     pub packet: Handle,
-    /// Root of the tasks.
+    /// Tracks and cancels the node's tasks.
     pub tasks: Tasks,
-    /// Counts what happens.
+    /// Connection metrics.
     pub metrics: IngressMetrics,
 }
 
@@ -83,10 +83,11 @@ impl std::fmt::Debug for FrontendParts {
     }
 }
 
-/// Takes clients by both ports of DERP.
+/// Accepts clients on the TLS port and the plain HTTP port.
 pub struct Frontend {
     parts: FrontendParts,
-    /// Replaced as a whole when its size changes: handshakes under way keep their place in the old one.
+    /// The handshake slots. Replaced when the limit changes, while running handshakes keep their permits from the old
+    /// semaphore.
     handshakes: ArcSwap<Semaphore>,
     tls_acceptor: Arc<Acceptor>,
     plain_acceptor: Arc<Acceptor>,
@@ -101,7 +102,7 @@ impl std::fmt::Debug for Frontend {
 }
 
 impl Frontend {
-    /// A front that is open.
+    /// Creates a frontend that is ready to accept sockets.
     #[must_use]
     pub fn new(parts: FrontendParts) -> Arc<Self> {
         let handshakes = ArcSwap::from_pointee(Semaphore::new(parts.handshakes));
@@ -109,7 +110,7 @@ impl Frontend {
         let [tls_acceptor, plain_acceptor] = [Port::Derp, Port::Plain].map(|port| {
             let runtimes = [&parts.control, &parts.packet];
             Arc::new(Acceptor {
-                // The handshakes run there.
+                // TLS handshakes run on the control runtime.
                 reactor: parts.control.clone(),
                 balancers: parts.balancers.of(port).to_vec(),
                 http_proxies: parts.site.trusted_proxies.clone(),
@@ -125,19 +126,20 @@ impl Frontend {
         self.services.lock().insert(path, service);
     }
 
-    /// Goes on with other limits; handshakes under way are not disturbed.
+    /// Applies new limits without disturbing running handshakes.
     pub fn set_limits(&self, connections: ConnectionLimits, handshakes: usize) {
         self.parts.gate.set_limits(connections);
         self.handshakes.store(Arc::new(Semaphore::new(handshakes)));
     }
 
-    /// How many more connections there may be; none while clients cannot use the node.
+    /// The number of further connections allowed, or 0 while clients cannot use the node.
     #[must_use]
     pub fn room(&self) -> usize {
         if self.parts.site.health.lets_clients_in() { self.free_slots() } else { 0 }
     }
 
-    /// The room for the clients of another node that is drained, which ends a standby.
+    /// The free slots for the clients of a draining node. A node on standby offers its slots, because a drain ends the
+    /// standby.
     pub(crate) fn room_for_drain(&self) -> usize {
         if self.parts.site.health.is_only_on_standby() { self.free_slots() } else { self.room() }
     }
@@ -148,7 +150,7 @@ impl Frontend {
         connections.min(files)
     }
 
-    /// Takes a socket that came in by `port`.
+    /// Serves a socket that was accepted on `port`.
     pub fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
         let (front, metrics) = (Arc::clone(self), self.parts.metrics.clone());
         let serve = move |socket, remote, admitted| async move {
@@ -167,7 +169,7 @@ impl Frontend {
         permit.evicted().run_until_cancelled(timeout(HANDSHAKE_DEADLINE, authentication)).await?.ok()
     }
 
-    /// Takes a client whose stream came in by another door, which has seen to TLS.
+    /// Serves a client whose stream arrives through a tunnel protocol, which has already handled TLS.
     pub async fn serve_tunnelled(&self, io: Transport, remote: SocketAddr) {
         let served = async {
             let permit = Turn::of(&self.parts.gate, remote.ip())?.taken().await?;
@@ -253,7 +255,7 @@ impl Frontend {
         };
         self.parts.metrics.tls_handshake(outcome);
         match handshake {
-            // The handshake was the answer, and all that there is to say (RFC 8737 section 3).
+            // The handshake itself answers the ACME challenge (RFC 8737 section 3).
             Ok(Ok(stream)) if stream.state().alpn_protocol() == Some(ACME_TLS) => Ok(()),
             Ok(Ok(stream)) => {
                 let session = stream.state();
@@ -289,7 +291,7 @@ impl Frontend {
         match http::serve(io, port, &self.parts.site, remote, admitted.deadline()).await {
             Ended::Closed(None) => Ok(()),
             Ended::Closed(Some(reason)) => Err(reason),
-            // Connections of proxies, and tunnels, are older than the end of their node.
+            // Proxy connections and tunnels may have been opened before the node stopped accepting clients.
             Ended::Derp { .. } if !self.parts.accepting.is_for_clients() => Err(RefusalReason::Shutdown),
             Ended::Derp { io, buffered, head, client, websocket } => {
                 let certificate = (port == Port::Derp).then_some(&*self.parts.certificate);

@@ -1,4 +1,4 @@
-//! What is counted about DERP logins and connections.
+//! Metrics of DERP logins and connections.
 
 use causeway_proto::derp::frame::PeerGoneReason;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -15,7 +15,7 @@ struct Reason {
     reason: &'static str,
 }
 
-/// Counters of the DERP door.
+/// The counters of the DERP server.
 #[derive(Debug, Default)]
 pub struct DerpMetrics {
     accepts: Counter,
@@ -35,7 +35,8 @@ pub struct DerpMetrics {
     pub(super) mesh_updates: MeshUpdateMetrics,
 }
 
-/// Changes of who is connected, as they are written to stock derpers that watch; the buckets are those of stock servers.
+/// Histograms of the presence updates written to watching upstream derpers. The buckets match those of the upstream
+/// server.
 #[derive(Debug)]
 pub(super) struct MeshUpdateMetrics {
     pub(super) batch_changes: Histogram,
@@ -52,7 +53,7 @@ impl Default for MeshUpdateMetrics {
 }
 
 impl DerpMetrics {
-    /// Declares everything under `causeway_derp_`.
+    /// Registers the `causeway_derp_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         counter("causeway_derp_accepts", "Upgraded connections", &self.accepts);
@@ -102,7 +103,7 @@ impl DerpMetrics {
         match reason {
             PeerGoneReason::Disconnected => self.peer_gone_disconnected.inc(),
             PeerGoneReason::NotHere => self.peer_gone_not_here.inc(),
-            // A server writes no other.
+            // A server never sends these reasons.
             PeerGoneReason::MeshConnectionBroke | PeerGoneReason::Other(_) => return,
         };
     }

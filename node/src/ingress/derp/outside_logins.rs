@@ -20,7 +20,7 @@ impl OutsideLogins {
         Self { status, advertised: hosts.into_iter().filter_map(|host| host.parse().ok()).collect() }
     }
 
-    /// For the login of an admitted client that is not a prober.
+    /// Records the login of an admitted client that is not a prober.
     pub(super) fn record(&self, source: IpAddr) {
         if self.status.has_failing_prober() && self.is_outside(source) {
             self.status.record_login();

@@ -1,4 +1,5 @@
-//! The connection of another node's prober. It is in no registry, network or limit, and reaches only the mailboxes of probers.
+//! Serves the connection of another node's prober. It belongs to no registry, network or limit, and can reach only the
+//! mailboxes of probers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::dataplane::router::probes::Mailbox;
 use crate::dataplane::transport::Transport;
 use crate::ingress::derp::prober_keys::node_of_mailbox;
 
-/// Longer than a prober waits for its packet.
+/// Time limit of the connection, longer than a prober waits for its packet.
 const LIFETIME: Duration = Duration::from_secs(15);
 
 pub(super) fn start(server: &DerpServer, UpgradedStream { io, buffered, permit, .. }: UpgradedStream, session: ServerSession) {

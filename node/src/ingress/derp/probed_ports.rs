@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::sync::watch;
 
-/// Clones share their contents.
+/// The ports at which a prober has logged in. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProbedPorts(watch::Sender<BTreeSet<u16>>);
 

@@ -17,7 +17,7 @@ const APP_NAME_PREFIX: &str = "causeway-prober/";
 
 const HKDF_LABEL: &[u8] = b"causeway prober client key v1";
 
-/// Makes and recognises the logins of probers.
+/// Creates and recognises the logins of probers.
 #[derive(Clone, Debug)]
 pub(crate) struct ProberKeys {
     pub(crate) mesh_keys: MeshKeys,

@@ -1,4 +1,4 @@
-//! Logins seen before: a captured login frame is taken once (`threat-model.md` section 4.2).
+//! Rejects replayed logins: each login frame is accepted only once (`threat-model.md` section 4.2).
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use causeway_proto::key::NodePublic;
 use parking_lot::Mutex;
 
-/// At least this many logins are remembered. Memory is taken as logins come.
+/// At least this many logins are remembered. Memory is allocated as logins arrive.
 const REMEMBERED_MIN: usize = 1 << 20;
 /// Just fits a hash table of 131,072 slots, which doubles beyond 7/8.
 const GENERATION_LEN: usize = 114_688;
@@ -32,7 +32,7 @@ impl ReplayCache {
         Self { hasher: RandomState::new(), generations: Mutex::new(generations), generation_len }
     }
 
-    /// Notes a login; false if it was seen before.
+    /// Records a login. Returns false if it was seen before.
     pub(super) fn is_fresh(&self, key: &NodePublic, nonce: &[u8]) -> bool {
         let hash = self.hasher.hash_one((key, nonce));
         let mut generations = self.generations.lock();

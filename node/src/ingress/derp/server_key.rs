@@ -9,7 +9,7 @@ use causeway_proto::key::NodePrivate;
 
 use super::config::Derp;
 
-/// The key cannot be kept.
+/// The server key cannot be written to its file.
 #[derive(Debug, thiserror::Error)]
 #[error("derp.server_key_file: {}: failed to write a new key: {source}", path.display())]
 pub struct ServerKeyError {
@@ -17,10 +17,11 @@ pub struct ServerKeyError {
     source: io::Error,
 }
 
-/// The key of this process. A file that is configured but missing is made, for its owner only.
+/// Returns the server key of this process. A key file that is configured but missing is created
+/// with mode 600.
 ///
 /// # Errors
-/// [`ServerKeyError`].
+/// Returns a [`ServerKeyError`] if the file cannot be created.
 pub fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
     if let Some(kept) = &derp.server_key {
         return Ok(kept.clone());
@@ -28,7 +29,7 @@ pub fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
     let fresh = NodePrivate::generate();
     if let Some(path) = &derp.server_key_file {
         let write = || {
-            // On a fresh server the data directory is still to be made, too.
+            // On a fresh server the data directory does not exist yet either.
             if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
                 DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             }

@@ -23,16 +23,16 @@ pub enum Opening {
 /// After the login, the socket below `io` moves to the reactor of the packet runtime.
 #[derive(Debug)]
 pub struct UpgradedStream {
-    /// Its bytes, TCP_NODELAY set.
+    /// The byte stream, with `TCP_NODELAY` set.
     pub io: Transport,
     /// Bytes read beyond the blank line that ends the request's head.
     pub buffered: BytesMut,
     /// The client's address.
     pub remote: SocketAddr,
-    /// What has been answered, and what will be.
+    /// Whether an HTTP response is still to be sent.
     pub opening: Opening,
     /// Value of a non-empty `Ideal-Node` header.
     pub ideal_node: Option<String>,
-    /// The connection's place inside the limits.
+    /// The connection's slot within the limits.
     pub permit: Permit,
 }

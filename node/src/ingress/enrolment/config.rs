@@ -1,4 +1,4 @@
-//! `[enrolment]`.
+//! The `[enrolment]` configuration section and its validation.
 
 use std::path::PathBuf;
 
@@ -21,12 +21,12 @@ section! {
     }
 }
 
-/// How the machine gets the mesh key, or got it.
+/// The settings of a machine that gets, or got, its mesh key through enrolment.
 #[derive(Debug, Clone)]
 pub struct Enrolment {
-    /// Where the nonce is, or was.
+    /// The nonce file, which is removed after enrolment.
     pub nonce_file: PathBuf,
-    /// What the machine waits with; `None` once it has the mesh key.
+    /// The nonce, or `None` once the machine has the mesh key.
     pub nonce: Option<Nonce>,
 }
 

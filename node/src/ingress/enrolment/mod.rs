@@ -1,4 +1,5 @@
-//! How a machine gets the mesh key, on the mesh port (`enrolment.md`): [`waiting`] is the machine, [`responder`] a node that has the key.
+//! Enrolment delivers the mesh key to a new machine over the mesh port (`enrolment.md`). [`waiting`] runs on a machine
+//! that has no key yet, and [`responder`] on a node that has one.
 
 pub mod config;
 pub mod responder;
@@ -12,13 +13,13 @@ use causeway_proto::enrolment::{Message, Refusal};
 
 use crate::server::listener::refusal::RefusalReason;
 
-/// All that two sides have to say, an fsync and a decision of the fleet included.
+/// Time limit for a whole exchange, including an fsync and a decision of the fleet.
 const EXCHANGE_TIME: Duration = Duration::from_secs(10);
 
-/// Exchanges at the same time: strangers may begin one, and get no further.
+/// Maximum concurrent exchanges. Unauthenticated clients can start one, although they cannot complete it.
 const EXCHANGES_MAX: usize = 16;
 
-/// Why an exchange came to nothing.
+/// Why an exchange failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]
@@ -42,13 +43,13 @@ impl Failed {
     }
 }
 
-/// Tells the other side why it gets no further.
+/// Sends a refusal to the other side, and returns it as the error.
 async fn refuse(channel: &mut Channel, refusal: Refusal) -> Result<(), Failed> {
     channel.send(&Message::Refused(refusal)).await?;
     Err(Failed::Refused(refusal))
 }
 
-/// Lets an exchange take so long at most.
+/// Applies the time limit to an exchange.
 async fn in_time(exchange: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
     tokio::time::timeout(EXCHANGE_TIME, exchange).await.unwrap_or(Err(Failed::Timeout))
 }

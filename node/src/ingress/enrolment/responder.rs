@@ -1,4 +1,5 @@
-//! A node that has the mesh key: tells operators who know it, too, by which nonce it came.
+//! Answers enrolment status requests on a node that has the mesh key. An operator who also knows
+//! the key learns with which nonce the node was enrolled.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,12 +15,12 @@ use tokio_rustls::StartHandshake;
 use super::{EXCHANGES_MAX, Failed, in_time, refuse};
 use crate::server::listener::refusal::RefusalReason;
 
-/// What such a node answers from.
+/// Answers enrolment status requests.
 #[derive(Debug)]
 pub struct EnrolmentResponder {
-    /// The node's.
+    /// The node's name.
     name: String,
-    /// By which nonce it was enrolled; zero if by none.
+    /// Identifies the nonce with which the node was enrolled. Zero if there was none.
     incarnation: Incarnation,
     keys: MeshKeys,
     tls: Arc<ServerConfig>,
@@ -27,19 +28,19 @@ pub struct EnrolmentResponder {
 }
 
 impl EnrolmentResponder {
-    /// The desk of the node called `name`.
+    /// Creates the responder of the node called `name`.
     ///
     /// # Errors
-    /// It cannot make a certificate of the moment.
+    /// Fails if the ephemeral certificate cannot be generated.
     pub fn new(name: &str, incarnation: Incarnation, keys: MeshKeys) -> std::io::Result<Self> {
         let places = Semaphore::new(EXCHANGES_MAX);
         Ok(Self { name: name.to_owned(), incarnation, keys, tls: server_config()?, places })
     }
 
-    /// Answers somebody who has no certificate of the fleet.
+    /// Serves a client that has no fleet certificate.
     ///
     /// # Errors
-    /// Why it came to nothing.
+    /// Returns the reason why the exchange failed.
     pub async fn serve(&self, begun: StartHandshake<TcpStream>, remote: SocketAddr) -> Result<(), RefusalReason> {
         let Ok(_place) = self.places.try_acquire() else { return Err(RefusalReason::HandshakeQueue) };
         let exchange = async {

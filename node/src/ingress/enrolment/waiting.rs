@@ -1,4 +1,5 @@
-//! A machine that waits for the mesh key: it takes it from who proves to know its nonce.
+//! Waits for the mesh key on a new machine, and accepts it from a client that proves knowledge of
+//! the machine's nonce.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use crate::server::listener::tcp::Listener;
 
-/// The machine. The mesh port serves nothing else meanwhile.
+/// A machine that waits for enrolment. Its mesh port serves nothing else meanwhile.
 #[derive(Debug)]
 pub struct Waiting {
     name: String,
@@ -30,16 +31,16 @@ pub struct Waiting {
     tls: Arc<ServerConfig>,
     places: Arc<Semaphore>,
     metrics: IngressMetrics,
-    /// Until it is enrolled: the node needs its data directory then.
+    /// Dropped after enrolment, because the node then needs the data directory.
     newcomer: Mutex<Option<Newcomer>>,
     enrolled: CancellationToken,
 }
 
 impl Waiting {
-    /// A machine called `name`.
+    /// Creates the state of a waiting machine called `name`.
     ///
     /// # Errors
-    /// It cannot make a certificate of the moment.
+    /// Fails if the ephemeral certificate cannot be generated.
     pub fn new(name: &str, nonce: Nonce, newcomer: Newcomer, metrics: IngressMetrics) -> std::io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             name: name.to_owned(),
@@ -100,7 +101,7 @@ impl Waiting {
         Ok(())
     }
 
-    /// Whether these are the machine's mesh keys from now on.
+    /// Stores the mesh keys. Returns false if that fails or the machine is already enrolled.
     fn keep(&self, key: &MeshKey, next: Option<&MeshKey>) -> bool {
         let mut waiting = self.newcomer.lock();
         let Some(newcomer) = waiting.as_ref() else { return false };
@@ -114,7 +115,8 @@ impl Waiting {
     }
 }
 
-/// A wrong nonce is an operator's mistake, or worse; anybody may knock with anything else.
+/// Warns only about refusals, which indicate an operator's mistake or an attack. Any stray
+/// connection can cause the other errors.
 fn log_refused(remote: SocketAddr, error: &Failed) {
     match error {
         Failed::Refused(_) => tracing::warn!(%remote, %error, "refused an enrolment attempt"),

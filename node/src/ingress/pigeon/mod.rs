@@ -1,7 +1,7 @@
-//! A door for tests only: pigeon post, the smallest protocol that reaches a client on another node.
+//! A listener for tests only. "Pigeon post" is the smallest protocol that reaches a client on another node.
 //!
-//! A datagram is a key of 32 bytes and a message. Without a message it says that its sender holds the key, and comes back once the
-//! node has claimed it; any other goes to whoever holds the key, on whatever node.
+//! A datagram consists of a 32-byte key and a message. A datagram without a message registers its sender under the key,
+//! and is echoed once the node has claimed the key. Any other datagram is delivered to the key's holder, on any node.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,13 +22,13 @@ use crate::server::listener::tcp::BindError;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::Door;
 
-/// How pigeons fly between nodes: one datagram, then the end.
+/// The mesh protocol between nodes. Each stream carries one datagram.
 const FLIGHT: Alpn = Alpn("causeway-pigeon/1");
 
 const KEY_LEN: usize = 32;
 const DATAGRAM_LEN_MAX: usize = 1500;
 
-/// The door, bound.
+/// The listener, bound but not yet serving.
 #[derive(Debug)]
 pub struct PigeonLoft(UdpSocket);
 
@@ -84,7 +84,7 @@ impl Post {
     async fn run(self: Arc<Self>, cancel: CancellationToken) {
         let mut buffer = [0; DATAGRAM_LEN_MAX];
         while let Some(Ok((len, from))) = cancel.run_until_cancelled(self.socket.recv_from(&mut buffer)).await {
-            // A test sends again what gets no answer.
+            // Tests resend a datagram that gets no answer.
             drop(self.take(&buffer[..len], from).await);
         }
     }
@@ -106,7 +106,7 @@ impl Post {
         Ok(())
     }
 
-    /// Whether the key is held here.
+    /// Delivers a datagram to the local holder of its key. Returns whether it was sent.
     async fn deliver(&self, datagram: &[u8]) -> bool {
         let holder = parse(datagram).and_then(|(key, _)| self.holders.lock().get(&key).copied());
         let Some(holder) = holder else { return false };

@@ -1,4 +1,5 @@
-//! Clients that arrive from the gateway of a container's bridge, whose own address is unknown (`stun.md`).
+//! Handles clients whose requests come from the gateway of a container's bridge, which hides their real address
+//! (`stun.md`).
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -6,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// What such a client is told: the discard prefix (RFC 6666) and port. Without an answer it would choose another region, and
-/// with any wrong IPv4 address it would conclude that it is behind a hard NAT.
+/// The address reported to such a client: the discard prefix (RFC 6666) and the discard port. Without an answer the
+/// client would choose another region, and with a wrong IPv4 address it would conclude that it is behind a hard NAT.
 pub(super) const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0)), 9);
 
 /// An active client measures each region at least every five minutes.

@@ -1,4 +1,4 @@
-//! `[stun]`.
+//! The `[stun]` configuration section and its validation.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ section! {
     }
 }
 
-/// The STUN door.
+/// The validated settings of the STUN listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stun {
     /// UDP address.
@@ -25,7 +25,7 @@ pub struct Stun {
 }
 
 impl Section for StunSection {
-    /// `None` is off.
+    /// `None` if STUN is disabled.
     type Settings = Option<Stun>;
 
     fn settings(&self, check: &mut Check) -> Option<Stun> {

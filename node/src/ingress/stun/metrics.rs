@@ -1,4 +1,4 @@
-//! `causeway_stun_*`.
+//! The `causeway_stun_*` metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -15,7 +15,7 @@ struct AddressFamily {
     family: &'static str,
 }
 
-/// What becomes of datagrams. Cheap to clone.
+/// Counts datagrams by outcome. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct StunMetrics {
     datagrams: Family<Outcome, Counter>,

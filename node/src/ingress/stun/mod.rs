@@ -1,4 +1,4 @@
-//! STUN on UDP: tells clients their address as the internet sees it (`threat-model.md` section 4.7).
+//! The STUN server, which reports to clients their address as the internet sees it (`threat-model.md` section 4.7).
 
 mod bridge;
 pub(crate) mod config;
@@ -34,26 +34,26 @@ use sources::Sources;
 /// The listener's name.
 pub const NAME: &str = "stun";
 
-/// Reads before other tasks get a turn.
+/// Maximum reads before yielding to other tasks.
 const BATCH: usize = 64;
 
-/// No request is longer.
+/// Longer datagrams are not treated as requests.
 const DATAGRAM_LEN_MAX: usize = 1500;
 
-/// What one read may bring: the kernel joins datagrams that come from one socket at once.
+/// Size of the read buffer. GRO may coalesce several datagrams from one sender into one read.
 const READ_LEN_MAX: usize = 1 << 16;
 
-/// Socket buffer, in bytes: a burst while the node is busy.
+/// Size of the socket buffer in bytes. It absorbs bursts while the node is busy.
 const SOCKET_BUFFER: usize = 1 << 20;
 
-/// Pause after an error that is not about one datagram.
+/// Pause after an error that affects the socket rather than one datagram.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A bound STUN socket.
 #[derive(Debug)]
 pub struct StunServer {
     socket: UdpSocket,
-    /// Tells to which of this machine's addresses a request came: the answer must come from there (RFC 8489 section 6.3.1.2).
+    /// Reports the local address of each request, from which the response must be sent (RFC 8489 section 6.3.1.2).
     state: UdpSocketState,
     local_addr: SocketAddr,
     require_software: bool,
@@ -64,7 +64,7 @@ pub struct StunServer {
     sent: Arc<Datagrams>,
 }
 
-/// What the door needs of the configuration.
+/// The configuration that the STUN listener needs.
 #[derive(Debug, Clone, Copy)]
 pub struct StunSettings {
     /// `[stun]`.
@@ -88,7 +88,7 @@ impl Door for StunServer {
         };
         let (local_addr, socket, state) = bind().map_err(|source| BindError::new("stun.listen", section.listen, source))?;
         let now = Instant::now();
-        // A tenth of a second of answers may come at once.
+        // The burst is a tenth of a second of answers.
         let rate = Rate { per_second: answers_per_second, burst: (answers_per_second / 10).max(1) };
         Ok(Self {
             socket,
@@ -126,7 +126,8 @@ impl StunServer {
         node.tasks.spawn_on(&node.control, self.run(cancel, Arc::clone(&node.gate), Instant::now));
     }
 
-    /// Answers until cancelled, while `gate` lets clients in: others would take a node for near that they cannot use.
+    /// Serves until cancelled. Requests are answered only while `gate` admits clients, or clients would choose a node
+    /// that they cannot use.
     async fn run(mut self, cancel: CancellationToken, gate: Arc<Gate>, clock: fn() -> Instant) {
         let mut buffer = vec![0; READ_LEN_MAX];
         loop {
@@ -144,7 +145,7 @@ impl StunServer {
         }
     }
 
-    /// Answers what is waiting, at most [`BATCH`] reads of it.
+    /// Answers the pending requests, in at most [`BATCH`] reads.
     fn answer_batch(&mut self, buffer: &mut [u8], serves: bool, now: Instant) -> io::Result<()> {
         for _ in 0..BATCH {
             let mut meta = [RecvMeta::default()];
@@ -152,7 +153,7 @@ impl StunServer {
             match self.socket.try_io(Interest::READABLE, read) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                // An answer of ours came back as unreachable.
+                // An ICMP error for an earlier response.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
                 Err(error) => return Err(error),
             }
@@ -207,7 +208,8 @@ impl StunServer {
     }
 }
 
-/// Whether an answer to this source cannot hit a crowd, ourselves, or nobody.
+/// Whether it is safe to answer this source: it is not a multicast, broadcast or unspecified address, port 0, or this
+/// socket.
 fn is_answerable(from: SocketAddr, local: SocketAddr) -> bool {
     let ip = from.ip().to_canonical();
     let own = from.port() == local.port() && (ip == local.ip().to_canonical() || ip.is_loopback());
@@ -257,7 +259,7 @@ mod tests {
         assert!(ask(port, "127.0.0.1:0", "127.0.0.1", &bad).await.is_none());
         assert!(ask(port, "127.0.0.1:0", "127.0.0.1", &binding_request(&[9; 12])).await.is_some());
         assert_eq!((metrics.answered.get(), metrics.not_stun.get()), (3, 1));
-        // Whom clients cannot use, nobody shall take for near.
+        // A node that clients cannot use must not appear to be the nearest.
         gate.set_for_clients(false);
         assert!(ask(port, "127.0.0.1:0", "127.0.0.1", &binding_request(&[1; 12])).await.is_none());
         assert_eq!(metrics.aside.get(), 1);
@@ -278,7 +280,7 @@ mod tests {
             for host in hosts {
                 let client =
                     UdpSocket::bind(if host.contains(':') { "[::1]:0" } else { "127.0.0.1:0" }).await.expect("client socket");
-                // Several at once, as the kernel may join them.
+                // Several at once, so that the kernel may coalesce them.
                 for n in 0..5 {
                     client.send_to(&binding_request(&[n; 12]), (*host, port)).await.expect("sent");
                 }

@@ -1,4 +1,5 @@
-//! Notices a proxy that hides clients: then all requests come from one address, and every client is told that address as its own.
+//! Detects a proxy that hides clients' addresses. All requests then come from one address, which every client is given
+//! as its own.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,23 +10,23 @@ use parking_lot::Mutex;
 
 use crate::server::listener::advertise::Advertise;
 
-/// So many ports of one address are as many clients, or one that asks anew again and again.
+/// This many source ports of one address indicate many clients, or one that keeps opening new sockets.
 const PORTS_TELLING: usize = 8;
 
-/// After so long everything is looked at afresh: a proxy may have come.
+/// Detection restarts after this time, because a proxy may have been added.
 const PERIOD: Duration = Duration::from_secs(600);
 
 /// The most sockets remembered until they send a second request. Beyond it, all are forgotten.
 const SOCKETS_MAX: usize = 4_096;
 
-/// Where requests came from of late.
+/// The sources of recent requests.
 #[derive(Debug)]
 pub(super) struct Sources {
     since: Instant,
     seen: Seen,
     /// The sockets that have sent a request in this period.
     sockets: HashSet<SocketAddr>,
-    /// The only address that requests come from, if there is one and many have asked.
+    /// The address of all requests, if they come from many ports of a single address.
     only: Arc<Mutex<Option<IpAddr>>>,
 }
 
@@ -41,7 +42,7 @@ impl Sources {
         Self { since: now, seen: Seen::Nobody, sockets: HashSet::new(), only: Arc::default() }
     }
 
-    /// Says what is to be said of a single address that all requests come from.
+    /// Returns the health check that warns if a public node gets all its requests from one private address.
     pub(super) fn hidden_clients(&self, advertise: &Advertise) -> impl Fn() -> Vec<String> + Send + Sync + use<> {
         let Advertise { host_name, ipv4, .. } = advertise;
         let is_public = match ipv4.parse().or_else(|_| host_name.parse()) {
@@ -90,7 +91,7 @@ impl Sources {
     }
 }
 
-/// An address that nobody has on the internet.
+/// Whether an address is private, loopback or link-local.
 fn is_private(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.is_private() || v4.is_loopback() || v4.is_link_local(),

@@ -13,7 +13,7 @@ pub(crate) struct BulkCount {
 }
 
 impl BulkCount {
-    /// So many packets of `len` bytes each.
+    /// Counts `packets` packets of `len` bytes each.
     pub(crate) const fn new(packets: usize, len: usize) -> Self {
         let all = packets as u64;
         Self { all, full: if len >= FULL_LEN { all } else { 0 } }

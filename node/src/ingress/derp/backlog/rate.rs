@@ -1,4 +1,4 @@
-//! Tells from a transfer's rate whether it fills its link alone.
+//! Infers from a transfer's rate whether it fills its link alone.
 //!
 //! That needs the link's capacity, which shows in two situations:
 //!
@@ -25,7 +25,7 @@ const DEVIATION_STEADY: f64 = 0.07;
 /// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
 const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(250);
 
-/// The most that one sample counts, so that a single stall passes.
+/// Caps the deviation of one sample, so that a single stall has little effect.
 const OUTLIER: f64 = 0.5;
 
 /// A transfer that keeps less of the capacity shares its link, or the link has become slower.
@@ -36,9 +36,9 @@ const DIP_MAX: Duration = Duration::from_secs(3);
 
 /// The wait for a probe after a short queue. By then, flows that started together have left slow start.
 const PROBE_DELAY: Duration = Duration::from_secs(3);
-/// The wait on a link that has become slower.
+/// The wait for a probe on a link that has become slower.
 const REMEASURE: Duration = Duration::from_secs(1);
-/// The wait beside another flow.
+/// The wait for a probe on a link that is shared with another flow.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a transfer has lost rate.
@@ -52,7 +52,7 @@ enum Cause {
 struct Capacity {
     /// In bulk packets per second.
     rate: f64,
-    /// When it was measured, or last confirmed during a standing queue.
+    /// When the rate was measured, or last confirmed during a standing queue.
     reached_at: Instant,
     /// What a lower rate would most likely mean.
     if_lost: Cause,
@@ -72,7 +72,7 @@ pub(super) struct Rate {
     packets: f64,
     seconds: f64,
     deviation: f64,
-    /// Forgotten when the average rate stays below it.
+    /// The link's capacity. Forgotten when the average rate stays below it.
     capacity: Option<Capacity>,
     /// None if the transfer has never had the link to itself.
     next_probe: Option<Instant>,
@@ -81,7 +81,7 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    /// Takes the number of packets that have crossed the link so far.
+    /// Updates the averages with the number of packets that have crossed the link so far.
     pub(super) fn update(&mut self, packets: u64, now: Instant) {
         let (packets_before, start) = *self.start.get_or_insert((packets, now));
         let elapsed = now - start;
@@ -113,7 +113,7 @@ impl Rate {
         if self.is_steady() && self.samples >= 2 * SAMPLES_MIN { Cause::OtherFlow } else { Cause::SlowerLink }
     }
 
-    /// Takes the average rate for the capacity, if there are enough samples.
+    /// Adopts the average rate as the capacity, if there are enough samples.
     fn set_capacity(&mut self, if_lost: Cause, now: Instant) {
         if self.samples < SAMPLES_MIN {
             return;
