@@ -1,4 +1,5 @@
-//! Connects once, says how, and pings the server: `cargo run --example ping -- --address HOST:PORT --ca FILE`.
+//! Connects once, prints the connection's details, and pings the server:
+//! `cargo run --example ping -- --address HOST:PORT --ca FILE`.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 mod support;
@@ -28,7 +29,7 @@ async fn main() -> anyhow::Result<()> {
     println!("connected to {} at {} in {:?}", info.node, info.remote_addr, started.elapsed());
     println!("server key {}, fast start {}", info.server_key.to_text(), info.fast_start);
     let (sender, mut receiver) = connection.split();
-    // Pongs arrive only while somebody receives.
+    // Pongs are processed only while the receiver is polled.
     tasks.spawn(async move { while receiver.recv().await.is_ok() {} });
     for n in 1..=PINGS {
         println!("ping {n}: {:?}", sender.ping().await?);

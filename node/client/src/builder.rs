@@ -21,7 +21,7 @@ use crate::region::{connect_region, find_region};
 use crate::tls::Trust;
 use crate::turbo::Tunnel;
 
-/// A node takes a client without a name for Tailscale, which chooses its connections differently.
+/// A node treats a client without an app name as Tailscale, which chooses its connections differently.
 const DEFAULT_APP_NAME: &str = "causeway-client";
 
 /// The server that a client connects to.
@@ -70,7 +70,7 @@ pub enum Server {
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {
     pub(crate) server: Option<Server>,
-    /// Wins the choice of the nearest region whenever it is accessible.
+    /// A region that becomes the home whenever it is reachable, regardless of its latency.
     pub(crate) forced_home: Option<RegionId>,
     pub(crate) login: Login,
 }

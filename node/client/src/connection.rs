@@ -1,4 +1,4 @@
-//! One established DERP connection: a sender and a receiver that work apart from each other.
+//! One established DERP connection, with a sender and a receiver that work independently.
 //!
 //! The sender side may be cloned; a writer task owns the socket's write half. The receiver decodes in the caller's task: without a task
 //! that calls [`Receiver::recv`], pings are not answered and a dead connection is not noticed.
@@ -31,10 +31,10 @@ use crate::shared::{ConnectionInfo, Shared};
 /// The time after which a connection that has received nothing is closed. Servers send a keepalive at least every 65 s.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Room made for one read of a session.
+/// Buffer space reserved for each read.
 const READ_LEN: usize = 32 * 1024;
 
-/// With less room than this in the buffer, more is made before reading.
+/// The buffer grows before a read if it has less free space than this.
 const READ_LEN_MIN: usize = 4 * 1024;
 
 /// A message from the server.
@@ -106,8 +106,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `endpoint` and logs in; waits for the server's answer, all of it until `deadline`. The writer runs on `tasks` until
-    /// the connection ends. `ideal_node` names the node that would have been better.
+    /// Connects to `endpoint`, logs in and waits for the server's response, all before `deadline`. The writer runs on
+    /// `tasks` until the connection closes. `ideal_node` names the node that the client would have preferred.
     pub(crate) async fn open(
         endpoint: &Endpoint,
         ideal_node: Option<&str>,
@@ -135,7 +135,7 @@ impl Connection {
         });
         shared.outbox.set_limit(limit_of(&shared.info.server_info));
         let sender = Sender::new(Arc::clone(&shared));
-        // The outbox is empty: there is room.
+        // These cannot fail, because the outbox is empty.
         if login.preferred {
             sender.note_preferred(true).ok();
         }
@@ -253,7 +253,7 @@ impl Receiver {
             Frame::PeerGone { peer, reason } => Event::PeerGone { peer, reason },
             Frame::PeerPresent { peer, addr, flags } => Event::PeerPresent { peer, addr, flags },
             Frame::Ping { data } => {
-                // Without room for it the server misses one answer, as with any loss.
+                // If the outbox is full, the server misses one pong, as with any loss.
                 self.shared.outbox.push_control(&to_bytes(&Frame::Pong { data })).ok();
                 Event::Ping { data }
             }
@@ -274,7 +274,7 @@ impl Receiver {
                 self.shared.outbox.set_limit(limit_of(&info));
                 Event::ServerInfo(info)
             }
-            // Frames of clients: the decoder skips them.
+            // Only clients send these frames, so the decoder skips them.
             Frame::ServerKey { .. }
             | Frame::ClientInfo { .. }
             | Frame::SendPacket { .. }

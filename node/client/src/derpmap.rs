@@ -1,4 +1,4 @@
-//! Where a DERP map comes from: a file, or a node's `/derpmap`.
+//! Loads a DERP map from a file or a URL, such as a node's `/derpmap`.
 
 use std::path::PathBuf;
 use std::time::Duration;

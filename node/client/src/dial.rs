@@ -1,4 +1,4 @@
-//! From a server's endpoint to a stream: addresses, TCP over both families, the proxy in between.
+//! Opens a stream to a server: resolves its addresses, races IPv4 and IPv6, and connects through any proxy.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +24,7 @@ pub const NODE_DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Most addresses of one family that are tried one after the other.
 const ADDRESSES_PER_FAMILY_MAX: usize = 4;
 
-/// How servers are reached, and whom to believe there.
+/// The proxy and the TLS trust with which servers are reached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Route {
     /// `None`: the system's roots.
@@ -41,12 +41,13 @@ pub(crate) struct Reached {
 }
 
 impl Route {
-    /// The proxy that `endpoint` is behind. Without TLS only loopback is dialled, which is behind none.
+    /// The proxy to use for `endpoint`, if any. Plain endpoints are on loopback, and never use one.
     pub(crate) fn proxy_for(&self, endpoint: &Endpoint) -> Option<&Proxy> {
         self.proxy.as_deref().filter(|proxy| !endpoint.plain && proxy.is_for(&endpoint.host_name, endpoint.port))
     }
 
-    /// Opens a stream to the endpoint's port: directly within [`NODE_DIAL_TIMEOUT`], or through the proxy, as long as that takes.
+    /// Opens a stream to the endpoint's port. A direct connection is limited to [`NODE_DIAL_TIMEOUT`], and one through
+    /// a proxy is not.
     pub(crate) async fn reach(&self, endpoint: &Endpoint) -> Result<Reached, ConnectError> {
         let proxy = self.proxy_for(endpoint);
         let (stream, remote_addr) = match proxy {
@@ -109,12 +110,12 @@ async fn race(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectErr
     })
 }
 
-/// Of the errors of both families: that a name has no address in one of them says little.
+/// Picks the more informative error. That a name has no address in one family says little.
 fn more_telling(v4: ConnectError, v6: ConnectError) -> ConnectError {
     if matches!(v4, ConnectError::Resolve { .. }) { v6 } else { v4 }
 }
 
-/// All addresses of the endpoint, those of IPv4 first; not empty.
+/// Resolves at least one address of the endpoint, IPv4 first.
 #[cfg(feature = "quicpipe")]
 pub(crate) async fn resolve(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, ConnectError> {
     let v4 = addresses(endpoint, endpoint.ipv4, SocketAddr::is_ipv4).await;
@@ -124,7 +125,7 @@ pub(crate) async fn resolve(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, Conn
     }
 }
 
-/// The addresses of one family; not empty.
+/// Resolves at least one address of the given family.
 async fn addresses<A>(
     endpoint: &Endpoint,
     address: NodeAddress<A>,

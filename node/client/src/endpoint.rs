@@ -1,4 +1,4 @@
-//! Where a server is, as a map or an address says it.
+//! The endpoint of a server, taken from a DERP map or parsed from an address.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -121,7 +121,7 @@ impl Endpoint {
         self
     }
 
-    /// Value of the `Host` header: the port is left out if it is that of https.
+    /// The value of the `Host` header, without the port if that is the default of HTTPS.
     pub(crate) fn host_header(&self) -> String {
         if self.port == DERP_PORT_DEFAULT && !self.plain { self.host() } else { self.host_and_port() }
     }

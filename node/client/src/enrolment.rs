@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::tls::{config_for_anybody, offers_alpn};
 
-/// It is in every certificate, and says nothing.
+/// The name in every enrolment certificate. It has no meaning.
 const NAME: &str = "node.causeway.internal";
 
 /// An enrolment connection and its TLS channel binding.
@@ -129,7 +129,7 @@ impl Channel {
 
     /// Closes the connection gracefully.
     pub async fn close(mut self) {
-        // Whoever has gone has read what he wanted.
+        // An error only means that the peer has already closed.
         drop(self.stream.shutdown().await);
     }
 }

@@ -1,4 +1,5 @@
-//! From an endpoint to a session: the stream, TLS, the upgrade, the login and its answer (`derp.md` section 4).
+//! Establishes a DERP session: connects, performs the TLS handshake and the HTTP upgrade, and logs in (`derp.md`
+//! section 4).
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,13 +27,13 @@ use crate::turbo::{self, Tunnel};
 /// The time limit for a whole connection attempt, from DNS resolution to the server's response to the login.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Room made for one read while logging in: answers are a few hundred bytes.
+/// Buffer space reserved for each read during the login. Responses are a few hundred bytes.
 const LOGIN_READ_LEN: usize = 2048;
 
 /// The byte stream below DERP: a connection of its own, or a stream in a Turbo Tunnel session.
 pub(crate) type DerpStream = Either<Transport, turbo::Stream>;
 
-/// What a login says, and how the server is reached; the same for every node that is tried.
+/// The login's contents and connection settings, which are the same for every node that is tried.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) key: NodePrivate,
@@ -53,7 +54,7 @@ pub(crate) struct Login {
 #[derive(Debug)]
 pub struct LoggedIn {
     pub(crate) transport: DerpStream,
-    /// Received behind the answer.
+    /// Bytes received after the login response.
     pub(crate) buffer: BytesMut,
     pub(crate) session: ClientSession,
     pub(crate) info: ConnectionInfo,
@@ -73,8 +74,8 @@ impl LoggedIn {
     }
 }
 
-/// Connects to `endpoint` and logs in; waits for the server's answer, all of it until `deadline`. `ideal_node` names the node that would
-/// have been better.
+/// Connects to `endpoint`, logs in and waits for the server's response, all before `deadline`. `ideal_node` names the
+/// node that the client would have preferred.
 pub(crate) async fn log_in(
     endpoint: &Endpoint,
     ideal_node: Option<&str>,
@@ -106,7 +107,8 @@ pub(crate) async fn log_in(
     Ok(LoggedIn { transport: greeter.transport, buffer: greeter.buffer, session, info })
 }
 
-/// The server's key, if it is known before the server says it: expected, or from its MetaCert. They must not differ.
+/// The server's key if it is known in advance, from the configuration or from the server's MetaCert. The two must
+/// agree.
 fn known_key(addr: SocketAddr, expected: Option<NodePublic>, meta: Option<MetaCert>) -> Result<Option<NodePublic>, ConnectError> {
     let shown = meta.map(|meta| meta.server_key);
     match (expected, shown) {
@@ -130,7 +132,7 @@ struct Greeter {
     transport: DerpStream,
     addr: SocketAddr,
     deadline: Instant,
-    /// Received and not used yet.
+    /// Bytes received but not yet consumed.
     buffer: BytesMut,
 }
 
@@ -211,7 +213,7 @@ impl Greeter {
         within(self.deadline, phase, async { write.await.map_err(|source| ConnectError::Io { addr, phase, source }) }).await
     }
 
-    /// Reads something; every phase bounds what it takes before it asks for more.
+    /// Reads more bytes. Each phase limits the size of its input before it reads again.
     async fn receive(&mut self, phase: Phase) -> Result<(), ConnectError> {
         self.buffer.reserve(LOGIN_READ_LEN);
         let addr = self.addr;
@@ -237,7 +239,8 @@ impl Greeter {
     }
 }
 
-/// The other side is gone, politely or not. Without TLS's own goodbye a closed socket is an unexpected end.
+/// Whether the peer has closed or reset the connection. A close without a TLS `close_notify` appears as an unexpected
+/// EOF.
 pub(crate) fn is_hang_up(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }

@@ -1,6 +1,8 @@
-//! Measures the regions of a map: the sockets around `causeway_proto::netcheck`, which decides what to send and when to stop.
+//! Measures the latency to the regions of a map. This file does the I/O, and `causeway_proto::netcheck` decides what to
+//! send and when to stop.
 //!
-//! STUN over UDP first; if not one answer came, HTTPS. ICMP, which stock clients try beside HTTPS, needs privileges and is left out.
+//! STUN over UDP is tried first, and HTTPS if no probe is answered. Upstream clients also try ICMP, which is omitted
+//! because it needs privileges.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,7 +26,7 @@ use crate::{http, transport};
 /// Regions measured over HTTPS at a time.
 const HTTPS_AT_ONCE: usize = 16;
 
-/// Largest body of an answer to a latency check; stock servers send none.
+/// Maximum body size of a latency check's response. Upstream servers send no body.
 const LATENCY_CHECK_LEN_MAX: usize = 4 * 1024;
 
 /// Measures the latency to each region of `map` that can be a home, like Tailscale's netcheck.
@@ -96,9 +98,9 @@ struct StunRun<'a> {
     nodes: HashMap<&'a str, &'a Node>,
     sockets: &'a Sockets,
     probes: StunProbes,
-    /// Sent and not answered.
+    /// Probes that await an answer.
     sent: HashMap<TransactionId, (Probe, Instant)>,
-    /// Regions without an answer, and how many of their probes may still bring one. With none left there is nothing to wait for.
+    /// The regions without an answer, and how many of their probes may still get one. The run ends when none is left.
     awaited: BTreeMap<RegionId, usize>,
 }
 
@@ -207,7 +209,7 @@ async fn stun_addr(node: &Node, family: Family) -> Option<SocketAddr> {
     found.find(|addr| of_family(&addr.ip()))
 }
 
-/// Waits for a datagram; for ever without a socket. Errors (an unreachable port reported back) are no answers.
+/// Waits for a datagram, or forever without a socket. Returns 0 after an error, such as an ICMP port unreachable.
 async fn recv(socket: Option<&UdpSocket>, buf: &mut [u8]) -> usize {
     match socket {
         Some(socket) => socket.recv(buf).await.unwrap_or(0),
@@ -228,7 +230,7 @@ async fn measure_https(map: &DerpMap, report: &mut Report, deadline: Instant, ro
     }
 }
 
-/// The time of one request over a connection that is already there.
+/// Times one request on an established connection.
 async fn https_latency(endpoint: &Endpoint, route: &Route) -> Option<Duration> {
     let reached = route.reach(endpoint).await.ok()?;
     let (mut transport, _) = transport::open(reached.socket, endpoint, route.trust.as_ref()).await.ok()?;

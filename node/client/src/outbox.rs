@@ -1,4 +1,5 @@
-//! What a connection has yet to send: frames encoded into one buffer, which the writer task takes whole and writes at once.
+//! The send queue of a connection. Frames are encoded into one buffer, which the writer task takes and writes as a
+//! whole.
 //!
 //! A sender copies its packet once, under a lock held for that copy alone, and wakes the writer only if the buffer was empty. So a busy
 //! connection costs neither a wake-up nor a write per packet.
@@ -14,17 +15,18 @@ use crate::error::ConnectionError;
 /// Most bytes of packets that wait for the writer. Several of the largest packets fit, and a stalled socket holds little that is stale.
 pub(crate) const OUTBOX_LEN_MAX: usize = 256 * 1024;
 
-/// Room above [`OUTBOX_LEN_MAX`] for frames that are not packets (pongs, pings, notes), so that a full box does not silence them.
+/// Extra space above [`OUTBOX_LEN_MAX`] for control frames such as pings and pongs, so that a full queue does not block
+/// them.
 pub(crate) const OUTBOX_CONTROL_LEN: usize = 4 * 1024;
 
-/// A frame has no room now.
+/// Why a frame was not queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     /// Wait for [`Outbox::room`].
     Full,
     /// Above the rate that the server announced.
     OverRate,
-    /// The connection is over.
+    /// The connection is closed.
     Closed,
 }
 
@@ -46,7 +48,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// No code panics while it holds this lock; were it so, the buffer would still be whole frames or closed.
+    /// Ignores poisoning. No code panics under this lock, and even then the buffer would hold whole frames or be
+    /// closed.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,8 +94,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits until the writer has taken what was there, or the connection closed. Make it before the push that it follows:
-    /// it remembers a wake-up from its creation on.
+    /// Waits until the writer has taken the buffer or the connection has closed. Call this before the push that may
+    /// fail, because the future sees only wake-ups after its creation.
     pub(crate) fn room(&self) -> tokio::sync::futures::Notified<'_> {
         self.drained.notified()
     }
@@ -102,7 +105,7 @@ impl Outbox {
         self.lock().limit = limit;
     }
 
-    /// Ends the connection for senders and writer; the first reason stays.
+    /// Closes the queue for the senders and the writer. Returns the first reason given.
     pub(crate) fn close(&self, error: Arc<ConnectionError>) -> Arc<ConnectionError> {
         let reason = Arc::clone(self.lock().closed.get_or_insert(error));
         self.filled.notify_one();
@@ -110,12 +113,13 @@ impl Outbox {
         reason
     }
 
-    /// Why the connection is over, if it is.
+    /// Why the connection closed, if it has.
     pub(crate) fn closed(&self) -> Option<Arc<ConnectionError>> {
         self.lock().closed.clone()
     }
 
-    /// Waits for bytes and swaps them with `batch`, which must be empty; `false` once closed and, if in good order, drained.
+    /// Waits for bytes and swaps them with `batch`, which must be empty. Returns `false` once the queue is closed and,
+    /// after a graceful close, drained.
     ///
     /// # Cancel safety
     /// Nothing is taken unless it returns.
@@ -126,7 +130,7 @@ impl Outbox {
                 let mut state = self.lock();
                 match state.closed.as_deref() {
                     None => {}
-                    // What was accepted before goes out: a node that lets its clients go reads on until they close too.
+                    // Flush the queued frames: a draining node keeps reading until its clients close too.
                     Some(ConnectionError::ClosedByUs | ConnectionError::ClosedByServer) if !state.buffer.is_empty() => {}
                     Some(_) => return false,
                 }

@@ -1,4 +1,4 @@
-//! Files that their owner alone may read, from the first moment on.
+//! Files that only their owner can read, from the moment of their creation.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -12,14 +12,14 @@ use zeroize::Zeroizing;
 
 use crate::error::ConfigError;
 
-/// What such a file holds, or what `make` makes, which is kept there from now on.
+/// Reads a private file. If it does not exist, creates it with the result of `make`.
 pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>) -> Result<Zeroizing<String>, ConfigError> {
     let wrong = |why: String| ConfigError::KeyFile { path: path.to_owned(), why };
     if !path.exists() {
         let made = make();
         match save_new(path, made.as_bytes()) {
             Ok(()) => return Ok(made),
-            // Somebody else was faster.
+            // Another process created the file first.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(wrong(error.to_string())),
         }

@@ -59,6 +59,7 @@ pub fn load_or_make_key(path: &Path) -> Result<NodePrivate, ConfigError> {
 /// The app name in the logins of `causeway doctor`.
 pub const DOCTOR_APP_NAME: &str = "causeway-doctor";
 
-/// In a node's data directory. A node that starts while a command holds a lock on it keeps the ports of its last run.
+/// The name of a lock file in a node's data directory. A node that starts while a command holds the lock keeps the
+/// ports of its last run.
 #[doc(hidden)]
 pub const PORT_CHANGE_LOCK_FILE: &str = "port-change.lock";

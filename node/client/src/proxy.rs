@@ -1,4 +1,4 @@
-//! HTTP proxies: which servers are behind one, and CONNECT (`clients.md` section 1).
+//! HTTP proxies: the bypass rules, and the `CONNECT` request (`clients.md` section 1).
 
 use std::net::IpAddr;
 use std::{fmt, io};
@@ -17,7 +17,7 @@ use crate::transport::{Socket, secure};
 /// Variables that name the proxy for `https` servers; the first that is set and not empty counts.
 const PROXY_VARIABLES: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
 
-/// Variables that name servers which are not behind it.
+/// Variables that list the servers which bypass the proxy.
 const BYPASS_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 
 /// An HTTP or HTTPS proxy that supports `CONNECT`.
@@ -117,7 +117,7 @@ impl Proxy {
         !self.bypass.iter().any(|bypass| bypass.holds(&host, port))
     }
 
-    /// Has the proxy at the other end of `stream` connect to `target`.
+    /// Asks the proxy at the other end of `stream` to connect to `target`.
     pub(crate) async fn connect(
         &self,
         stream: TcpStream,
@@ -155,7 +155,7 @@ impl Proxy {
         })?;
         match (head.status, buffer.is_empty()) {
             (200, true) => Ok(()),
-            // The server speaks only when spoken to.
+            // The server sends nothing before the client's first message.
             (200, false) => Err("unexpected data after the proxy's response".to_owned()),
             (status, _) => Err(format!("HTTP status {status}")),
         }
@@ -197,7 +197,7 @@ enum Bypass {
         network: IpNet,
         port: Option<u16>,
     },
-    /// Hosts below this domain (`.example.com`), and the domain itself unless only those below are meant.
+    /// The subdomains of a domain, and the domain itself unless the entry starts with a dot (`.example.com`).
     Domain {
         suffix: String,
         only_below: bool,
@@ -206,7 +206,7 @@ enum Bypass {
 }
 
 impl Bypass {
-    /// An entry in lower case; `None` for one that means nothing, as in other programs that read the list.
+    /// Parses a lower-case entry. Returns `None` for an invalid one, which is ignored as in other programs.
     fn parse(entry: &str) -> Option<Self> {
         if entry == "*" {
             return Some(Self::All);

@@ -25,8 +25,8 @@ pub(crate) fn relay_nodes(region: &Region) -> impl Iterator<Item = Endpoint> {
     region.nodes.iter().filter_map(Endpoint::of_node)
 }
 
-/// Connects to the first node of the region that answers a login. Unlike stock clients it also goes on to the next node when TLS or the
-/// login fails, as long as there is time. All of it takes at most [`CONNECT_TIMEOUT`]; the error is that of the first node.
+/// Connects to the first node of the region that accepts a login. Unlike upstream clients, it also tries the next node
+/// when TLS or the login fails, within [`CONNECT_TIMEOUT`] in total. On failure, returns the first node's error.
 pub(crate) async fn connect_region(
     region: &Region,
     login: &Login,

@@ -202,7 +202,7 @@ const fn check_len(payload: &[u8]) -> Result<(), SendError> {
     Ok(())
 }
 
-/// How long what carries a connection may take nothing. A tunnel says itself when it is over, and may stand still before.
+/// How long a write may stall. A tunnel may stall while it reconnects, and reports its own failure.
 pub(crate) const fn stall_max(transport: &DerpStream) -> Duration {
     match transport {
         DerpStream::Right(_) => GIVE_UP_AFTER,
@@ -210,7 +210,7 @@ pub(crate) const fn stall_max(transport: &DerpStream) -> Duration {
     }
 }
 
-/// Writes what senders queue, all that is there at a time, until the connection is over.
+/// Writes the queued frames in batches until the connection closes.
 pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<DerpStream>, stall_max: Duration) {
     let mut batch = BytesMut::new();
     let mut cancelled = false;
@@ -236,7 +236,7 @@ pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<Derp
         }
         batch.clear();
     }
-    // The goodbye of TLS, if the socket still takes it; nothing depends on it.
+    // Send the TLS `close_notify` if possible. Nothing depends on it.
     timeout(SHUTDOWN_TIMEOUT, write.shutdown()).await.ok();
     shared.drained.cancel();
 }

@@ -1,4 +1,4 @@
-//! What the sides of a connection share: what is known of it, its outbox, and how it ends.
+//! The state that the halves of a connection share: its information, its outbox and its close reason.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ pub(crate) struct Shared {
     /// Packets dropped because the server announced a rate.
     pub(crate) rate_limited: AtomicU64,
     pub(crate) is_mesh_peer: bool,
-    /// Cancelled when the connection is over, or when whoever started it wants it to be.
+    /// Cancelled when the connection closes, or by the caller that opened it.
     pub(crate) over: CancellationToken,
     /// Cancelled when the writer has ended.
     pub(crate) drained: CancellationToken,
@@ -50,7 +50,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Ends the connection; the first reason stays, and is returned.
+    /// Closes the connection. Returns the first reason given.
     pub(crate) fn end(&self, error: ConnectionError) -> Arc<ConnectionError> {
         let reason = self.outbox.close(Arc::new(error));
         self.over.cancel();

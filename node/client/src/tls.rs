@@ -1,4 +1,4 @@
-//! Who is trusted on a TLS connection, and what the server's certificates say about its DERP key (`derp.md` sections 4.3 and 11).
+//! Verifies server certificates, and extracts the server's DERP key from them (`derp.md` sections 4.3 and 11).
 
 use std::fmt;
 use std::path::Path;
@@ -39,11 +39,12 @@ enum Anchor {
     Nobody,
 }
 
-/// Whom roots make trusted.
+/// The trusted root certificates.
 #[derive(Debug, Clone)]
 struct Roots {
     verifier: Arc<WebPkiServerVerifier>,
-    /// The roots themselves: `openssl req -x509` makes server certificates that are their own CA, which the verifier refuses as servers.
+    /// The roots themselves. `openssl req -x509` creates server certificates that are their own CA, which the verifier
+    /// rejects.
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
@@ -119,7 +120,7 @@ impl Trust {
         Self::roots_and_servers(roots, Vec::new())
     }
 
-    /// Trusts these roots, and servers that show one of `certificates` itself.
+    /// Trusts these roots, and any server that presents one of `certificates` as its own.
     fn roots_and_servers(roots: RootCertStore, certificates: Vec<CertificateDer<'static>>) -> Result<Self, ConfigError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
@@ -272,7 +273,7 @@ macro_rules! verify_signatures {
 }
 pub(crate) use verify_signatures;
 
-/// Decides whether to take a server's certificate. Whatever the rule, the server must hold the key of the certificate it shows.
+/// Verifies a server's certificate by one rule. Under every rule, the server must hold the certificate's private key.
 #[derive(Debug)]
 struct Verifier {
     rule: Rule,
@@ -281,11 +282,12 @@ struct Verifier {
 
 #[derive(Debug)]
 enum Rule {
-    /// Takes any.
+    /// Accepts any certificate.
     Anybody,
-    /// Signed below a root, for `name` instead of the name dialled if there is one.
+    /// Requires a chain to a root. The certificate must be valid for `name` if set, otherwise for the dialled name.
     Roots { roots: Roots, name: Option<ServerName<'static>> },
-    /// Of this hash: MetaCert aside it must be the only one, be valid now, and carry the name dialled.
+    /// Requires the certificate with this hash. It must be the only one apart from a MetaCert, be currently valid, and
+    /// carry the dialled name.
     Pinned([u8; 32]),
 }
 
@@ -346,8 +348,8 @@ fn verify_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), 
     Ok(())
 }
 
-/// Takes a server certificate that is itself trusted, also if it may sign others, as Go's verifier and OpenSSL's do: nobody needs to vouch
-/// for it, and everything else is checked.
+/// Accepts a server certificate that is itself trusted, even if it is a CA, as Go and OpenSSL do. It needs no issuer,
+/// but everything else is checked.
 fn verify_trusted_itself(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,
@@ -363,7 +365,7 @@ fn verify_trusted_itself(
     Ok(ServerCertVerified::assertion())
 }
 
-/// The verifier's own word for an authority's certificate that a server shows says little.
+/// Replaces the verifier's obscure error for a server that presents a CA certificate.
 fn explained(error: Error, certificate: &CertificateDer<'_>) -> Error {
     let is_odd = matches!(error, Error::InvalidCertificate(CertificateError::Other(_)));
     if is_odd && X509Certificate::from_der(certificate).is_ok_and(|(_, certificate)| certificate.is_ca()) {

@@ -11,10 +11,10 @@ use crate::endpoint::Endpoint;
 use crate::error::ConnectError;
 use crate::tls::{self, Trust};
 
-/// Bytes read from the socket at once. Below rustls, which by itself asks for 4 KiB at a time.
+/// Size of the read buffer below rustls, which alone would read 4 KiB at a time.
 const SOCKET_READ_LEN: usize = 32 * 1024;
 
-/// TCP to a server, or TLS to a proxy that passes on what is written.
+/// A TCP connection to a server or proxy, or a TLS connection to a proxy.
 pub(crate) type Socket = Stream<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// A stream to a server: plain, or with TLS.
@@ -41,7 +41,7 @@ pub(crate) async fn open(
     Ok((Stream::Right(Box::new(tls)), meta))
 }
 
-/// Puts TLS on a stream to `endpoint`, whose certificate must be what the endpoint says.
+/// Performs the TLS handshake, and verifies the certificate as `endpoint` specifies.
 pub(crate) async fn secure<S>(stream: S, endpoint: &Endpoint, trust: Option<&Trust>) -> Result<TlsStream<S>, ConnectError>
 where
     S: AsyncRead + AsyncWrite + Unpin,

@@ -97,14 +97,14 @@ pub struct Watch {
     cancel: CancellationToken,
     state: State,
     present: BTreeSet<NodePublic>,
-    /// When the server said it will be back.
+    /// The delay that a restarting server has requested.
     restart: Option<Duration>,
 }
 
 enum State {
     Connecting(BoxFuture<'static, Result<Connection, ConnectError>>),
     Connected(Box<Connection>),
-    /// First empties what was present, then waits.
+    /// Reports all known clients as gone, and then waits for the retry.
     Failed(Pin<Box<Sleep>>),
     Over,
 }

@@ -1,4 +1,4 @@
-//! A WebSocket as the byte stream that it carries: the client's side.
+//! The client side of a WebSocket that carries a byte stream.
 
 use std::io;
 use std::pin::Pin;
@@ -16,14 +16,14 @@ use crate::http;
 /// Most bytes of one message.
 const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
-/// The stream inside. Each write becomes a message; messages read are joined.
+/// Adapts a WebSocket to a byte stream. Each write becomes a message, and received messages are concatenated.
 #[derive(Debug)]
 pub(crate) struct WebSocket<Io> {
     io: Io,
     decoder: Decoder,
     /// Payload that came with the answer to the handshake.
     early: BytesMut,
-    /// Frames on their way.
+    /// Encoded frames that are not written yet.
     out: BytesMut,
 }
 

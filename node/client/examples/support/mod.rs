@@ -8,7 +8,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
 
-/// What is left of the command line.
+/// The parsed command line.
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) trust: Option<Trust>,

@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, lookup_host};
 /// As [`TcpStream::connect`], but on Linux it also succeeds if the service has already sent a greeting and a reset.
 ///
 /// # Errors
-/// That of the lookup, or of the last address.
+/// Returns the error of the name lookup, or of the last address tried.
 pub async fn connect_service(place: &str) -> io::Result<TcpStream> {
     let mut outcome = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
     for address in lookup_host(place).await? {

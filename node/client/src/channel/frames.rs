@@ -89,7 +89,7 @@ pub(super) fn invalid() -> io::Error {
 #[derive(Debug)]
 pub struct FrameWriter<W> {
     io: W,
-    /// What a cancelled call has left of its frame goes out before the next one.
+    /// The rest of a frame whose send was cancelled. It is written before the next frame.
     unsent: bytes::BytesMut,
 }
 

@@ -29,7 +29,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The size of reads on a supervised stream, which has a connection to itself.
 const BULK_LEN: usize = 4 * PAYLOAD_LEN_MAX;
 
-/// How long a plain stream outlives a failure. Cutting it destroys what is on its way, and its peer confirms nothing.
+/// How long a plain stream stays open after a failure. Cutting it would destroy the data in flight, which its peer does
+/// not acknowledge.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// A tunnel stream, and the framing that both ends have agreed on.
@@ -43,7 +44,7 @@ pub enum Channel<S> {
     Plain(S),
 }
 
-/// What the local input and output are.
+/// The kind of local input and output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Local {
     /// When the output fails, the input ends too, after the data that it has already received.
@@ -54,7 +55,7 @@ enum Local {
 
 /// Where forwarding failed.
 enum Failed {
-    /// The peer does not know yet.
+    /// The local connection failed, and the peer does not know yet.
     Local(io::Error),
     Aborted(String),
     Tunnel(io::Error),
@@ -177,7 +178,7 @@ async fn forward_checked(
         }
         Ok(())
     };
-    // Apart from `receive`, which must keep reading while the writer is blocked.
+    // Separate from `receive`, which must keep reading while the writer is blocked.
     let acknowledge = async {
         delivered.notified().await;
         writer.lock().await.send(Frame::Ack).await.map_err(Failed::Tunnel)

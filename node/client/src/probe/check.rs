@@ -9,7 +9,7 @@ use causeway_proto::checks::{Code, Severity};
 use causeway_proto::network::clean_name;
 use serde::{Serialize, Serializer};
 
-/// In the order in which a failure explains later ones.
+/// The steps of a check, ordered so that an earlier failure explains later ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     Map,
@@ -69,7 +69,7 @@ impl Step {
 
     #[must_use]
     pub fn ok(self, detail: impl Display) -> Check {
-        // It may quote a server.
+        // The detail may quote an untrusted server.
         let detail = clean_name(&detail.to_string());
         Check { node: String::new(), step: self, status: Status::Ok, code: None, detail, rtt_us: None, bits_per_second: None }
     }
@@ -104,7 +104,7 @@ impl Status {
 }
 
 impl Check {
-    /// What it is about.
+    /// The subject of the check: a node's name, or "map".
     #[must_use]
     pub fn place(&self) -> &str {
         if self.node.is_empty() { "map" } else { &self.node }

@@ -1,4 +1,4 @@
-//! Asks a node what its reverse proxy passes (`http.md` section 1).
+//! Checks which parts of a request a node's reverse proxy forwards (`http.md` section 1).
 
 use super::https::{exchange, open, without_verification};
 use crate::{ClientBuilder, Endpoint};
@@ -12,12 +12,12 @@ pub const HOST: &str = "Host";
 /// In a node's data directory. While a command holds a lock on it, the node keeps its previous entry in the DERP map.
 pub const LOCK_FILE: &str = "proxy-check.lock";
 
-/// What became of a request.
+/// The outcome of the request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It reached a node through a trusted proxy.
+    /// The request reached a node through a trusted proxy.
     Complete,
-    /// It did so without the listed parts.
+    /// The request reached a node without the listed parts.
     Missing(String),
     /// Anything else answered with this status, such as the proxy, or a node without one.
     Other(u16),

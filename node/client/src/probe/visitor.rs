@@ -1,4 +1,4 @@
-//! A login, and packets that the server relays.
+//! Logs in at a server, and checks that it relays packets.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub const RESEND_PAUSE: Duration = Duration::from_millis(500);
 /// A client that is logged in until it is dropped.
 #[derive(Debug)]
 pub struct Visitor {
-    /// Its key.
+    /// The client's public key.
     pub key: NodePublic,
     /// The server's last Health frame.
     pub problem: String,

@@ -11,7 +11,7 @@ use crate::endpoint::Endpoint;
 use crate::error::ConfigError;
 use crate::tls::Trust;
 
-/// Connections at a time that a peer has ids for, unless set otherwise.
+/// Default number of concurrent connections for which a peer registers ids.
 const CONNECTIONS: u32 = 8;
 
 /// Configures and registers a [`Peer`](super::Peer). Created by [`Peer::at`](super::Peer::at).
@@ -65,7 +65,7 @@ impl PeerBuilder {
         Ok(self)
     }
 
-    /// Whether the relay is told who registers.
+    /// Whether the peer has a credential.
     pub(super) const fn is_named(&self) -> bool {
         self.token.is_some() || self.certificate.is_some()
     }

@@ -1,4 +1,4 @@
-//! Paths past the relay: finding one together with the other peer, and going back to the relay when it dies.
+//! Direct paths between peers: finds one by UDP hole punching, and falls back to the relay when it fails.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,36 +15,36 @@ use tokio::time::{Instant, sleep_until};
 use super::ids::Ids;
 use super::way::Way;
 
-/// Probes that wait to be looked at.
+/// Maximum received probes that wait to be processed.
 const PROBES_MAX: usize = 32;
 
-/// When each address is asked, from the beginning of a search on.
+/// When each address is probed, in milliseconds since the start of a search.
 const ASKED_AFTER_MS: [u64; 5] = [0, 100, 300, 800, 2000];
-/// Addresses that a peer has not named, but comes from: routers between us may give it others.
+/// Maximum source addresses that the other peer has not advertised. A NAT between the peers may assign such addresses.
 const UNNAMED_MAX: usize = 4;
 
-/// Questions that an answer may come to; most are answered at once or never.
+/// Maximum outstanding probes. Most are answered at once or never.
 const ASKED_MAX: usize = 128;
 
-/// How often a path is asked whether it still works, and when it does not.
+/// How often a working path is probed, and how long it may stay silent before it counts as dead.
 const ASK_PACE: Duration = Duration::from_millis(500);
 const DEAD_AFTER: Duration = Duration::from_secs(2);
 
-/// Time without a path before both tell each other anew where they are: at first, and at most.
+/// Bounds of the backoff after which peers without a path exchange their addresses again.
 const SEARCH_MIN: Duration = Duration::from_secs(10);
 const SEARCH_MAX: Duration = Duration::from_secs(600);
 
-/// The peer that does not lead leaves it to the other one when to begin anew.
+/// The timeout of the peer that does not lead: only the leader restarts a search.
 const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// Looks for paths to the peer at the other end of one connection. Without it all goes by the relay again.
+/// Searches for a direct path to the other peer of one connection. Dropping it returns the connection to the relay.
 pub(super) struct Search<'a, Told> {
     way: &'a Way,
     ids: &'a Ids,
     registered: watch::Receiver<Registered>,
     key: ProbeKey,
     probes: mpsc::Receiver<(Probe, SocketAddr)>,
-    /// Those of the other peer while there is a path to it.
+    /// The other peer's connection ids that are currently routed over a direct path.
     routed: Vec<ConnectionId>,
     told: Told,
 }
@@ -69,7 +69,8 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         Self { way, ids, registered, key, probes, routed: Vec::new(), told }
     }
 
-    /// Until the stream ends. The peer that `leads` begins, and again after a while without a path; the other one answers.
+    /// Runs until the stream closes. The peer that `leads` starts each search, and repeats it after a while without a
+    /// path. The other peer responds.
     pub(super) async fn run(&mut self, leads: bool, mut send: SendStream, mut receive: RecvStream) -> Option<()> {
         let mut backoff = Backoff::new(SEARCH_MIN, SEARCH_MAX);
         if leads {
@@ -95,7 +96,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         send.write_all(&reach).await.ok()
     }
 
-    /// Where we may be found: as the relay sees us, and as our own network does.
+    /// This peer's candidate addresses: the one that the relay observes, and those of the local interfaces.
     fn addresses(&self) -> Vec<SocketAddr> {
         let port = self.way.port();
         let interfaces =
@@ -111,8 +112,8 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         addresses
     }
 
-    /// Tries where the other peer says that it is, and goes the way from which it answers first, as long as it does. Returns after so much time
-    /// without a path.
+    /// Probes the other peer's addresses, and uses the first that answers for as long as it works. Returns after
+    /// `patience` without a path.
     async fn follow(&mut self, theirs: &Reach, patience: Duration) {
         self.go_back();
         let began = Instant::now();
@@ -124,7 +125,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         }
         let (mut rounds, mut asked) = (ASKED_AFTER_MS.into_iter().skip(1), HashMap::new());
         let mut next = Some(began);
-        // The path, and when it was there last.
+        // The current path, and when it last answered.
         let mut path: Option<(SocketAddr, Instant)> = None;
         loop {
             let last = path.map_or(began, |(_, answered)| answered);
@@ -132,7 +133,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
                 Some((probe, from)) = self.probes.recv() => {
                     let from = canonical(from);
                     match probe {
-                        // It has our key, and is there.
+                        // The sender knows our probe key, so it is the other peer.
                         Probe::Ask(nonce) if may_be_peer(from, self.way.relay()) => {
                             if !places.contains(&from) {
                                 if places.len() >= ADDRESSES_MAX + UNNAMED_MAX {
@@ -140,7 +141,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
                                 }
                                 places.push(from);
                             }
-                            // Whatever was in the way of our own questions is perhaps open now.
+                            // The peer's probe may have opened a NAT or firewall that blocked ours.
                             if path.is_none() {
                                 self.ask(theirs, from, &mut asked);
                             }

@@ -9,7 +9,8 @@ use causeway_proto::quicpipe::id::CONNECTION_ID_LEN;
 use causeway_proto::quicpipe::{ConnectionId, PeerKey};
 use quinn::{ConnectionIdGenerator, EndpointConfig};
 
-/// Ids not given yet that another peer is told, too: a connection gets some right after it began, and its other end takes one of those at once.
+/// How many future ids are also advertised to the other peer. A connection is issued new ids right after its handshake,
+/// and the other peer switches to one at once.
 const AHEAD: u32 = 16;
 
 /// A generator of QUIC connection IDs that are derived from a key and a counter.
@@ -41,7 +42,7 @@ impl Ids {
         self.made.load(Ordering::Relaxed)
     }
 
-    /// The newest and the next ones, as many as a peer tells another one.
+    /// The most recent and the upcoming ids, as many as a peer advertises to another.
     pub(super) fn near(&self) -> Vec<ConnectionId> {
         let last = self.made().saturating_add(AHEAD);
         (last.saturating_sub(IDS_MAX as u32) + 1..=last).rev().map(|counter| (self.id)(&self.key, counter)).collect()

@@ -1,4 +1,5 @@
-//! Keeping a peer registered: in time, and at once when nobody seems to hear it.
+//! Renews a peer's registration before it expires, and at once when the peer's packets go
+//! unanswered.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,13 +18,13 @@ use super::way::{Way, mapped};
 use crate::dial::resolve;
 use crate::endpoint::Endpoint;
 
-/// Ids that QUIC gives out for each connection.
+/// Connection ids that QUIC issues for each connection.
 const IDS_PER_CONNECTION: u32 = 8;
 
-/// How often a peer looks whether it has to register again.
+/// How often a peer checks whether it must register again.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Shortest and longest time between two registrations while nobody answers.
+/// Bounds of the backoff between registrations while the peer's packets go unanswered.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -32,12 +33,12 @@ pub(super) struct Keeper {
     pub(super) registrar: Registrar,
     pub(super) ids: Ids,
     pub(super) setup: PeerBuilder,
-    /// Which relay is used.
+    /// The index of the relay in use.
     pub(super) at: usize,
 }
 
 impl Keeper {
-    /// Registers at the relay that is used, or at the next one that answers.
+    /// Registers at the current relay, or else at the next one that accepts.
     pub(super) async fn register(&mut self) -> Result<(SocketAddr, Registered), RegisterError> {
         let (count, mut failure) = (self.setup.relays.len(), None);
         for at in (self.at..self.at + count).map(|at| at % count) {
@@ -58,7 +59,7 @@ impl Keeper {
         let most = if self.setup.is_named() { IDS_MAX } else { ANONYMOUS_IDS_MAX };
         let ids = self.setup.connections.saturating_mul(IDS_PER_CONNECTION).clamp(1, most);
         let mut asked = Registration::new(self.setup.key.clone(), ids);
-        // A relay that has forgotten us, or never knew us, learns which ids are in use.
+        // Tell the relay which ids are in use, in case it has lost or never had the registration.
         asked.first = self.ids.made().saturating_sub(ids) + 1;
         asked.peer = self.setup.only;
         let mut failure = socket(io::ErrorKind::NotFound.into());
@@ -77,7 +78,7 @@ impl Keeper {
         self.registrar.leave(way.relay(), &self.setup.relays[self.at].host_name, &asked).await;
     }
 
-    /// Registers again when that is due, and at once when it seems to be needed.
+    /// Renews the registration after half of its lifetime, and sooner if packets go unanswered.
     pub(super) async fn keep(&mut self, way: &Way, told: watch::Sender<Registered>) -> Infallible {
         let half_life = |told: &Registered| Duration::from_secs(told.ttl.into()) / 2;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -100,7 +101,7 @@ impl Keeper {
                 }
             }
             last = Instant::now();
-            // The other peer may be gone for good.
+            // Back off, because the other peer may be gone permanently.
             if way.is_silent() {
                 backoff.advance();
             } else {

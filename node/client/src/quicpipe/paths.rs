@@ -1,4 +1,4 @@
-//! What leaves the relay: which ids are reached past it, and who looks for more paths.
+//! The routing table for direct paths, and the dispatch of probes to running searches.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,29 +9,29 @@ use causeway_proto::quicpipe::ConnectionId;
 use causeway_proto::quicpipe::direct::{Probe, ProbeKey};
 use tokio::sync::mpsc;
 
-/// What a peer's datagrams take instead of the relay, and who looks for more.
+/// A peer's direct routes and running searches.
 #[derive(Debug, Default)]
 pub(super) struct Paths {
-    /// Where what is for an id goes.
+    /// The direct address for each destination id.
     routes: Mutex<HashMap<ConnectionId, SocketAddr>>,
     searches: Mutex<Vec<Listening>>,
 }
 
-/// Takes the probes under a key, with where they come from.
+/// A search's probe key, and the channel that receives its probes with their source addresses.
 type Listening = (ProbeKey, mpsc::Sender<(Probe, SocketAddr)>);
 
 impl Paths {
-    /// Where what is for `id` goes past the relay.
+    /// The direct address for `id`, if any.
     pub(super) fn of(&self, id: ConnectionId) -> Option<SocketAddr> {
         lock(&self.routes).get(&id).copied()
     }
 
-    /// From now on what is for these ids goes there.
+    /// Routes these ids directly to `address`.
     pub(super) fn enter(&self, ids: &[ConnectionId], address: SocketAddr) {
         lock(&self.routes).extend(ids.iter().map(|id| (*id, address)));
     }
 
-    /// It goes by the relay again.
+    /// Routes these ids through the relay again.
     pub(super) fn leave(&self, ids: impl IntoIterator<Item = ConnectionId>) {
         let mut routes = lock(&self.routes);
         for id in ids {
@@ -39,7 +39,7 @@ impl Paths {
         }
     }
 
-    /// Gives `search` the probes under `key`, until [`Self::forget`].
+    /// Delivers the probes that are sealed with `key` to `search`, until [`Self::forget`].
     pub(super) fn listen(&self, key: ProbeKey, search: mpsc::Sender<(Probe, SocketAddr)>) {
         lock(&self.searches).push((key, search));
     }
@@ -48,11 +48,11 @@ impl Paths {
         lock(&self.searches).retain(|(listening, _)| listening != key);
     }
 
-    /// Takes a datagram that is no packet of QUIC.
+    /// Handles a datagram that is not a QUIC packet, and may be a probe.
     pub(super) fn take(&self, datagram: &[u8], from: SocketAddr) {
         for (key, search) in lock(&self.searches).iter() {
             if let Some(probe) = key.open(datagram) {
-                // What finds no room is repeated.
+                // Probes are repeated, so a full queue may drop one.
                 search.try_send((probe, from)).ok();
             }
         }

@@ -1,4 +1,4 @@
-//! A peer: one socket, registered at a relay for as long as it is there, and the QUIC connections that run over it.
+//! A quicpipe peer: one socket that stays registered at a relay, and the QUIC connections that run over it.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -29,7 +29,7 @@ use crate::endpoint::Endpoint;
 use crate::sender::Sender;
 use crate::tls::Trust;
 
-/// Pause after a socket that cannot be read.
+/// Pause after a failed read from the socket.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A connection to another peer failed.
@@ -59,7 +59,7 @@ impl PeerBuilder {
         let io = |source| RegisterError::Socket { relay: self.relays[0].name.clone(), source };
         let port = Arc::new(bind().and_then(Port::new).map_err(io)?);
         let [to_relay, to_peers] = [(); 2].map(|()| Arc::new(Inbox::new(Arc::clone(&port))));
-        // The last word to the relay has to be answered.
+        // Keep reading after cancellation, to receive the response to the request that unregisters the peer.
         let reading = CancellationToken::new();
         let until_left = reading.clone().drop_guard();
         let paths = Arc::new(Paths::default());
@@ -86,7 +86,7 @@ impl PeerBuilder {
     }
 }
 
-/// A socket for relays of both families, where the kernel has both.
+/// Binds a dual-stack socket, or an IPv4 socket on a host without IPv6.
 fn bind() -> io::Result<std::net::UdpSocket> {
     let dual = || {
         let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
@@ -97,7 +97,8 @@ fn bind() -> io::Result<std::net::UdpSocket> {
     dual().or_else(|_: io::Error| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))
 }
 
-/// Gives both endpoints what is theirs.
+/// Reads the socket, and dispatches each datagram to the endpoint for relays, the endpoint for peers, or the path
+/// searches.
 async fn read(port: Arc<Port>, to_relay: Arc<Inbox>, to_peers: Arc<Inbox>, paths: Arc<Paths>, cancel: CancellationToken) {
     let mut batch = Batch::default();
     while let Some(read) = cancel.run_until_cancelled(port.receive(&mut batch)).await {
@@ -200,7 +201,7 @@ impl Peer {
         to: &NodePublic,
     ) -> Result<Connection, ConnectError> {
         let carry = async |datagram: Bytes| {
-            // What is lost is repeated.
+            // QUIC retransmits lost datagrams.
             drop(derp.send(to, &pack_first(&datagram)).await);
         };
         self.connect(config, name, carry).await

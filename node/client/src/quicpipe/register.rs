@@ -1,4 +1,5 @@
-//! Registering at a relay: one request over HTTP/3, from the socket that its packets will come to.
+//! Registers at a relay with one HTTP/3 request, from the socket that will receive the peer's
+//! packets.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,10 +22,10 @@ use zeroize::Zeroizing;
 use crate::error::ConfigError;
 use crate::tls::Trust;
 
-/// How long a relay may take.
+/// Timeout for registering.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long it may take to say that one ends.
+/// Timeout for unregistering.
 const FAREWELL_TIME: Duration = Duration::from_secs(1);
 
 /// Registration at a relay failed.
@@ -62,7 +63,7 @@ pub enum RegisterError {
     },
 }
 
-/// A certificate and its key, of two PEM files.
+/// Loads a certificate chain and its key from two PEM files.
 pub(super) fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, ConfigError> {
     let wrong = |path: &Path, why: String| ConfigError::KeyFile { path: path.to_owned(), why };
     let read = |path: &Path| input::read(path, input::SMALL).map(text::pem).map_err(|error| wrong(path, error.to_string()));
@@ -77,10 +78,10 @@ pub(super) fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, 
         .map_err(|error| wrong(key, format!("{error}: expected the key of the certificate in {}", certificate.display())))
 }
 
-/// What a peer needs for each of its requests.
+/// Sends a peer's registration requests.
 #[derive(Clone, Debug)]
 pub(super) struct Registrar {
-    /// For connections with relays.
+    /// The QUIC endpoint for connections to relays.
     pub(super) endpoint: quinn::Endpoint,
     config: quinn::ClientConfig,
     token: Option<String>,
@@ -104,9 +105,9 @@ impl Registrar {
         Ok(Self { endpoint, config: quinn::ClientConfig::new(Arc::new(tls)), token })
     }
 
-    /// Ends a registration.
+    /// Removes a registration.
     pub(super) async fn leave(&self, relay: SocketAddr, name: &str, asked: &Registration) {
-        // Otherwise it ends by itself.
+        // If this fails, the registration expires by itself.
         drop(timeout(FAREWELL_TIME, self.ask(Method::DELETE, relay, name, asked)).await);
     }
 

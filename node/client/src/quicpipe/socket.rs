@@ -20,13 +20,13 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// Longest that one read may bring: the kernel joins datagrams that come from one socket at once.
+/// Size of one read buffer. GRO may coalesce several datagrams from one sender into one read.
 const READ_LEN_MAX: usize = 1 << 16;
 
-/// Longest that one call sends: what IPv4 lets a datagram carry.
+/// Maximum bytes in one send: the largest UDP payload in IPv4.
 const SEND_LEN_MAX: usize = 65_507;
 
-/// Bytes that wait for an endpoint. QUIC repeats what is lost.
+/// Maximum bytes queued for an endpoint. QUIC retransmits what is dropped.
 const WAITING_MAX: usize = 4 << 20;
 
 /// A UDP socket with batched I/O, using segmentation offload (GSO and GRO) where available.
@@ -40,7 +40,7 @@ pub struct Port {
 /// Counts what a [`Port`] sends.
 #[doc(hidden)]
 pub trait SendObserver: fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
-    /// The kernel has accepted so many datagrams, with so much payload in all.
+    /// Called after the kernel has accepted `datagrams` datagrams with `bytes` of payload in total.
     fn sent(&self, to: SocketAddr, datagrams: u64, bytes: u64);
 }
 
@@ -103,11 +103,11 @@ impl Port {
     pub async fn receive(&self, batch: &mut Batch) -> io::Result<()> {
         loop {
             self.socket.readable().await?;
-            // The socket may be called readable when it is not, and then nothing is read at all.
+            // Readiness may be spurious, in which case nothing is read.
             batch.reads.clear();
             let read = self.socket.try_io(Interest::READABLE, || {
                 batch.fill(|buffers, metas| self.state.recv((&self.socket).into(), buffers, metas))?;
-                // Where there is room left nothing is left to read: no need to ask.
+                // A batch that is not full has emptied the socket, which saves another system call.
                 if batch.is_full { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
             });
             match read {
@@ -122,7 +122,7 @@ impl Port {
 /// A reusable buffer for the datagrams of one read.
 pub struct Batch {
     memory: Vec<u8>,
-    /// Buffers in use, and what is in them.
+    /// The index and the metadata of each buffer in use.
     reads: Vec<(usize, RecvMeta)>,
     is_full: bool,
 }
@@ -150,7 +150,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Puts what came alone behind what came from the same socket before, as the kernel does where it can: so they leave together.
+    /// Appends a read to the previous one from the same source if possible, as GRO does, so that both can be sent as
+    /// one batch.
     fn join(&mut self, buffer: usize, meta: RecvMeta) {
         let before = self.reads.iter_mut().rev().find(|(_, before)| before.addr == meta.addr);
         match before.filter(|(_, before)| is_continued(before, &meta)) {
@@ -169,7 +170,7 @@ impl Batch {
     }
 }
 
-/// Whether what is read could have come together: datagrams of one length, the last of which may be shorter.
+/// Whether two reads can form one GSO batch: datagrams of one length, of which only the last may be shorter.
 fn is_continued(before: &RecvMeta, next: &RecvMeta) -> bool {
     let is_alone = next.stride == next.len && (1..=before.stride).contains(&next.len);
     (is_alone || next.stride == before.stride)
@@ -195,7 +196,7 @@ impl Run<'_> {
     /// Returns the number of datagrams.
     #[must_use]
     pub fn count(&self) -> usize {
-        // An empty datagram is one, too.
+        // An empty datagram counts too.
         self.bytes.len().div_ceil(self.each).max(1)
     }
 }
@@ -260,7 +261,7 @@ impl AsyncUdpSocket for Inbox {
         Box::pin(Writable { port: Arc::clone(&self.port), ready: None })
     }
 
-    /// Only a full buffer is the endpoint's business: whom one datagram does not reach, others may.
+    /// Reports only a full send buffer. Other errors concern one destination, and must not stop the endpoint.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.port.send(transmit) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
@@ -302,7 +303,7 @@ impl AsyncUdpSocket for Inbox {
 
 type Ready = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
 
-/// Tells one connection that the socket takes datagrams again.
+/// Wakes one connection when the socket is writable again.
 struct Writable {
     port: Arc<Port>,
     ready: Option<Ready>,

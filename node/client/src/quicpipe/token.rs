@@ -1,4 +1,4 @@
-//! Signing tokens, for whoever decides who may register.
+//! Signs the access tokens with which peers register.
 
 use std::fmt;
 use std::path::Path;
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use crate::error::ConfigError;
 use crate::private_file;
 
-/// Length of the secret that a key is made of.
+/// Length of a key's secret seed.
 const SEED_LEN: usize = 32;
 
 /// An Ed25519 key that signs access tokens. Relays accept them if the public key is in `quicpipe.token_keys`.

@@ -1,4 +1,5 @@
-//! What the connections of a peer run over: the relay, wherever that is now, and for first datagrams whatever carries them.
+//! The virtual socket below a peer's QUIC endpoint. It sends each datagram to the current relay or over a direct path,
+//! and diverts initial datagrams for delivery out of band.
 
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
@@ -19,31 +20,32 @@ use super::paths::Paths;
 use super::socket::{Inbox, Run};
 use crate::sync::lock;
 
-/// Length of the id that a client invents for whom it calls. No relay forwards by ids of this length.
+/// Length of the destination id that an initiator picks for its initial datagrams. Relays do not forward ids of this
+/// length.
 pub(super) const FIRST_ID_LEN: usize = 20;
 pub(super) type FirstId = [u8; FIRST_ID_LEN];
 
-/// First datagrams of one call that wait to be carried: two are needed, and they are repeated.
+/// Maximum queued initial datagrams of one connection attempt. Two are needed, and they are retransmitted.
 const FIRST_MAX: usize = 16;
 
-/// Who goes on sending for so long without an answer is perhaps not registered any more.
+/// A peer that sends for this long without an answer may have lost its registration.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 /// The socket of a peer's QUIC endpoint.
 #[derive(Debug)]
 pub(super) struct Way {
     inbox: Arc<Inbox>,
-    /// What QUIC takes for the address of every other peer; the relay may change under it.
+    /// The address that QUIC sees for every other peer. It stays the same when the relay changes.
     alias: SocketAddr,
     relay: Mutex<SocketAddr>,
     calls: Mutex<HashMap<FirstId, mpsc::Sender<Bytes>>>,
-    /// When we sent without having heard anything since: first and last.
+    /// The times of the first and the last send since anything was received.
     unanswered: Mutex<Option<(Instant, Instant)>>,
-    /// Past the relay.
+    /// The direct paths.
     pub(super) paths: Arc<Paths>,
 }
 
-/// An address as a socket bound to `own` names it: one for both families has a form of its own for IPv4.
+/// Converts an address for a socket bound to `own`. A dual-stack socket needs IPv4 addresses in their IPv4-mapped form.
 pub(super) fn mapped(address: SocketAddr, own: SocketAddr) -> SocketAddr {
     match (address, own) {
         (SocketAddr::V4(address), SocketAddr::V6(_)) => (address.ip().to_ipv6_mapped(), address.port()).into(),
@@ -51,7 +53,7 @@ pub(super) fn mapped(address: SocketAddr, own: SocketAddr) -> SocketAddr {
     }
 }
 
-/// A call under way. Its first datagrams come here.
+/// An outgoing connection attempt, with the queue of its initial datagrams.
 #[derive(Debug)]
 pub(super) struct Call {
     way: Arc<Way>,
@@ -70,50 +72,50 @@ impl Way {
         Self { inbox, alias: relay, relay: Mutex::new(relay), calls: Mutex::default(), unanswered: Mutex::default(), paths }
     }
 
-    /// Where QUIC believes all peers are.
+    /// The address that QUIC sees for every other peer.
     pub(super) const fn alias(&self) -> SocketAddr {
         self.alias
     }
 
-    /// From now on the relay is there.
+    /// Switches to the relay at this address.
     pub(super) fn lead_to(&self, relay: SocketAddr) {
         *lock(&self.relay) = relay;
     }
 
-    /// Where it is.
+    /// The address of the current relay.
     pub(super) fn relay(&self) -> SocketAddr {
         *lock(&self.relay)
     }
 
-    /// Takes note of a call whose first datagrams go to `id`.
+    /// Starts to divert the initial datagrams that are addressed to `id`.
     pub(super) fn call(self: &Arc<Self>, id: FirstId) -> Call {
         let (sender, first) = mpsc::channel(FIRST_MAX);
         lock(&self.calls).insert(id, sender);
         Call { way: Arc::clone(self), id, first }
     }
 
-    /// Takes a first datagram that somebody else sent, as if it had come by the relay.
+    /// Injects another peer's initial datagram as if it had come through the relay.
     pub(super) fn take_first(&self, datagram: &[u8]) {
         let meta = RecvMeta { addr: self.alias, ..RecvMeta::default() };
         self.inbox.put(&Run { to: Err(Unroutable::OtherIds), bytes: datagram, each: datagram.len().max(1), meta });
     }
 
-    /// Whether we speak and nobody answers.
+    /// Whether this peer's packets are going unanswered.
     pub(super) fn is_silent(&self) -> bool {
         lock(&self.unanswered).is_some_and(|(first, last)| last.duration_since(first) >= SILENCE)
     }
 
-    /// As our socket names it.
+    /// Converts an address to the form that the local socket needs.
     pub(super) fn mapped(&self, address: SocketAddr) -> SocketAddr {
         self.inbox.local_addr().map_or(address, |own| mapped(address, own))
     }
 
-    /// Where our socket is bound.
+    /// The local port.
     pub(super) fn port(&self) -> u16 {
         self.inbox.local_addr().map_or(0, |own| own.port())
     }
 
-    /// Sends a datagram past the relay, which may be lost.
+    /// Sends a probe directly to `address`, ignoring errors.
     pub(super) fn probe(&self, contents: &[u8], address: SocketAddr) {
         let destination = self.mapped(address);
         drop(self.inbox.try_send(&Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None }));
@@ -127,7 +129,7 @@ impl Way {
     fn carry(&self, datagrams: &[u8], each: usize) {
         for datagram in datagrams.chunks(each) {
             let call = first_id(datagram).and_then(|id| lock(&self.calls).get(id).cloned());
-            // QUIC repeats what finds no room.
+            // QUIC retransmits a datagram that a full queue drops.
             drop(call.map(|call| call.try_send(Bytes::copy_from_slice(datagram))));
         }
     }
@@ -151,7 +153,7 @@ impl AsyncUdpSocket for Way {
         self.note_sent();
         let destination = direct.unwrap_or_else(|| self.relay());
         let (contents, segment_size) = (transmit.contents, transmit.segment_size);
-        // Our own address may change: the kernel knows it.
+        // The local address may change, so the kernel chooses the source.
         self.inbox.try_send(&Transmit { destination, ecn: transmit.ecn, contents, segment_size, src_ip: None })
     }
 

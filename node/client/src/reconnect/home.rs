@@ -68,7 +68,7 @@ impl HomeChooser {
         self.netcheck = None;
         self.netcheck_at = Instant::now() + Duration::from_millis(rand::random_range(NETCHECK_INTERVAL_MS));
         if let Some(home) = home.filter(|_| failures >= HOME_FAILURES_MAX) {
-            // It may answer measurements, but accepts no connection.
+            // The home region may answer probes, but accepts no connection.
             report.latency.remove(&home);
             self.last_frames.remove(&home);
         }

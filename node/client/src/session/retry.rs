@@ -20,9 +20,9 @@ pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Dur
 /// How long to keep trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// While nothing answers.
+    /// The limit while attempts time out.
     pub silent: Duration,
-    /// While the answer is that the peer is not there.
+    /// The limit while the relay answers that the peer is not there.
     pub absent: Duration,
 }
 

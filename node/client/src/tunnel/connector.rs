@@ -111,7 +111,7 @@ impl Connector {
     pub async fn close(&self, failure: Option<&str>) {
         let Some((streams, session)) = lock(&self.current).take() else { return };
         let Some(reason) = failure else { return session.wait_for_relays().await };
-        // Otherwise the peer learns it from the data connection.
+        // Without a side connection, the peer must learn of the failure from the data connection.
         if session.close(reason).await || self.failure().is_some() {
             streams.carriers().abort(SessionEnd::Closed);
         }

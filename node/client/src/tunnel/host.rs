@@ -143,7 +143,7 @@ impl Host {
         new: Option<u32>,
     ) -> Result<(Carriers, Accepted), (u8, &'static str)> {
         let mut tunnels = lock(&self.tunnels);
-        // It may have been removed in the middle of its greeting.
+        // The guest may have been removed during its greeting.
         let guest = guest.filter(|guest| guest.session.failure().is_none()).ok_or((WRONG_SECRET, "wrong secret"))?;
         tunnels.retain(|_, tunnel| tunnel.carriers.end().is_none());
         let (known, name) = (tunnels.get(&id).map(|tunnel| &tunnel.carriers), guest.name.clone());
@@ -154,7 +154,8 @@ impl Host {
             ));
         };
         match known {
-            // The peer has received nothing from it, so it may be closing for lack of a first connection.
+            // The peer has received nothing from the earlier session, which may already be closing for
+            // lack of a first connection.
             Some(carriers) => carriers.abort(SessionEnd::Replaced),
             None if tunnels.len() >= SESSIONS_MAX => return Err((TOO_MANY_SESSIONS, "too many sessions")),
             None => {}

@@ -1,4 +1,5 @@
-//! One connection of a session, as its driver sees it: packets in, bytes out, and an end that is never an error of the session.
+//! One carrier connection of a session. It decodes incoming packets and buffers outgoing ones. Losing a carrier is not
+//! an error of the session.
 
 use std::fmt;
 use std::io;
@@ -14,11 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, empty};
 use tokio::sync::oneshot;
 use tokio_util::io::poll_read_buf;
 
-/// Most bytes of packets that a connection gets before anything has come by it: who cuts it takes all that is under way.
+/// Maximum packet bytes sent on a carrier before anything has arrived on it. Data in flight is lost if the carrier is
+/// cut.
 const UNPROVEN_LEN_MAX: usize = 32 * 1024;
-/// Room made for one read.
+/// Buffer space reserved for each read.
 const READ_LEN: usize = 32 * 1024;
-/// Bytes of packets made for one write.
+/// Packet bytes generated for one write.
 const WRITE_LEN: usize = 32 * 1024;
 
 /// A byte stream that can carry a session.
@@ -59,23 +61,23 @@ pub(super) struct Carrier {
     io: Box<dyn Io>,
     decoder: Decoder,
     read: BytesMut,
-    /// `read` holds what was received before the carrier came here, and nobody has looked at it.
+    /// Set while `read` holds unprocessed bytes that were received before the carrier was added.
     is_unread: bool,
     pub(super) out: BytesMut,
     has_written: bool,
-    /// Bytes of packets made for it so far.
+    /// Packet bytes generated for this carrier so far.
     made: usize,
     is_unflushed: bool,
     pub(super) carried: Carried,
-    /// Timeouts of the session when it came.
+    /// The session's count of retransmission timeouts when this carrier was added.
     pub(super) timeouts_before: u64,
-    /// A newer one took over; this one is read until then.
+    /// Set once a newer carrier has taken over. This one is read until then.
     pub(super) retires_at: Option<Instant>,
     ended: Option<oneshot::Sender<Carried>>,
 }
 
 impl Carrier {
-    /// `received` was read from `io` already, and begins with a packet; `first` goes out before all packets.
+    /// `received` was already read from `io`, and starts at a packet boundary. `first` is sent before any packet.
     pub(super) fn new(io: Box<dyn Io>, received: BytesMut, first: BytesMut, ended: oneshot::Sender<Carried>) -> Self {
         Self {
             id: 0,
@@ -94,7 +96,8 @@ impl Carrier {
         }
     }
 
-    /// Receives something; [`Self::next_packet`] then has what became complete. An error is the end, orderly or not.
+    /// Reads more bytes, whose complete packets [`Self::next_packet`] then returns. Any close, graceful or not, is an
+    /// error.
     pub(super) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if mem::take(&mut self.is_unread) {
             return Poll::Ready(Ok(()));
@@ -102,7 +105,7 @@ impl Carrier {
         self.read.reserve(READ_LEN);
         let read = poll_read_buf(Pin::new(&mut self.io), cx, &mut self.read);
         if read.is_pending() && self.read.is_empty() {
-            // While nothing comes, nothing is held.
+            // An idle carrier holds no buffer.
             self.read = BytesMut::new();
         }
         if ready!(read)? == 0 {
@@ -115,32 +118,32 @@ impl Carrier {
         self.decoder.decode(&mut self.read)
     }
 
-    /// Whether it belongs elsewhere: what it brings first opens another conversation.
+    /// Whether the carrier's first packet opens a different conversation, so that it belongs to another session.
     pub(super) fn opens_other(&self, conversation: u32) -> bool {
         let first = if self.carried.was_heard { None } else { peek(&self.read).ok().flatten() };
         first.and_then(opens_session).is_some_and(|other| other != conversation)
     }
 
-    /// Gives the connection back to whoever brought it.
+    /// Returns the connection to the caller that added it.
     pub(super) fn give_back(&mut self) {
         let io = mem::replace(&mut self.io, Box::new(empty()));
         let (received, first) = (mem::take(&mut self.read), mem::take(&mut self.out));
         self.carried.returned = Some(Returned { io, received, first });
     }
 
-    /// Whether packets made now go out at once. The first ones go together with what precedes them.
+    /// Whether new packets could be written at once. The first packets share a write with the bytes that precede them.
     pub(super) fn takes_more(&self) -> bool {
         (self.out.is_empty() || !self.has_written) && (self.carried.was_heard || self.made < UNPROVEN_LEN_MAX)
     }
 
-    /// Lets `make` append packets as long as it has some, up to the length of one write.
+    /// Calls `make` to append packets until it has none left or one write is full.
     pub(super) fn fill(&mut self, mut make: impl FnMut(&mut BytesMut) -> bool) {
         let before = self.out.len();
         while self.out.len() < WRITE_LEN && make(&mut self.out) {}
         self.made += self.out.len() - before;
     }
 
-    /// Writes a part of what is due; `false` if nothing is.
+    /// Writes or flushes part of the pending output. Returns `false` if there is none.
     pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if !self.out.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
@@ -162,7 +165,7 @@ impl Carrier {
 impl Drop for Carrier {
     fn drop(&mut self) {
         if let Some(ended) = self.ended.take() {
-            // Whoever brought it need not wait for its end.
+            // The caller that added the carrier may have stopped waiting.
             drop(ended.send(mem::take(&mut self.carried)));
         }
     }

@@ -1,4 +1,5 @@
-//! A client's carriers: TCP, TLS, or a WebSocket over TLS, each begun with the identifier of the session.
+//! Dials a client's carriers over TCP, TLS, or a WebSocket over TLS. Each carrier starts with the
+//! session's identifier.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,20 +17,20 @@ use crate::error::{ConnectError, Phase};
 use crate::transport;
 use crate::websocket::WebSocket;
 
-/// Time for a carrier: DNS, TCP, TLS and WebSocket.
+/// Timeout for opening a carrier, including DNS, TCP, TLS and WebSocket.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who the server is, and how it is spoken to.
+/// The server's endpoint, and how to connect to it.
 #[derive(Clone, Debug)]
 pub(super) struct Dialler {
     pub(super) endpoint: Endpoint,
     pub(super) route: Route,
-    /// `None`: the stock dialect, which has no clients, only sessions.
+    /// `None` in the "stock" dialect, which identifies sessions but not clients.
     pub(super) key: Option<ClientKey>,
     pub(super) in_websocket: bool,
 }
 
-/// A connection that can carry, and what must go out before all packets.
+/// A new carrier connection, and the bytes that must precede its packets.
 pub(super) struct Dialled {
     pub(super) io: Box<dyn Io>,
     pub(super) first: BytesMut,

@@ -1,7 +1,7 @@
 //! The task of a session: it owns KCP and the carriers, and moves bytes between them and the streams.
 //!
-//! Packets are made when a carrier takes them, so none waits in a queue for a connection that is dead. What is sent goes to one carrier:
-//! the newest that has brought a valid packet.
+//! Packets are generated only when a carrier can accept them, so none is queued for a dead connection. All output goes
+//! to one carrier, normally the newest that has delivered a valid packet.
 
 use std::mem;
 use std::pin::Pin;
@@ -18,22 +18,23 @@ use super::carrier::Carrier;
 use super::memory::Share;
 use super::state::{Course, SessionEnd, Shared};
 
-/// Carriers at the same time; one more ends the oldest.
+/// Maximum concurrent carriers. Adding another closes the oldest.
 const CARRIERS_MAX: usize = 4;
 /// How long a carrier is still read after a newer one took over.
 const RETIREMENT: Duration = Duration::from_secs(30);
-/// A client gives up a carrier on which nothing has come for so long although something should have.
+/// A client abandons a carrier on which an expected acknowledgement is overdue by this long.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// A client gives up the session after so long on working carriers without a valid packet.
+/// A client abandons the session after this long on connected carriers without a valid packet.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(15);
-/// What was written before the session was closed has so long to arrive.
+/// How long data that was written before the session closed may take to be delivered.
 const LINGER: Duration = Duration::from_secs(5);
-/// A session without a stream ends so long after its last carrier. The client is the first to forget it: it would ask in vain.
+/// A session without streams ends this long after its last carrier. The client gives up first, so that it does not try
+/// to resume a session that the server has dropped.
 const EMPTY_MAX_CLIENT: Duration = Duration::from_secs(5);
 const EMPTY_MAX_SERVER: Duration = Duration::from_secs(10);
 /// Most bytes that move from the streams to KCP at once.
 const SAID_LEN_MAX: usize = 64 * 1024;
-/// Rounds before other tasks get a turn.
+/// Maximum loop iterations before yielding to other tasks.
 const ROUNDS_MAX: usize = 16;
 
 /// A future that runs a session until it ends.
@@ -44,20 +45,20 @@ const ROUNDS_MAX: usize = 16;
 pub struct Driver {
     shared: Arc<Shared>,
     kcp: Kcp,
-    /// Received in order, and not taken by the streams yet.
+    /// Bytes that KCP has delivered in order, and smux has not consumed yet.
     received: BytesMut,
-    /// Said by the streams, on its way to KCP.
+    /// Output of smux, on its way to KCP.
     said: BytesMut,
     /// Oldest first.
     carriers: Vec<Carrier>,
     next_carrier: u64,
-    /// The one that gets what is sent.
+    /// The carrier that is used for sending.
     current: Option<u64>,
-    /// Only a client brings new carriers, and new sessions.
+    /// Set only on a client, since only a client opens new carriers and sessions.
     patience: Option<Patience>,
     memory: Option<Share>,
     closes_at: Option<Instant>,
-    /// When there will have been neither a carrier nor a stream for long enough.
+    /// When the session ends for having neither a carrier nor a stream.
     forgets_at: Option<Instant>,
     timer: Pin<Box<Sleep>>,
 }
@@ -68,14 +69,14 @@ impl std::fmt::Debug for Driver {
     }
 }
 
-/// How long nothing has come.
+/// Tracks how long a client has been waiting for the server.
 #[derive(Default)]
 struct Patience {
-    /// How long an answer was awaited on earlier carriers since the last valid packet.
+    /// The time spent waiting on earlier carriers since the last valid packet.
     silence: Duration,
-    /// Since when one has been awaited on the present ones.
+    /// When the wait on the current carriers began.
     since: Option<Instant>,
-    /// When the current carrier is to be given up.
+    /// When to abandon the current carrier.
     stalls_at: Option<Instant>,
 }
 
@@ -111,7 +112,7 @@ impl Driver {
         }
     }
 
-    /// Begins with what was received in another process.
+    /// Restores the bytes that the session's previous process had received but not consumed.
     pub(super) fn with_received(mut self, received: BytesMut) -> Self {
         self.received = received;
         self
@@ -123,7 +124,7 @@ impl Driver {
         self.kcp.conversation()
     }
 
-    /// Does all that can be done now; `false` if the task must wait.
+    /// Makes all progress that is possible now. Returns `false` if the task must wait.
     fn go_on(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let now = tokio::time::Instant::now().into_std();
         if self.stands_still(cx, now)? {
@@ -140,7 +141,7 @@ impl Driver {
         self.wait(cx, now)
     }
 
-    /// Whether nothing may happen, as another process may go on with the session.
+    /// Whether the session is paused for migration. Saves its state if a pause has just been requested.
     fn stands_still(&self, cx: &Context<'_>, now: Instant) -> Result<bool, SessionEnd> {
         let mut state = self.shared.lock();
         state.set_driver(cx.waker());
@@ -152,7 +153,7 @@ impl Driver {
             (None, Course::Stopping(_)) => {
                 let saved = state.save(self.kcp.save(now), &self.received);
                 if let Course::Stopping(waits) = mem::replace(&mut state.course, Course::StandingStill) {
-                    // Whoever has gone has set it going again.
+                    // If the requester is gone, dropping its guard has resumed the session.
                     drop(waits.send(saved));
                 }
                 Ok(true)
@@ -188,7 +189,7 @@ impl Driver {
                 return false;
             }
             while let Some(packet) = carrier.next_packet() {
-                // One that is not of this session, or nonsense, is as good as lost.
+                // An invalid packet, or one of another session, is treated as lost.
                 if kcp.input(now, &packet).is_ok() {
                     carrier.carried.was_heard = true;
                     if let Some(patience) = patience {
@@ -201,8 +202,9 @@ impl Driver {
         has_received
     }
 
-    /// A client takes the newest, which it has dialled because the others are worth nothing. A server takes the newest that was heard, or the
-    /// newest of all if none was, or if nothing is heard any more.
+    /// Selects the carrier for sending. A client uses the newest, which it dialled because the others had failed. A
+    /// server uses the newest that has delivered a valid packet, or the newest of all if none has or if retransmissions
+    /// time out.
     fn choose_carrier(&mut self, now: Instant) {
         if let Some(patience) = &mut self.patience {
             patience.note_waiting(!self.carriers.is_empty() && self.kcp.unacknowledged() > 0, now);
@@ -226,7 +228,7 @@ impl Driver {
         }
     }
 
-    /// Between KCP and the streams.
+    /// Moves data between KCP and smux. Returns whether any moved.
     fn exchange(&mut self, now: Instant) -> Result<bool, SessionEnd> {
         let mut has_moved = false;
         let mut state = self.shared.lock();
@@ -242,7 +244,7 @@ impl Driver {
             }
         }
         self.shared.tell(&mut state);
-        // A client's time to wait for an answer begins with its first word, and that needs a carrier.
+        // A client's response timeout starts with its first output, so none is generated without a carrier.
         if self.current.is_some() {
             state.smux.poll_output(now, self.kcp.send_room().min(SAID_LEN_MAX), &mut self.said);
             self.shared.tell(&mut state);
@@ -270,7 +272,7 @@ impl Driver {
                     true
                 }
                 Poll::Ready(Err(_)) => {
-                    // Another one must be chosen.
+                    // Run another round, to choose a new carrier.
                     has_sent = true;
                     false
                 }
@@ -279,7 +281,7 @@ impl Driver {
         has_sent
     }
 
-    /// Nothing can be done before something comes, or a time is reached: `true` if one is.
+    /// Handles timeouts and arms the timer for the next deadline. Returns `true` if there is already more to do.
     fn wait(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, SessionEnd> {
         let mut state = self.shared.lock();
         let waits = self.kcp.received() + self.kcp.unsent() + self.kcp.unacknowledged() + self.received.len();
@@ -308,7 +310,7 @@ impl Driver {
             return Ok(true);
         }
         let retirements = self.carriers.iter().filter_map(|carrier| carrier.retires_at);
-        // A carrier that takes nothing makes no use of a timeout.
+        // The retransmission timer matters only if the carrier can accept packets.
         let can_send = self.carriers.iter().any(|carrier| Some(carrier.id) == self.current && carrier.takes_more());
         let resend = self.kcp.poll_timeout().filter(|_| can_send);
         next = retirements.chain(resend).fold(next, Instant::min);
@@ -319,7 +321,7 @@ impl Driver {
         Ok(self.timer.as_mut().poll(cx).is_ready())
     }
 
-    /// The carrier that a client gives up now, if any.
+    /// Checks a client's timeouts, and returns the carrier to abandon, if any.
     fn impatience(&mut self, now: Instant, next: &mut Instant) -> Result<Option<u64>, SessionEnd> {
         let Some(patience) = &mut self.patience else { return Ok(None) };
         if let Some(forgotten_at) = patience.forgotten_at() {
@@ -363,7 +365,7 @@ impl Future for Driver {
 }
 
 impl Drop for Driver {
-    /// Whoever waits for the session is told, also if its task was cut off.
+    /// Wakes the session's waiters even if the task was cancelled.
     fn drop(&mut self) {
         self.shared.end(SessionEnd::Closed);
     }

@@ -1,4 +1,4 @@
-//! Reconnects a client session with backoff, whatever its carriers are made of.
+//! Reconnects a client session with backoff, over any kind of carrier.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const FIRST_ATTEMPTS: u32 = 5;
 /// How one attempt to carry a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// The peer was heard before the carrier ended.
+    /// The carrier delivered a valid packet before it closed.
     Carried,
     Failed,
     /// Retrying cannot help.
@@ -65,7 +65,7 @@ pub(super) async fn keep_carried<F: Future<Output = Attempt>>(
     }
 }
 
-/// After so many failures in a row.
+/// The delay after `failures` consecutive failures.
 fn pause(failures: u32, jitter: f64) -> Duration {
     Backoff::new(PAUSE_MIN, PAUSE_MAX).delay_after(failures - 1).mul_f64(jitter)
 }
@@ -74,7 +74,6 @@ fn pause(failures: u32, jitter: f64) -> Duration {
 mod tests {
     use super::*;
 
-    /// Item 16.
     #[test]
     fn pauses_grow_from_a_tenth_of_a_second_to_ten() {
         for (failures, ms) in [(1, 100), (2, 200), (4, 800), (7, 6400), (8, 10_000), (u32::MAX, 10_000)] {

@@ -1,4 +1,4 @@
-//! What many sessions may hold together.
+//! The memory budget that a node's sessions share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,7 +36,7 @@ impl Memory {
     }
 }
 
-/// One session's part.
+/// One session's share of the budget.
 #[derive(Debug)]
 pub(super) struct Share {
     memory: Memory,
@@ -44,7 +44,8 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Notes what the session holds now; `false` if that is too much.
+    /// Records the session's buffered bytes. Returns `false` if the budget is exceeded and the session holds more
+    /// than an equal share.
     pub(super) fn set(&mut self, held: usize) -> bool {
         let Counts { limit, held: all, sessions } = &*self.memory.0;
         let total = if held >= self.held {

@@ -19,7 +19,7 @@ use super::session::{Carriers, Session, SessionConfig};
 use super::state::{Course, Shared};
 use super::stream::Stream;
 
-/// Room for what was written to a stream that goes on elsewhere, each way.
+/// Buffer size, in each direction, of the pipe to a stream whose session has migrated.
 const PIPE_LEN: usize = 64 * 1024;
 
 /// The saved state of a session is invalid. This type is internal to nodes.

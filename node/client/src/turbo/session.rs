@@ -78,7 +78,8 @@ impl Session {
         Ok(Stream::new(self.0.clone(), id))
     }
 
-    /// Whether new streams have a chance: the session goes on, and its node has not said farewell ([`Carriers::leave`]).
+    /// Whether new streams can be opened: the session is open, and its node has not announced a drain
+    /// ([`Carriers::leave`]).
     pub(crate) fn is_usable(&self) -> bool {
         let state = self.0.0.lock();
         state.end.is_none() && !state.is_closing && state.incoming.is_empty()
@@ -91,7 +92,7 @@ impl Session {
         loop {
             let (incoming, is_over) = {
                 let mut state = self.0.0.lock();
-                // What another process may go on with is left to it.
+                // During a migration, streams that are not yet accepted are left to the new process.
                 let incoming = if matches!(state.course, Course::Here) { state.incoming.pop_front() } else { None };
                 (incoming, state.end.is_some() || state.is_closing)
             };
@@ -142,7 +143,7 @@ impl Carriers {
     pub fn leave(&self) {
         let mut state = self.0.lock();
         state.is_leaving = true;
-        // A client that has said nothing yet has no streams either.
+        // If the client has sent nothing yet, it has no streams and needs no notice.
         if let Ok(farewell) = state.smux.open() {
             state.smux.close(farewell);
         }

@@ -57,22 +57,23 @@ impl SessionEnd {
     }
 }
 
-/// Where a session goes on.
+/// The migration state of a session.
 #[derive(Default)]
 pub(super) enum Course {
     #[default]
     Here,
-    /// Somebody waits for its state.
+    /// A pause was requested, and the requester waits for the saved state.
     Stopping(oneshot::Sender<Vec<u8>>),
     StandingStill,
-    /// In another process. The streams that are used here, with what they go on by once it is there.
+    /// The session has migrated. Holds the streams still in use here, each with its pipe to the new process once that
+    /// exists.
     Elsewhere(HashMap<StreamId, Option<DuplexStream>>),
 }
 
 /// What the driver and the users of a session share.
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// A stream was opened by the peer, or the session is over.
+    /// Notified when the peer opens a stream or the session ends.
     pub(super) news: Notify,
     pub(super) ended: CancellationToken,
 }
@@ -83,10 +84,10 @@ pub(super) struct State {
     pub(super) writers: HashMap<StreamId, Waker>,
     pub(super) incoming: VecDeque<StreamId>,
     pub(super) carriers: Vec<Carrier>,
-    /// Sessions and streams that somebody holds.
+    /// The number of session handles and streams that keep the session open.
     holders: usize,
     pub(super) is_closing: bool,
-    /// It ends with the last of its streams.
+    /// Set during a drain: the session ends with its last stream.
     pub(super) is_leaving: bool,
     pub(super) end: Option<SessionEnd>,
     pub(super) course: Course,
@@ -94,7 +95,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// The driver has something to do.
+    /// Wakes the driver's task.
     pub(super) fn wake_driver(&mut self) {
         if let Some(driver) = self.driver.take() {
             driver.wake();
@@ -120,12 +121,12 @@ impl State {
         self.wake_driver();
     }
 
-    /// The streams that somebody uses here.
+    /// The streams that were opened or accepted in this process.
     pub(super) fn used(&self) -> impl Iterator<Item = StreamId> {
         self.smux.streams().filter(|id| !self.incoming.contains(id))
     }
 
-    /// All that another process needs to go on. `received` comes before what `kcp` has.
+    /// Serialises the session for another process. `received` holds the bytes that precede those in `kcp`.
     pub(super) fn save(&self, kcp: Vec<u8>, received: &[u8]) -> Vec<u8> {
         let used: Vec<StreamId> = self.used().collect();
         let mut out = Vec::new();
@@ -163,7 +164,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hands what has happened to whoever waits for it.
+    /// Wakes the tasks that wait for the pending smux events.
     pub(super) fn tell(&self, state: &mut State) {
         while let Some(event) = state.smux.poll_event() {
             let waker = match event {
@@ -185,7 +186,7 @@ impl Shared {
         }
     }
 
-    /// The first reason stays.
+    /// Ends the session. Only the first reason is kept.
     pub(super) fn end(&self, end: SessionEnd) {
         let mut state = self.lock();
         state.end.get_or_insert(end);

@@ -12,7 +12,8 @@ use tokio::time::{Sleep, sleep};
 
 use super::state::{Course, Held, SessionEnd, State};
 
-/// A stock peer that has closed a stream takes no more of it, and does not say so. Who has read the end may wait so long to write.
+/// How long a write may block after the peer's end of stream. An upstream peer that has closed a stream silently stops
+/// reading it.
 const WRITE_AFTER_END_MAX: Duration = Duration::from_secs(30);
 /// The same for a peer that supports half-close: it has probably only paused.
 const WRITE_AFTER_HALF_CLOSE_MAX: Duration = Duration::from_secs(3600);
@@ -26,10 +27,10 @@ const READ_LEN_MAX: usize = 32 * 1024;
 pub struct Stream {
     held: Held,
     id: StreamId,
-    /// The peer has ended its direction.
+    /// Whether the peer has closed its direction.
     is_ended: bool,
     patience: Option<Pin<Box<Sleep>>>,
-    /// By which it goes on since its session is elsewhere.
+    /// The pipe that carries the stream after its session has migrated.
     elsewhere: Option<DuplexStream>,
 }
 
@@ -39,7 +40,7 @@ impl std::fmt::Debug for Stream {
     }
 }
 
-/// Which waker waits.
+/// Whether the reading or the writing task is waiting.
 #[derive(Clone, Copy)]
 enum Waits {
     Reader,
@@ -70,7 +71,7 @@ enum Place<'a> {
     Elsewhere(Pin<&'a mut DuplexStream>),
 }
 
-/// Waits while that is open.
+/// Returns where the stream's I/O goes. Pending while a migration is in progress.
 fn poll_place<'a>(
     held: &'a Held,
     id: StreamId,
@@ -119,7 +120,7 @@ impl AsyncRead for Stream {
             return Poll::Ready(Err(over(SessionEnd::Closed)));
         }
         if len > 0 {
-            // The peer may have to hear of it, and more may wait for the room.
+            // The read may require a window update, and may make room for more data.
             state.wake_driver();
         }
         drop(state);
@@ -162,7 +163,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // What was taken is on its way.
+        // The driver sends written data without a flush.
         Poll::Ready(Ok(()))
     }
 

@@ -1,4 +1,5 @@
-//! A client's way to the services behind a node: one session, carried again whenever it is cut, and a new one when the node has lost it.
+//! The Turbo Tunnel client. It keeps one session to a node, reconnects it whenever its carrier is cut, and starts a new
+//! session if the node has lost it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -118,7 +119,7 @@ pub enum Connectivity {
     Connected,
 }
 
-/// Where the last carrier came from, or why there is none.
+/// The connection state of the newest session, with the addresses or the failure of the last attempt.
 #[derive(Clone, Debug, Default)]
 struct Reached {
     /// The number of the newest session. An older one may still finish its streams on a draining node.
@@ -190,7 +191,7 @@ impl Tunnel {
         loop {
             let (session, is_new) = self.session().await;
             match self.ask(&session, service, request).await {
-                // The node had lost the session, perhaps long ago: nothing was asked of it yet.
+                // The node had lost the session, perhaps long ago, and never saw this request. Retry in a new session.
                 Err(TunnelError::Io(_)) if !is_new && !session.is_usable() => {}
                 Err(TunnelError::Io(error)) => return Err(self.no_answer(&session, error)),
                 asked => return asked,
@@ -220,7 +221,7 @@ impl Tunnel {
         }
     }
 
-    /// Why a new session has come to nothing.
+    /// Finds the most useful error for a new session that got no response.
     fn no_answer(&self, session: &Session, error: io::Error) -> TunnelError {
         match (session.carriers().end(), self.failure(), self.addresses()) {
             (Some(SessionEnd::Unreachable(_)), Some(failure), _) => TunnelError::Connect(failure),
@@ -231,7 +232,7 @@ impl Tunnel {
         }
     }
 
-    /// The session, and whether it was made just now.
+    /// Returns a usable session, and whether it was just created.
     async fn session(&self) -> (Session, bool) {
         let mut current = self.0.session.lock().await;
         if let Some(session) = current.as_ref().filter(|session| session.is_usable()) {
@@ -260,12 +261,12 @@ impl Tunnel {
         reached.map_or(Connectivity::Idle, |state| state.connectivity)
     }
 
-    /// The node's door.
+    /// The endpoint of the node's listener.
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.0.setup.dialler.endpoint
     }
 
-    /// The server's address, or the proxy's, and ours, of the last carrier.
+    /// The remote (server or proxy) and local addresses of the last carrier.
     pub(crate) fn addresses(&self) -> Option<(SocketAddr, SocketAddr)> {
         self.0.state.borrow().addresses
     }
@@ -297,7 +298,7 @@ async fn keep_connected(setup: TunnelBuilder, carriers: Carriers, state: watch::
     report(Connectivity::Idle);
 }
 
-/// One carrier, from the dial to its end. One that brings nothing is as good as none.
+/// Dials one carrier and runs it until it closes. A carrier that delivers no packet counts as a failure.
 async fn carry_once(
     dialler: &Dialler,
     id: &SessionId,

@@ -1,4 +1,4 @@
-//! One control stream: through it a relay tells a target who waits for it (`tx3.md` section 3.3).
+//! A target's control stream, on which the relay announces waiting initiators (`tx3.md` section 3.3).
 
 use std::io;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake, handshake};
 use super::relays::Relays;
 
-/// How long a relay may take until a target is registered, name look-up included.
+/// Timeout for registering, including the name lookup.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A relay that speaks our dialect is asked for a sign of life when it said nothing for this long, and given up after as long again.
+/// A relay that speaks Causeway's dialect is pinged after this much silence, and abandoned after twice as much.
 const QUIET_MAX: Duration = Duration::from_secs(5);
 
 /// Bytes read at once.
@@ -29,35 +29,35 @@ const READ_LEN: usize = 4096;
 const NOT_TAKEN: &str = "it is not a tx3 relay with that digest, or it has too many targets";
 const OTHER_KEY: &str = "it may lack the key that the invitation pins; if that key was replaced, ask for a new invitation";
 
-/// What a relay tells.
+/// A message from the relay.
 pub(super) enum Told {
-    /// Somebody waits.
+    /// An initiator is waiting.
     Notice(Notice),
-    /// The relay ends.
+    /// The relay is draining or shutting down.
     GoAway(String),
     /// The relay's condition has changed.
     Condition,
 }
 
-/// A registration that stands.
+/// The control stream of an active registration.
 #[derive(Debug)]
 pub(super) struct Control {
     tls: TlsStream<Link>,
-    /// The way to the relay that has the registration.
+    /// How to reach the relay that holds the registration.
     pub(super) hop: Hop,
     pub(super) condition: Condition,
     /// Whether the relay reports changes of its condition.
     pub(super) has_status: bool,
-    /// As agreed on.
+    /// The negotiated dialect.
     dialect: Dialect,
     decoder: ControlDecoder,
     input: BytesMut,
-    /// What is still to be sent.
+    /// Bytes that are still to be sent.
     output: BytesMut,
-    /// Something is, or may still lie in a buffer below.
+    /// Whether output is pending, here or in the buffer of a lower layer.
     unsent: bool,
     heard_at: Instant,
-    /// A ping is under way.
+    /// Whether a ping is outstanding.
     asked: bool,
 }
 
@@ -170,7 +170,7 @@ impl Control {
                     }
                     (self.heard_at, self.asked) = (Instant::now(), false);
                 }
-                // Nothing is ever sent to relays of other dialects: they would end the stream.
+                // Relays of the upstream dialects are never pinged: they would close the stream.
                 () = sleep_until(quiet_until), if self.dialect == Dialect::C => {
                     if self.asked {
                         return Err(LostReason::Silent);

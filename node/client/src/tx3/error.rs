@@ -1,4 +1,4 @@
-//! What can go wrong between peers and relays.
+//! The errors of tx3 peers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -139,7 +139,7 @@ pub enum ConnectError {
     CutOff {
         /// The relay's DERP port.
         relay: Place,
-        /// What it reports about itself.
+        /// The condition that the relay reports.
         condition: Condition,
     },
 }

@@ -1,4 +1,4 @@
-//! Certificates as stock programs take them (`tx3.md` section 3.2), and the file that keeps one.
+//! Certificates in the form that upstream tx3 programs accept (`tx3.md` section 3.2), and the file that stores one.
 
 use std::fmt;
 use std::fs;
@@ -22,7 +22,8 @@ use zeroize::Zeroizing;
 use super::error::IdentityError;
 use crate::private_file;
 
-/// Stock programs take a certificate only if this CA signed it, whose private key stands in their source for that purpose. It proves nothing.
+/// Upstream programs accept only certificates signed by this CA. Its private key is published in their source for that
+/// purpose, so the signature proves nothing.
 const ISSUER_NAME: &str = "Lair Well-Known Pseudo-Self-Signing CA";
 const ISSUER_ORGANIZATION: &str = "Holochain Foundation";
 
@@ -32,7 +33,7 @@ const ISSUER_KEY: &str = "308187020100301306072a8648ce3d020106082a8648ce3d030107
                           04d40de90f338d2f7ea38cc5fd34299c1193a8127221f1c64ccf668be2827d6a99\
                           bbb4bd9b2d2a854b5e81af940fcaada97db71aa14841aa20bed375b2b230c433";
 
-/// Largest file worth reading.
+/// Maximum size of an identity file.
 const FILE_LEN_MAX: usize = 64 * 1024;
 
 /// A certificate and its private key, which identify a peer. Cloning is cheap.
@@ -165,7 +166,7 @@ impl Identity {
             let made = Self::generate()?;
             match made.save_new(path) {
                 Ok(()) => return Ok(made),
-                // Somebody else was faster.
+                // Another process created the file first.
                 Err(IdentityError::File { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -176,7 +177,7 @@ impl Identity {
 
 fn well_known_issuer() -> Result<Issuer<'static, KeyPair>, IdentityError> {
     let mut params = CertificateParams::default();
-    // Compared byte for byte: this order, and UTF-8.
+    // The issuer's name is compared byte for byte, so this order and the UTF-8 encoding matter.
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, ISSUER_NAME);
     params.distinguished_name.push(DnType::OrganizationName, ISSUER_ORGANIZATION);

@@ -1,4 +1,4 @@
-//! Being reached: directly, or through a relay for as long as somebody listens.
+//! Accepts incoming connections, directly or through a registration at a relay.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -20,13 +20,14 @@ use super::stream::Stream;
 use crate::backoff::{STABLE_AFTER, backoff};
 use crate::tls::offers_alpn;
 
-/// How long a caller may take until his stream is there.
+/// Timeout for accepting a connection, including the TLS handshake.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause before a target registers again that another process with its certificate drove away: the two would go on for ever.
+/// Pause before registering again after another process with the same certificate took over. Without it, the two would
+/// displace each other constantly.
 const REPLACED_PAUSE: Duration = Duration::from_secs(60);
 
-/// Pause after the system could not take a connection: it may be out of descriptors.
+/// Pause after a failed `accept`. The process may be out of file descriptors.
 const LISTEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A load balancer may take a claim to a node that has just stopped, or that cannot forward it.
@@ -144,7 +145,7 @@ impl Inbound {
 struct Registration {
     relay: Address,
     state: State,
-    /// Attempts and short-lived registrations in a row.
+    /// Consecutive failed attempts and short-lived registrations.
     failures: u32,
     former: Former,
 }

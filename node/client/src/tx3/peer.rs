@@ -1,4 +1,4 @@
-//! Somebody with a certificate, who connects to others.
+//! A tx3 peer: an identity with its settings, and its outgoing connections.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -35,7 +35,7 @@ const NOT_SPOKEN: &str = "it does not support tx3, or accepts no connections";
 pub struct Peer {
     pub(super) profile: TlsProfile,
     pub(super) admitted: Admitted,
-    /// The services that it offers by name.
+    /// The named services that the peer offers.
     pub(super) services: Arc<[String]>,
     pub(super) preferred: Arc<[String]>,
     pub(super) options: Arc<Options>,

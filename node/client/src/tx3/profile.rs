@@ -1,4 +1,5 @@
-//! TLS as tx3 wants it (`tx3.md` section 3.2): who signed a certificate says nothing, its digest says all.
+//! The TLS profile of tx3 (`tx3.md` section 3.2). A certificate is authenticated by its digest, and its issuer is
+//! ignored.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +21,7 @@ use crate::tls::verify_signatures;
 /// The TLS server name (SNI) of all tx3 connections.
 pub const SERVER_NAME: &str = "tx3";
 
-/// Those that stock programs have.
+/// The cipher suites that upstream programs support.
 const CIPHER_SUITES: [CipherSuite; 2] = [CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, CipherSuite::TLS13_AES_256_GCM_SHA384];
 
 /// The peers that a server accepts.
@@ -81,7 +82,7 @@ impl TlsProfile {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(vec![self.identity.certificate().clone()], self.identity.key().into())?;
-        // All servers have one name: a ticket of one would tell another who calls.
+        // All servers share one name, so one server's session ticket would be sent to another and identify the client.
         config.resumption = Resumption::disabled();
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
         Ok(Arc::new(config))
@@ -105,7 +106,7 @@ impl TlsProfile {
     }
 }
 
-/// Who answered instead, if that is why a handshake failed.
+/// Returns the mismatch if a handshake failed because a different peer answered.
 pub(super) fn wrong_peer(error: &io::Error) -> Option<WrongPeer> {
     match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => why.downcast_ref::<WrongPeer>().copied(),
@@ -113,7 +114,7 @@ pub(super) fn wrong_peer(error: &io::Error) -> Option<WrongPeer> {
     }
 }
 
-/// Whether the server knows none of the names that it was asked for.
+/// Whether the server supports none of the requested ALPN names.
 pub(super) fn has_no_service(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     matches!(error, Some(Error::AlertReceived(AlertDescription::NoApplicationProtocol)))
@@ -165,7 +166,7 @@ impl ClientCertVerifier for ClientVerifier {
         if self.admitted.has(&CertDigest::of(end_entity)) {
             Ok(ClientCertVerified::assertion())
         } else {
-            // The peer is told "access denied".
+            // The peer receives the alert "access denied".
             Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
         }
     }

@@ -24,7 +24,7 @@ const RANKED_MAX: usize = 8;
 const DETOUR_MAX: Duration = Duration::from_secs(1);
 /// How long a relay's fault must last before a peer looks for another.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// The time until it looks again.
+/// The interval between further searches.
 pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When a target's invitation expires, according to its relay.
@@ -48,7 +48,7 @@ struct Conditions {
     is_cut_off: bool,
     /// According to each relay itself, in the last ranking. `None`: the probe failed.
     probed: HashMap<Place, Option<Condition>>,
-    /// What the user knows about the relay in use.
+    /// The condition of the relay in use, as last shown to the user.
     reported: Condition,
 }
 

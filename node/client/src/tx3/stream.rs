@@ -21,7 +21,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// `None` for a connection whose other end showed no certificate, which the handshake does not let happen.
+    /// Returns `None` if the peer presented no certificate, which the handshake does not allow.
     pub(super) fn new(tls: TlsStream<Link>) -> Option<Self> {
         let peer = CertDigest::of(tls.get_ref().1.peer_certificates()?.first()?);
         Some(Self { tls: Box::new(tls), peer })
