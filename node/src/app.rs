@@ -1,4 +1,4 @@
-//! A node's life from the command line to shutdown. `startup` builds its parts.
+//! Runs a node, from the command line to shutdown. `startup` builds its parts.
 
 mod bootstrap;
 pub mod cli;
@@ -60,7 +60,7 @@ use reload::Reloader;
 use settings::{Config, Source};
 use startup::Startup;
 
-/// Lets the reply to an operator leave before a restart.
+/// The delay before a restart, which lets the reply reach the operator.
 const REPLY_TIME: Duration = Duration::from_millis(500);
 
 /// What the command line adds to the configuration.
@@ -83,7 +83,7 @@ pub(crate) fn run_process(config: Config, source: Source, options: &Options) -> 
     ended
 }
 
-/// Telemetry around the node's life.
+/// Sets up logs and traces, and runs the node with them.
 async fn supervise(config: Config, source: Source, options: &Options, runtimes: &Runtimes) -> anyhow::Result<()> {
     let traces = config.otlp.as_ref().map(|otlp| Traces::start(otlp, &config.node.name, &config.region.code)).transpose()?;
     let log_filter = logs::init(&config.log.filter, config.log.format, traces.as_ref())?;
@@ -141,7 +141,7 @@ async fn live<H: Host>(
             return Ok(None);
         }
     };
-    // No protocol may count on open admission before the stored policy is read.
+    // No protocol may assume that admission is open before the stored policy is read.
     let closed = Config { admission: config.admission.closed(), ..config.clone() };
     let may_have_policy = source.file.admission.require_policy || source.file.has_policy(Files::Here);
     let listeners = Listeners::bind(if may_have_policy { &closed } else { &config }, &source, mesh_port, host.derp_listener())?;
@@ -214,7 +214,7 @@ async fn live<H: Host>(
     Ok(restart)
 }
 
-/// Waits until the control plane says that the process must stop.
+/// Waits until the control plane reports that the process must stop.
 async fn fatal(control: &mut Handles) -> Fatal {
     loop {
         if let Some(fatal) = control.fatal.borrow_and_update().clone() {

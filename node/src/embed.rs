@@ -196,7 +196,7 @@ fn run(host: Program, config: Config) -> anyhow::Result<()> {
     result
 }
 
-/// The embedding program, as the node sees it.
+/// The embedding program, as the node's host.
 struct Program {
     derp_listener: DerpListener,
     stop: CancellationToken,

@@ -1,4 +1,4 @@
-//! For tests: one small node without control plane, disk and sockets. What a test is about it adds itself.
+//! A minimal node for tests, without a control plane, disk or sockets. Each test adds the parts that it needs.
 
 mod linked;
 
@@ -13,7 +13,7 @@ use causeway_proto::link::frame::Stale;
 use causeway_proto::packet::RoutedPacket;
 use tokio_util::sync::CancellationToken;
 
-/// What models of a fleet are made of.
+/// The parts from which simulations of a fleet are built.
 pub mod parts {
     pub use crate::dataplane::clients::proven::ANSWER_TIME;
     pub use crate::dataplane::clients::{ClientFacts, Delivery, Registration, Registry};
@@ -38,7 +38,7 @@ pub use linked::LinkedNode;
 /// The epoch of every node here.
 pub const EPOCH: Epoch = Epoch(1);
 
-/// The links of a node that is alone in the world.
+/// The links of a node that has no peers.
 #[derive(Debug)]
 pub struct NoLinks;
 
@@ -56,23 +56,23 @@ impl NodeLinks for NoLinks {
     }
 }
 
-/// Keys that its stock derpers may hold.
+/// The most keys of upstream derpers' clients.
 const DERPER_KEYS_MAX: usize = 100;
 
-/// Who is connected, who holds which key, and the packet accounting.
+/// A node's client registry, presence view and packet accounting.
 #[derive(Debug)]
 pub struct LoneNode {
-    /// Who it is.
+    /// The node's ID.
     pub id: NodeId,
-    /// Who holds which key.
+    /// The presence claims of all nodes.
     pub view: Arc<PresenceView>,
-    /// What it says of its own clients.
+    /// The node's own claims.
     pub log: OwnerLog,
     /// Its clients.
     pub registry: Arc<Registry>,
-    /// Its stock derpers.
+    /// The clients of its upstream derpers.
     pub derpers: Arc<Derpers>,
-    /// Packet accounting and memory of its queues.
+    /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
 }
 
@@ -132,7 +132,7 @@ pub use crate::admin::usage::synthetic::write_usage;
 /// Logs a client in.
 ///
 /// # Panics
-/// The registry does not take it.
+/// The registry refuses the client.
 #[must_use]
 pub fn connect(registry: &Arc<Registry>, key: NodePublic) -> Registration {
     let facts = ClientFacts::ordinary(key, SocketAddr::from(([127, 0, 0, 1], 1)));

@@ -1,4 +1,4 @@
-//! What `causewayd` does with its command line.
+//! The entry point of `causewayd`: parses the command line and runs the requested action.
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;

@@ -26,7 +26,8 @@ pub(super) fn drain_gate(health: &Health) -> Arc<Gate> {
     gate
 }
 
-/// Makes a node that missed a key rotation withdraw. As its clients' last resort it only reports that, and relays between them.
+/// Makes a node that missed a key rotation withdraw. If the node is its clients' last resort, it only reports the fault, and
+/// keeps relaying between them.
 pub(super) fn add_mesh_key(health: &Health, status: &Status) {
     let condition = |as_last_resort: bool| {
         let status = status.clone();
@@ -40,7 +41,7 @@ pub(super) fn add_mesh_key(health: &Health, status: &Status) {
     health.add_check(Code::MeshKeyWrong, condition(true));
 }
 
-/// Makes what is wrong with the certificate count by what it means for clients.
+/// Adds the certificate's faults to the node's health, each with the cause that matches its effect on clients.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
     health.add_job(&certificate.update);
     for cause in [Cause::Certificate, Cause::UnseenCertificate] {
@@ -54,7 +55,7 @@ pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertifica
 }
 
 /// Warns if clients reject the certificate, unless they are known to have its pin. Their requests for bootstrap DNS ignore
-/// pins, and they make some whenever Headscale restarts.
+/// pins, and they send such requests whenever Headscale restarts.
 pub(super) fn add_rejections(node: &NodeContext, links: Links) {
     let certificate = Arc::clone(&node.certificate);
     let name = node.site.node_name.clone();

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-/// Between attempts to create such a file.
+/// The interval between attempts to create such a file.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether `data_dir` exists and its disk refuses writes. Any other failure to create a file points to the configuration.

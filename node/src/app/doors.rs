@@ -1,4 +1,4 @@
-//! Every door of a node, one line each; and what is done with all of them.
+//! Lists the client protocols ("doors") of a node, and binds, starts, reloads and drains them together.
 
 use std::any::TypeId;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use crate::server::listener::tcp::BindError;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// Binds every door that the configuration has, or none.
+/// Binds the listeners of every configured protocol. If one fails, none stays bound.
 pub(super) fn bind(config: &Config, file: &FileConfig, derp_listener: DerpListener) -> Result<BoundDoors, BindError> {
     let bind_derp = match derp_listener {
         DerpListener::Node => DerpDoor::bind,
@@ -95,36 +95,36 @@ fn quicpipe(config: &Config) -> Option<QuicpipeSettings> {
     config.quicpipe.clone().map(|section| QuicpipeSettings { section, connections })
 }
 
-/// Doors whose addresses are bound.
+/// The protocols whose addresses are bound.
 pub(super) struct BoundDoors(Vec<Box<dyn Bound>>);
 
 impl BoundDoors {
-    /// The addresses of all of them, by name.
+    /// The addresses of all listeners, by name.
     pub(super) fn listeners(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         self.0.iter().flat_map(|door| door.listeners())
     }
 
-    /// Serves clients at all of them.
+    /// Starts serving clients on all protocols.
     pub(super) fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDoors> {
         let doors = self.0.into_iter().map(|door| door.open(node)).collect::<Result<_, _>>()?;
         Ok(OpenDoors { doors })
     }
 }
 
-/// Doors that serve.
+/// The protocols that are serving.
 pub(super) struct OpenDoors {
     doors: Vec<Box<dyn Open>>,
 }
 
 impl OpenDoors {
-    /// Hands each its part of a changed configuration.
+    /// Passes each protocol its part of a reloaded configuration.
     pub(super) fn reload(&self, config: &Config, file: &FileConfig) {
         limits::log_if_lowered(&config.limits);
         self.doors.iter().for_each(|door| door.reload(config, file));
     }
 
-    /// Disconnects the clients of every protocol according to `plan`. The listeners must be closed, so that they reconnect elsewhere.
-    /// Returns how many tunnel streams were cut.
+    /// Disconnects the clients of every protocol according to `plan`. The listeners must be closed, so that the clients reconnect
+    /// elsewhere. Returns how many tunnel streams were cut.
     pub(super) async fn drain(&self, plan: DrainPlan) -> usize {
         join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
@@ -134,28 +134,28 @@ impl OpenDoors {
         join_all(self.doors.iter().filter(|door| !door.is_derp()).map(|door| door.let_go(DrainPlan::default()))).await;
     }
 
-    /// Takes clients again, however far the node was emptied.
+    /// Resumes serving clients, however far a drain has got.
     pub(super) fn take_again(&self) {
         self.doors.iter().for_each(|door| door.take_again());
     }
 }
 
-/// Which part of the configuration is a door's; `None`: the door is off.
+/// Extracts a protocol's settings from the configuration. `None` means that the protocol is disabled.
 type Part<D> = fn(&Config, &FileConfig) -> Option<<D as Door>::Settings>;
 
-/// A door with its part of the configuration.
+/// A protocol, with the function that extracts its settings.
 struct Listed<D: Door, State> {
     state: State,
     part: Part<D>,
 }
 
-/// [`Listed`] doors of any kind, bound.
+/// A [`Listed`] protocol of any type that is bound.
 trait Bound {
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)>;
     fn open(self: Box<Self>, node: &mut NodeContext) -> anyhow::Result<Box<dyn Open>>;
 }
 
-/// [`Listed`] doors of any kind, open.
+/// A [`Listed`] protocol of any type that is serving.
 trait Open: Send + Sync {
     fn is_derp(&self) -> bool;
     fn reload(&self, config: &Config, file: &FileConfig);

@@ -1,4 +1,4 @@
-//! A machine without the mesh key waits here until it is enrolled, and goes on with the configuration that this completes.
+//! Makes a machine without the mesh key wait until it is enrolled, and then completes its configuration.
 
 use std::path::Path;
 
@@ -13,10 +13,11 @@ use crate::ingress::enrolment::waiting::Waiting;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::tcp::Listener;
 
-/// The configuration of a node that has a mesh key, and its mesh port if that was open meanwhile.
+/// Returns a configuration with a mesh key, after waiting for enrolment if necessary. Also returns the mesh listener, if
+/// it was opened for that.
 ///
 /// # Errors
-/// It cannot wait, or what it was given makes no valid configuration.
+/// The node cannot wait for enrolment, or the resulting configuration is invalid.
 pub(super) async fn with_mesh_key(
     mut config: Config,
     source: &Source,
@@ -49,7 +50,7 @@ pub(super) async fn with_mesh_key(
     Ok((config, Some(port)))
 }
 
-/// Removes a nonce that is spent. Credentials go with the service.
+/// Removes a spent nonce file, unless it is a systemd credential, which is removed with the service.
 fn forget(nonce_file: &Path) {
     let credential = std::env::var_os("CREDENTIALS_DIRECTORY").is_some_and(|directory| nonce_file.starts_with(directory));
     if credential || !nonce_file.exists() {

@@ -46,25 +46,25 @@ use previous::Previous;
 use served::{Served, Stage};
 
 const TICK: Duration = Duration::from_secs(1);
-/// While there is no previous entry.
+/// The check interval while there is no previous entry.
 const IDLE_TICK: Duration = Duration::from_secs(5);
-/// Longer than `init` and `join` take to undo a change that fails.
+/// How long an entry counts as new. This is longer than `init` and `join` take to undo a change that fails.
 const NEW_FOR: Duration = Duration::from_secs(600);
 
 pub(super) struct Entries {
     file: File,
-    /// As configured.
+    /// The entry that the configuration describes.
     current: Served,
-    /// The newest first.
+    /// The previous entries, newest first.
     previous: Vec<Previous>,
     /// `current` has had no certificate, or an untested proxy, since the start.
     is_pending: bool,
     /// The previous entry that is published meanwhile.
     interim: Option<Served>,
-    /// A backup has replaced the keys of `current` with those that clients know.
+    /// Whether a restored backup has replaced the keys of `current` with those that clients know.
     is_provisional: bool,
     ports: Ports,
-    /// The previous ports that need no link's report.
+    /// The previous ports that stay open even if no link reports them.
     confirmed: Kept,
     verifier: Verifier,
     certificate: Arc<ServerCertificate>,
@@ -73,7 +73,7 @@ pub(super) struct Entries {
 
 impl Entries {
     /// Binds the previous ports that `init` or `join` has changed, or that a link reports. If the entry in `record` has no
-    /// certificate yet, puts a previous one there. Writes nothing.
+    /// certificate yet, substitutes a previous entry. Writes nothing.
     ///
     /// `None` if the node has no lasting entry of its own.
     pub(super) fn load(
@@ -144,14 +144,15 @@ impl Entries {
         health.add_findings(move || findings.borrow().clone());
     }
 
-    /// Must precede the first health report: a link removes the own port of a node that reports none.
+    /// Reports the node's direct port. This must precede the first health report, because a link removes that port from
+    /// the map if the node reports none.
     pub(super) fn announce_own_port(&self, status: &Status) {
-        // Until the proxy has passed, the record has a previous entry.
+        // Until the proxy has passed its test, the record holds a previous entry.
         let own = self.current.own_port.as_ref().filter(|_| self.interim.is_none());
         status.update_relay_facts(|facts| facts.second_entry = own.map(|own| own.as_second_entry(&self.current.entry)));
     }
 
-    /// The DERP listener must be open, and no ACME order placed yet.
+    /// Starts serving the previous entries. The DERP listener must be open, and no ACME order may have been placed yet.
     pub(super) fn start(mut self, control: &Handles, links: Links, keys_restored: CancellationToken, node: &NodeContext) {
         self.save();
         self.ports.serve(node);
@@ -249,7 +250,7 @@ impl Entries {
         }
     }
 
-    /// Judges the previous entries, and passes their certificates to the listener.
+    /// Checks which previous entries still work, and passes their certificates to the listener.
     fn update_offers(&mut self) {
         let current = &mut self.current;
         current.own_addresses.extend(current.addresses().into_iter().filter(|address| is_own_address(*address)));
@@ -287,7 +288,7 @@ impl Entries {
         self.file.save(current, previous, self.confirmed.clone());
     }
 
-    /// The entries beside the record's on which the map guard may rely.
+    /// The working entries, other than the one in the node's record, on which the map guard may rely.
     fn working_entries(&self) -> Vec<Node> {
         let works = |previous: &&Previous| previous.obstacle.is_none() && !previous.depends_on_forwarding(&self.current);
         let previous = self.previous.iter().filter(works).map(|previous| previous.served.entry.clone());

@@ -1,6 +1,6 @@
 //! The fuzz targets of the node, its control plane and the client (`proto/fuzz/README.md`).
 
-// It is private to the client, which is also built without coverage.
+// This module is private to the client, which is also built without coverage.
 #[path = "../../client/src/probe/bridge/route.rs"]
 mod route;
 

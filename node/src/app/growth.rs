@@ -19,10 +19,10 @@ use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::tcp::Listener;
 
 pub(super) struct ClosedMeshPort {
-    /// `mesh.listen`.
+    /// The value of `mesh.listen`.
     pub(super) listen: String,
     pub(super) advertise: Advertise,
-    /// Once this exists, every start opens the port.
+    /// Once this file exists, the node opens the port at every start.
     pub(super) key_file: PathBuf,
     pub(super) keys: MeshKeys,
     pub(super) admin: Admin,

@@ -44,7 +44,7 @@ pub(crate) trait Host {
         DerpListener::Node
     }
 
-    /// Waits for a request to reload or stop. Cancel safe.
+    /// Waits for the next request to reload or stop. Cancel safe.
     async fn next_request(&mut self) -> Wanted;
 
     /// Waits for a request to stop, and returns its cause. Cancel safe.
@@ -56,19 +56,20 @@ pub(crate) trait Host {
         }
     }
 
-    /// The node cannot start until an operator enrols it.
+    /// Called when the node cannot start until an operator enrols it.
     fn awaiting_enrolment() {}
 
-    /// The node accepts clients. An error stops it.
+    /// Called when the node begins to accept clients. An error stops the node.
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()>;
 
-    /// A published address changed. An error stops the node.
+    /// Called when a published address has changed. An error stops the node.
     fn listeners_changed(&mut self, ready: &Ready) -> anyhow::Result<()>;
 
-    /// Graceful shutdown has begun.
+    /// Called when graceful shutdown begins.
     fn stopping(&self) {}
 
-    /// The node is about to stop in order to rejoin its fleet, or to use restored keys. Returns whether it may start again under this host.
+    /// Called when the node is about to stop in order to rejoin its fleet, or to use restored keys. Returns whether it may start
+    /// again under this host.
     fn restarting(&mut self) -> bool {
         false
     }
@@ -81,7 +82,7 @@ pub(super) struct Process {
     leash_released: CancellationToken,
     ready_path: Option<PathBuf>,
     ready_file: Option<ReadyFile>,
-    /// What the ready file should hold, while the disk refuses it.
+    /// The contents for the ready file, while the disk refuses to write them.
     unwritten: Option<Ready>,
     data_dir: PathBuf,
     pod: Option<Pod>,

@@ -1,4 +1,4 @@
-//! What the limits of the configuration come to on this machine.
+//! Derives the effective limits on this machine from the configured ones.
 
 use crate::base::lifecycle::descriptors;
 use crate::dataplane::limits::config::Limits;
@@ -16,7 +16,7 @@ pub(super) fn log_if_lowered(limits: &Limits) {
     }
 }
 
-/// TLS handshakes at the same time.
+/// The most concurrent TLS handshakes.
 pub(super) fn handshakes(limits: &Limits) -> usize {
     cores() * limits.tls_handshakes_per_core
 }

@@ -1,5 +1,5 @@
-//! All listeners of a node, its doors' and its own: bound together before anything else starts, served together once everything is
-//! ready.
+//! All listeners of a node: those of the client protocols, and its own. They are bound before anything else starts, and served
+//! once everything is ready.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
@@ -19,13 +19,13 @@ use crate::server::http::metrics_port::{METRICS, MetricsPort};
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::tcp::{BindError, Listener};
 
-/// Addresses as bound.
+/// The bound addresses.
 #[derive(Debug, Clone)]
 pub(super) struct Bound {
-    /// Of DERP over TLS.
+    /// The address of DERP over TLS.
     pub(super) derp: SocketAddr,
     pub(super) derp_listener: DerpListener,
-    /// All of them, by the names that operators see.
+    /// All addresses, by the names that operators see.
     pub(super) all: BTreeMap<&'static str, SocketAddr>,
 }
 
@@ -36,14 +36,14 @@ impl Bound {
     }
 }
 
-/// Bound, but nobody is served yet: the kernel lets clients wait.
+/// Listeners that are bound but not served yet. The kernel queues incoming connections meanwhile.
 pub(super) struct Listeners {
     pub(super) bound: Bound,
     pub(super) doors: BoundDoors,
     pub(super) own: OwnPorts,
 }
 
-/// Ports of the node itself.
+/// The listeners that belong to no client protocol.
 pub(super) struct OwnPorts {
     metrics: Option<Listener>,
     mesh: Option<Listener>,
@@ -51,7 +51,7 @@ pub(super) struct OwnPorts {
 }
 
 impl Listeners {
-    /// Binds every address of the configuration, or none. The mesh port may be open already.
+    /// Binds every configured address. If one fails, none stays bound. The mesh port may be open already.
     pub(super) fn bind(
         config: &Config,
         source: &Source,
@@ -73,7 +73,7 @@ impl Listeners {
 }
 
 impl OwnPorts {
-    /// Serves them all.
+    /// Starts the accept loops of these listeners.
     pub(super) fn serve(self, tasks: &Tasks, runtime: &Handle, counts: &IngressMetrics, takers: Takers) {
         let serve = |name, listener: Option<Listener>, take: Box<dyn FnMut(TcpStream, SocketAddr) + Send>| {
             if let Some(listener) = listener {
@@ -87,7 +87,7 @@ impl OwnPorts {
     }
 }
 
-/// Who takes what comes in by the node's own ports.
+/// The handlers for connections to the node's own ports.
 pub(super) struct Takers {
     pub(super) metrics: MetricsPort,
     pub(super) mesh: Arc<MeshPort>,

@@ -1,4 +1,5 @@
-//! The mesh port: mutual TLS, then by ALPN to the taker of the protocol. gRPC is served here.
+//! The mesh port: performs mutual TLS, and passes each connection to the handler of its ALPN protocol. gRPC is served
+//! here.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +26,7 @@ use crate::server::listener::refusal::RefusalReason;
 // As named in release 96b31bc.
 pub use {MeshPort as MeshDoor, MeshPortParts as MeshDoorParts};
 
-/// Handshakes at the same time. Peers are few; strangers must not crowd them out.
+/// The most concurrent handshakes. Peers are few, and unknown connections must not crowd them out.
 const HANDSHAKES_MAX: usize = 256;
 
 /// Accepted gRPC connections that wait for the server.
@@ -40,23 +41,23 @@ const WARNINGS_MAX: usize = 64;
 /// The label of this port in metrics.
 pub const LABEL: &str = crate::server::listener::MESH;
 
-/// What the port is made of.
+/// The dependencies of a [`MeshPort`].
 pub struct MeshPortParts {
     /// Mutual TLS.
     pub tls: Arc<MeshTls>,
-    /// Control's services, and the node's own.
+    /// The gRPC services of the control plane and of the node.
     pub routes: Routes,
-    /// Who takes the other protocols.
+    /// The handlers of the other protocols.
     pub protocols: Protocols,
-    /// Answers those who have no certificate.
+    /// Serves enrolment to machines that have no certificate yet.
     pub enrolment: EnrolmentResponder,
     /// Where handshakes and gRPC run.
     pub control: Handle,
-    /// Whose reactor the sockets of the other protocols belong to.
+    /// The runtime whose reactor owns the sockets of the other protocols.
     pub packet: Handle,
     /// Root of the tasks.
     pub tasks: Tasks,
-    /// Counts what happens.
+    /// The listeners' metrics.
     pub metrics: IngressMetrics,
 }
 
@@ -66,7 +67,7 @@ impl std::fmt::Debug for MeshPortParts {
     }
 }
 
-/// The port that other nodes come in by.
+/// The port that other nodes connect to.
 pub struct MeshPort {
     parts: MeshPortParts,
     spoken: Vec<Alpn>,
@@ -84,7 +85,7 @@ impl MeshPort {
     /// Starts the gRPC server and opens the port.
     ///
     /// # Errors
-    /// gRPC has a taker already.
+    /// A handler for gRPC is already registered.
     pub fn open(parts: MeshPortParts) -> Result<Arc<Self>, ProtocolError> {
         Self::with_hurry(parts, CancellationToken::new())
     }
@@ -94,7 +95,7 @@ impl MeshPort {
         let (tasks, control, metrics) = (parts.tasks.clone(), parts.control.clone(), parts.metrics.clone());
         parts.protocols.add_connections(Alpn::GRPC, move |stream, peer| {
             let (grpc, metrics) = (grpc.clone(), metrics.clone());
-            // The server takes connections as fast as they are accepted; this ends with it.
+            // The server takes connections as fast as they are accepted, and the send fails once it has stopped.
             tasks.spawn_on(&control, async move {
                 if grpc.send((stream, peer)).await.is_err() {
                     metrics.refused(LABEL, RefusalReason::Shutdown);
@@ -117,7 +118,7 @@ impl MeshPort {
         Ok(Arc::new(Self { parts, spoken, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)), warnings: Mutex::default() }))
     }
 
-    /// Takes an accepted socket.
+    /// Serves an accepted socket.
     pub fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
         let Ok(turn) = Arc::clone(&self.handshakes).try_acquire_owned() else {
             return self.parts.metrics.refused(LABEL, RefusalReason::HandshakeQueue);

@@ -13,10 +13,10 @@ use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::server::listener::tcp::{BindError, Listener};
 
 const FALLBACK_PORT: u16 = 19090;
-/// In the data directory, once the node has avoided the default.
+/// The file in the data directory that records a fallback port.
 const FILE: &str = "metrics-port.json";
 const VERSION: u32 = 1;
-/// The service's sandbox hides other processes, but not these paths.
+/// Paths that show that Headscale is installed. The service's sandbox hides other processes, but not these paths.
 const HEADSCALE_PATHS: [&str; 4] = ["/etc/headscale", "/var/lib/headscale", "/usr/bin/headscale", "/usr/local/bin/headscale"];
 
 #[derive(Serialize, Deserialize)]

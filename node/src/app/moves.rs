@@ -26,7 +26,7 @@ pub(super) use stop::Stopper;
 pub(super) use survey::Surveyor;
 pub(super) use task::Parts;
 
-/// How many logins a second other nodes get on top of their own.
+/// The additional logins per second that moving clients may cause on other nodes.
 const LOGINS_PER_SECOND: u64 = 200;
 
 /// The time in which other nodes can accept this many clients.

@@ -25,7 +25,7 @@ use crate::dataplane::pump::queues::{MemoryBudget, PumpShared};
 use crate::dataplane::router::metrics::PacketCollector;
 use crate::dataplane::router::{Router, RouterParts};
 
-/// All of it.
+/// The parts of the packet path.
 pub(super) struct PacketPath {
     pub(super) pump: PumpShared,
     pub(super) registry: Arc<Registry>,
@@ -88,7 +88,7 @@ impl PacketPath {
         Self { pump, registry, mesh, derpers, router, acceptor, streams, spawner }
     }
 
-    /// What this node speaks with others, but for gRPC. Doors add theirs here.
+    /// The handlers for the mesh protocols other than gRPC. Client protocols add their own later.
     pub(super) fn protocols(&self) -> Result<Protocols, ProtocolError> {
         let mut protocols = Protocols::new(Arc::clone(&self.streams));
         let links = self.acceptor.clone();
@@ -100,7 +100,7 @@ impl PacketPath {
         PacketParts { registry: Arc::clone(&self.registry), mesh: Arc::clone(&self.mesh), router: Arc::clone(&self.router) }
     }
 
-    /// Adds what is counted here.
+    /// Registers the metrics of the packet path.
     pub(super) fn register(&self, registry: &mut MetricsRegistry) {
         self.router.metrics().register(registry);
         self.registry.metrics().register(registry);
@@ -111,7 +111,7 @@ impl PacketPath {
         registry.register_collector(Box::new(PacketCollector(Arc::clone(&self.pump.accounting))));
     }
 
-    /// Dials the stock derpers of the configuration.
+    /// Dials the configured upstream derpers.
     pub(super) fn dial_derpers(&self, config: &Config, server_key: &NodePrivate, control: &Handles, tasks: &Tasks) {
         let Some(mesh) = &config.derp_mesh else { return };
         let parts = DerpMeshParts {

@@ -45,7 +45,7 @@ impl Pod {
             .with_context(|| format!("failed to create {}", request.display()))
     }
 
-    /// A failure is not fatal, because a node must start on a full disk.
+    /// Records that the node has served in this pod. A failure is not fatal, because a node must start on a full disk.
     pub(super) fn record_serving(&self) {
         let text = serde_json::json!(Stored { version: VERSION, uid: self.uid.clone() }).to_string();
         if !self.has_served()

@@ -1,4 +1,4 @@
-//! What would end a start a moment later, found without starting: `causewayd --check`.
+//! `causewayd --check`: finds the problems that would make a start fail, without starting the node.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -58,7 +58,7 @@ struct Findings {
 }
 
 impl Findings {
-    /// Notes an error, if it is one. Without a field the message names it.
+    /// Records the error of `result`, if any. `field` may be empty if the message names it.
     fn wrong(&mut self, field: &str, result: Result<(), impl ToString>) {
         self.problems.extend(result.err().map(|error| Problem::new(field, error.to_string())));
     }
@@ -67,7 +67,7 @@ impl Findings {
         match &config.tls {
             Tls::Files { .. } => {
                 let names = record::certificate_names(&config.advertise);
-                // Only the server's own key is missing, which says nothing about the files.
+                // Use a random server key, which has no bearing on whether the files are valid.
                 let key = NodePrivate::generate().public();
                 self.wrong("", ServerCertificate::load(&config.tls, &names, &key, wall_clock()).map(drop));
             }
@@ -112,7 +112,7 @@ impl Findings {
         }
     }
 
-    /// Whether it may be used.
+    /// Checks that `dir` is usable, and returns whether it is.
     fn directory(&mut self, field: &str, dir: &Path) -> bool {
         let Err(error) = can_be_used(dir) else { return true };
         let by_this_user = error.kind() == io::ErrorKind::PermissionDenied;
@@ -143,7 +143,8 @@ impl Findings {
         }
     }
 
-    /// One key is shown to every derper that answers, the other one opens the whole fleet.
+    /// Checks that the two mesh keys differ. The DERP mesh key is sent to every derper that the node dials, and the
+    /// fleet's key grants access to the whole fleet.
     fn keys(&mut self, config: &Config) {
         if config.derp_mesh.as_ref().is_some_and(|mesh| mesh.key == config.node.mesh_key) {
             let problem =
@@ -169,7 +170,7 @@ impl Findings {
     }
 }
 
-/// Whether a directory is there and may be written to, or can be made.
+/// Checks that a directory is writable, or can be created.
 fn can_be_used(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).last();
     let Some(missing) = missing else {
@@ -180,7 +181,7 @@ fn can_be_used(dir: &Path) -> io::Result<()> {
         return Ok(access(dir, Access::WRITE_OK | Access::EXEC_OK)?);
     };
     DirBuilder::new().mode(0o700).create(missing)?;
-    // Somebody may have put something into it meanwhile: then it is theirs.
+    // If another program has put something into it meanwhile, the directory stays.
     drop(fs::remove_dir(missing));
     Ok(())
 }

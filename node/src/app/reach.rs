@@ -1,4 +1,4 @@
-//! Compares what the DERP map would tell clients of this node's addresses with what its listeners serve.
+//! Checks the addresses that the DERP map would advertise for this node against those that it listens on.
 
 mod pin;
 
@@ -13,13 +13,13 @@ use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;
 pub(super) use pin::{MapPin, tell_map_entry};
 
-/// What clients are told, and what is wrong with it.
+/// The addresses to advertise, and the problems with them.
 pub(super) struct Reach {
-    /// `advertise` without what certainly leads nowhere.
+    /// `advertise`, without the addresses that are certainly unreachable.
     pub(super) listed: Advertise,
-    /// Whether clients can have their address told by STUN.
+    /// Whether the DERP map lists STUN for this node.
     pub(super) lists_stun: bool,
-    /// What an operator should know, in sentences.
+    /// Warnings for the operator.
     pub(super) warnings: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ fn is_loopback(host_port: &str) -> bool {
     host.trim_end_matches('.').rsplit('.').next().is_some_and(|domain| domain.eq_ignore_ascii_case("localhost"))
 }
 
-/// Whether proxies are provided for, which may serve other addresses than the node does.
+/// Whether proxies are configured. They may serve addresses that the node does not.
 fn has_proxies(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.derp.is_empty()
 }
@@ -111,16 +111,16 @@ pub(super) fn may_be_proxied(config: &Config, bound: &Bound) -> bool {
     has_proxies(config) || config.advertise.derp_port.is_some_and(|port| port != bound.derp.port())
 }
 
-/// Whether a proxy is provided for that shows clients a certificate of its own.
+/// Whether a proxy is configured that presents its own certificate to clients.
 pub(super) fn ends_tls_elsewhere(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.plain_http.is_empty()
 }
 
-/// Whether an address is this machine's and no program has the port there. Nothing is sent for that.
+/// Whether `address` belongs to this machine and no program listens on `port` there. Sends nothing.
 fn nobody_listens(address: Ipv6Addr, port: u16) -> bool {
     let is_own = || {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
-        // The way to an address of one's own begins there.
+        // The route to a local address has that address as its source.
         socket.connect((address, port))?;
         Ok::<_, std::io::Error>(socket.local_addr()?.ip() == address)
     };

@@ -1,4 +1,5 @@
-//! What this node says of itself to its peers and, through the DERP map, to clients; and the control plane's part of the configuration.
+//! Builds the node's record, which its peers see and from which its DERP map entry is derived, and the control plane's
+//! configuration.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -59,14 +60,15 @@ pub(super) fn node_record(
     }
 }
 
-/// Where peers dial this node; port 0 if it has no mesh port, because it stands alone.
+/// The address that peers dial. The port is 0 for a standalone node without a mesh port.
 pub(super) fn mesh_addr(advertise: &Advertise, bound: Option<SocketAddr>) -> String {
     let host = mesh_host(advertise, has_ipv4_route);
     let Some(mesh) = bound else { return format!("{host}:0") };
     advertise.mesh.clone().unwrap_or_else(|| format!("{host}:{}", mesh.port()))
 }
 
-/// A fixed address needs no DNS. IPv6 is chosen only on a node without IPv4, because other nodes may lack it.
+/// The host that peers dial. A fixed address is preferred, because it needs no DNS. IPv6 is chosen only on a node without IPv4,
+/// because other nodes may lack it.
 fn mesh_host(advertise: &Advertise, has_ipv4: impl FnOnce() -> bool) -> String {
     match (advertise.ipv4.as_str(), advertise.ipv6.parse::<Ipv6Addr>()) {
         ("none", Ok(ipv6)) => format!("[{ipv6}]"),

@@ -1,4 +1,4 @@
-//! Takes up a changed configuration while the node runs.
+//! Reloads the configuration while the node runs.
 
 pub(crate) mod metrics;
 
@@ -20,10 +20,10 @@ use metrics::ConfigMetrics;
 pub(super) struct Reloader {
     pub(super) source: Source,
     pub(super) doors: Arc<OpenDoors>,
-    /// Of `source`, without the fleet's policy.
+    /// The configuration from `source`, without the fleet's policy.
     pub(super) config: Config,
     pub(super) policy: Arc<Enforcer>,
-    /// Changes when `policy` has rules that [`Self::apply_rules`] has not passed on.
+    /// Changes when `policy` has rules that [`Self::apply_rules`] has not applied yet.
     pub(super) rules: watch::Receiver<Arc<Enforced>>,
     pub(super) was_open: bool,
     pub(super) networks: NetworksService,
@@ -36,7 +36,7 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// Reads the configuration again; tells the fields that were taken up. A bad one, or one that needs a restart, changes nothing.
+    /// Reloads the configuration, and returns the changed fields. Nothing changes if it is invalid or needs a restart.
     pub(super) fn reload(&mut self) -> Reloaded {
         self.certificate.retry_order();
         let mut reloaded = self.source.reload();
@@ -46,7 +46,7 @@ impl Reloader {
             && self.mesh_keys.take_up(&node.mesh_key, node.mesh_key_next.as_ref())
             && !changed.iter().any(|field| field.starts_with("mesh_key"))
         {
-            // The files have other content.
+            // The contents of the key files have changed.
             changed.push("mesh_key_file".to_owned());
         }
         match reloaded {
@@ -85,7 +85,7 @@ impl Reloader {
         self.apply_rules();
     }
 
-    /// Passes the configuration, with the rules in force, to the protocols and the usage records.
+    /// Passes the configuration, with the current rules, to the protocols and the usage records.
     pub(super) fn apply_rules(&mut self) {
         let Rules { admission, limits } = self.rules.borrow_and_update().rules.clone();
         self.networks.usage.reload(&limits);

@@ -1,4 +1,4 @@
-//! What the node's record and its control plane are made of: `[region]`, `[discovery]` and `[raft]`.
+//! The `[region]`, `[discovery]` and `[raft]` sections, which configure the node's record and its control plane.
 
 use causeway_control::discovery::DNS_NAMES_MAX;
 use causeway_control::{RaftProfile, Seeds};
@@ -6,7 +6,7 @@ use causeway_proto::id::RegionId;
 
 use crate::base::config::{Check, Section, optional_path, section};
 
-/// Largest region id: numbers in the DERP map must survive JSON.
+/// The largest region ID. JSON numbers represent integers exactly only up to this value.
 const REGION_ID_MAX: u64 = (1 << 53) - 1;
 
 /// Longest region code.

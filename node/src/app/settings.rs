@@ -1,5 +1,5 @@
-//! The node's configuration: one TOML file, overridden by `--set`, valid as a whole before any port is bound. This is the sum of all
-//! sections, and what is to be checked of several together.
+//! The node's configuration: one TOML file with `--set` overrides, validated as a whole before any port is bound. This module
+//! combines all sections, and has the checks that involve several of them.
 
 mod environment;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -29,7 +29,7 @@ pub use source::Source;
 pub(crate) use source::changed_fields;
 pub(super) use source::restart_keys;
 
-/// Declares the whole file, and what becomes of it: a line for each section.
+/// Declares the struct for the file and the one for the validated configuration, with one line per section.
 macro_rules! sections {
     ($(#[doc = $about:literal])* { $($own:tt)* } $($name:ident: $section:ty,)*) => {
         section! {
@@ -43,9 +43,9 @@ macro_rules! sections {
         /// A valid configuration. Secrets are loaded and redacted in `Debug`.
         #[derive(Debug, Clone)]
         pub struct Config {
-            /// What stands before any section.
+            /// The top-level fields.
             pub node: Node,
-            /// Every address that is listened on.
+            /// The addresses of all listeners.
             pub listeners: Vec<Listening>,
             $(#[doc = concat!("`[", stringify!($name), "]`")] pub $name: <$section as Section>::Settings,)*
         }
@@ -59,7 +59,7 @@ macro_rules! sections {
                 }
             }
 
-            /// Without what may not be shown.
+            /// A copy with its secrets redacted.
             fn redacted(&self) -> Self {
                 let mut shown = self.clone();
                 $(shown.$name.redact();)*
@@ -117,17 +117,16 @@ sections! {
     log: telemetry::config::Log,
 }
 
-/// What stands before any section.
+/// The top-level fields of the configuration.
 #[derive(Debug, Clone)]
 pub struct Node {
     /// Unique in the fleet.
     pub name: String,
     /// Where the node keeps its identity, epoch and Raft log.
     pub data_dir: PathBuf,
-    /// A fleet of one that forms itself.
+    /// Whether the node forms a single-node fleet by itself.
     pub standalone: bool,
-    /// The fleet's secret. Only a standalone node may lack one, and a machine that waits to be enrolled: it then gets a random one nobody can
-    /// know.
+    /// The fleet's secret. Only a standalone node or a machine that awaits enrolment may lack one, and then gets a random key.
     pub mesh_key: MeshKey,
     /// The key that is being rotated in.
     pub mesh_key_next: Option<MeshKey>,
@@ -152,7 +151,7 @@ impl FileConfig {
         files.exists(&policy_file(Path::new(&self.data_dir)))
     }
 
-    /// For reading a section again that `config` leaves out, because it has no listener.
+    /// A [`Check`] for reading a section that `config` omits because it has no listener.
     pub(super) fn check_for(&self, config: &Config) -> Check {
         Check { data_dir: config.node.data_dir.clone(), ..self.check(Files::Here) }
     }
@@ -177,7 +176,8 @@ impl FileConfig {
         path
     }
 
-    /// Where the mesh key is: in the file that is named, or where an enrolled or grown node keeps it. Empty: there is none.
+    /// The path of the mesh key: the configured file, or the one that enrolment or the growth of a standalone node creates. Empty
+    /// if there is none.
     pub(super) fn mesh_key_place(&self, files: Files) -> String {
         let kept = mesh_key_file(Path::new(&self.data_dir));
         match (self.mesh_key_file.as_str(), self.enrolment.nonce_file.as_str()) {
@@ -216,7 +216,7 @@ impl FileConfig {
     /// The effective configuration as one line of JSON, for the log; as safe to show as the TOML form.
     ///
     /// # Errors
-    /// A value that JSON does not have, such as an infinite number.
+    /// A value cannot be represented in JSON, such as an infinite number.
     pub fn to_line(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string(&self.redacted())
     }
@@ -230,7 +230,7 @@ impl fmt::Display for FileConfig {
 }
 
 impl Config {
-    /// What a policy builds on. `file` is the source of `self`.
+    /// The local settings that a policy builds on. `file` is the source of `self`.
     pub(super) fn local(&self, file: &FileConfig) -> policy::Local {
         policy::Local {
             name: self.node.name.clone(),
@@ -240,7 +240,7 @@ impl Config {
         }
     }
 
-    /// Checks everything and loads the secrets. Reads files, creates and binds nothing.
+    /// Checks everything and loads the secrets. Reads files, but creates and binds nothing.
     ///
     /// # Errors
     /// [`ConfigError`] with all problems found.
@@ -248,7 +248,7 @@ impl Config {
         Self::validate_with(Files::Here, path, file)
     }
 
-    /// Checks everything as if no file were there, and looks at none.
+    /// Validates the configuration without accessing the file system, as if no file existed.
     ///
     /// # Errors
     /// [`ConfigError`] with all problems found.
@@ -267,7 +267,7 @@ impl Config {
     }
 }
 
-/// An ACME directory that asks on port 80 must get an answer there.
+/// Checks that there is a plain HTTP listener if ACME validates on port 80.
 fn check_challenge(config: &Config, check: &mut Check) {
     let asks_on_port80 = matches!(&config.tls, Tls::Acme(acme) if acme.challenge == AcmeChallenge::Http01);
     if asks_on_port80 && config.derp.plain_http_listen.is_none() {
@@ -275,7 +275,7 @@ fn check_challenge(config: &Config, check: &mut Check) {
     }
 }
 
-/// Clients must reach `derp.listen` directly and with a pin, and the proxy at another port.
+/// Checks the settings of the own port: clients must reach `derp.listen` directly and with a pin, and the proxy at another port.
 fn check_own_port(config: &Config, check: &mut Check) {
     if !config.own_port {
         return;
@@ -294,7 +294,7 @@ fn check_own_port(config: &Config, check: &mut Check) {
     check.wrong("own_port.enabled", format!("requires {requirement}"));
 }
 
-/// Each listener needs a port of its own.
+/// Checks that each listener has a port of its own.
 fn check_ports(listeners: &[Listening], check: &mut Check) {
     for (index, Listening { field, address, kind }) in listeners.iter().enumerate() {
         let in_the_way = |other: &&Listening| other.kind == *kind && are_in_each_others_way(*address, other.address);

@@ -237,8 +237,7 @@ impl Startup<'_> {
     }
 }
 
-/// Where the node listens, by the names that operators and programs find in every listing. What is
-/// off has none.
+/// The addresses of the node's listeners, under the names that all listings use. Disabled listeners are omitted.
 fn addresses(config: &Config, listeners: &Listeners) -> BTreeMap<String, String> {
     let as_shown = |(name, address): (&&str, &SocketAddr)| match *name {
         METRICS => (METRICS.to_owned(), format!("http://{address}/metrics")),

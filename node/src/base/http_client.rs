@@ -1,4 +1,4 @@
-//! HTTP/1.1 to the services that a node asks: over TCP, over TLS, or over a Unix socket.
+//! The HTTP/1.1 client for the services that a node queries, over TCP, TLS or a Unix socket.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use tower::Service;
 
 use crate::base::lifecycle::tasks::{Executor, Tasks};
 
-/// Connections kept for the next question, and how long.
+/// The most idle connections in the pool, and how long each is kept.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,7 +38,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// time for a new connection within the deadline of a login.
 const POOLED_USER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Where a question goes.
+/// How a request reaches its server.
 #[derive(Clone)]
 pub(crate) enum Transport {
     /// To the host of the URL.
@@ -50,7 +50,7 @@ pub(crate) enum Transport {
     Unix(PathBuf),
 }
 
-/// Asks one service; connections are kept and used again.
+/// An HTTP client for one service, with a connection pool.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpClient {
     pooled: Client<Connector, Full<Bytes>>,
@@ -66,7 +66,8 @@ impl HttpClient {
         Self { pooled, fresh: builder.pool_max_idle_per_host(0).build(Connector::new(transport)) }
     }
 
-    /// Follows no redirect. A pooled connection may be dead, and so may the others, so it retries once on a new one.
+    /// Sends a request, without following redirects. If a pooled connection fails, the others may be dead too, so it retries once
+    /// on a new one.
     pub(crate) async fn ask(&self, request: Request<Full<Bytes>>) -> Result<http::Response<Incoming>, AskError> {
         match self.pooled.request(request.clone()).await {
             Err(error) if !error.is_connect() => self.fresh.request(request).await.map_err(AskError::Request),
@@ -75,18 +76,18 @@ impl HttpClient {
     }
 }
 
-/// A question got no answer.
+/// A request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    /// No connection, or no answer on it.
+    /// Connecting failed, or no response arrived.
     #[error("{}", chain(.0))]
     Request(hyper_util::client::legacy::Error),
-    /// The answer broke off.
+    /// The response was cut short.
     #[error("failed to read the response: {}", chain(.0))]
     Body(hyper::Error),
 }
 
-/// An error with what caused it: the outermost alone says little.
+/// Formats an error with its causes, because the outermost one says little.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -103,7 +104,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Reads a body until `enough` says so, it ends, or it is `len_max` long.
+/// Reads a body until `enough` returns true, the body ends, or `len_max` bytes have been read.
 pub(crate) async fn read_body(mut body: Incoming, len_max: usize, enough: impl Fn(&[u8]) -> bool) -> Result<BytesMut, AskError> {
     let mut read = BytesMut::new();
     while read.len() < len_max && !enough(&read) {
@@ -115,11 +116,11 @@ pub(crate) async fn read_body(mut body: Incoming, len_max: usize, enough: impl F
     Ok(read)
 }
 
-/// Reads a short body to its end, so that its connection can be used again; a long one costs the connection.
+/// Reads a short body to its end, so that its connection can be reused. A long body is dropped, which closes the connection.
 pub(crate) async fn drain(body: Incoming) {
     const DRAINED_LEN_MAX: u64 = 64 * 1024;
     if body.size_hint().upper().is_some_and(|len| len <= DRAINED_LEN_MAX) {
-        // What fails here harms only the next question, which makes a connection of its own.
+        // A failure only means that the next request opens a new connection.
         drop(body.collect().await);
     }
 }
@@ -127,7 +128,7 @@ pub(crate) async fn drain(body: Incoming) {
 #[derive(Clone)]
 pub(crate) struct Connector {
     transport: Transport,
-    /// `TCP_USER_TIMEOUT`, from the end of the handshakes.
+    /// The `TCP_USER_TIMEOUT` to set once the handshakes are complete.
     user_timeout: Option<Duration>,
 }
 

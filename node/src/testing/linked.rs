@@ -1,4 +1,4 @@
-//! A node that speaks with others over real sockets and mutual TLS.
+//! A test node that connects to others over real sockets and mutual TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,35 +31,35 @@ use crate::server::listener::tcp::Listener;
 /// A [`LoneNode`] with a mesh port on loopback and links to those it [meets](Self::meet). Dropping it ends its tasks.
 #[derive(Debug)]
 pub struct LinkedNode {
-    /// Who it is.
+    /// The node's ID.
     pub id: NodeId,
     /// Its mesh port.
     pub addr: SocketAddr,
-    /// Whom it trusts.
+    /// Its mutual TLS identity and trust.
     pub tls: Arc<MeshTls>,
     /// The nodes it knows.
     pub nodes: watch::Sender<Arc<NodeSet>>,
-    /// Who holds which key.
+    /// The presence claims of all nodes.
     pub view: Arc<PresenceView>,
-    /// What it says of its own clients.
+    /// The node's own claims.
     pub log: OwnerLog,
     /// Its clients.
     pub registry: Arc<Registry>,
-    /// Packet accounting and memory of its queues.
+    /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
-    /// Where packets go.
+    /// Its router.
     pub router: Arc<Router>,
     /// Its links.
     pub mesh: Arc<Mesh>,
     /// Its byte streams.
     pub streams: Arc<Streams>,
-    /// Everything it does.
+    /// Its tasks.
     pub tasks: Tasks,
 }
 
 impl LinkedNode {
-    /// A node of the fleet of `mesh_key` in a region of its own; `seed` tells it from others. It speaks gRPC, without a service,
-    /// links, and what `add` adds.
+    /// Starts a node with `mesh_key`, in a region of its own. `seed` determines its identity. It accepts packet links, gRPC
+    /// without any service, and the protocols that `add` registers.
     ///
     /// # Panics
     /// There is no port left, or a protocol cannot be added.
@@ -108,7 +108,7 @@ impl LinkedNode {
         Self { id, addr, tls, nodes, view, log, registry, pump, router, mesh, streams, tasks }
     }
 
-    /// Tells this node where the others are.
+    /// Gives this node the addresses of the others.
     pub fn meet(&self, others: &[(NodeId, SocketAddr)]) {
         let entries = others.iter().map(|(id, addr)| NodeEntry {
             record: v1::NodeRecord { node_id: id.0, mesh_addr: addr.to_string(), ..v1::NodeRecord::default() },
@@ -118,7 +118,7 @@ impl LinkedNode {
         self.nodes.send_replace(Arc::new(NodeSet::new(self.id, entries)));
     }
 
-    /// Learns everything of another node's log, and whom that one hears.
+    /// Applies the whole owner log of `other`, and records that `other` can reach the nodes in `hears`.
     ///
     /// # Panics
     /// The log is longer than a node keeps, or refused.

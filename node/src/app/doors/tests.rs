@@ -1,4 +1,4 @@
-//! Two whole nodes in one process, with a door that only tests have.
+//! Two complete nodes in one process, with a protocol that exists only in tests.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -24,10 +24,10 @@ const KEY: [u8; 32] = [7; 32];
 /// On a busy machine a fleet may take this long to form, and a claim to travel.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long an answer takes at most; then a client sends again, as over any UDP.
+/// How long a client waits for an answer before it retransmits.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// A node on loopback and where its pigeons land.
+/// Starts a node on loopback. Also returns the UDP address of its test protocol.
 async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tasks: &Tasks) -> (Node, SocketAddr) {
     let text = format!(
         "name = '{name}'\ndata_dir = '{data}'\nmesh_key_file = '{key}'\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
@@ -55,7 +55,7 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     (node, pigeons)
 }
 
-/// Sends `datagram` to a door until `receiver` has one.
+/// Sends `datagram` to `door` repeatedly, until `receiver` receives a datagram.
 async fn until_answered(sender: &UdpSocket, door: SocketAddr, datagram: &[u8], receiver: &UdpSocket) -> Vec<u8> {
     let mut answer = [0; 100];
     let answered = async {

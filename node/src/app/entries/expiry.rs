@@ -1,4 +1,5 @@
-//! When a previous entry is no longer needed. Only the node's running time counts, so neither an outage nor a wrong clock ends it.
+//! Decides when a previous entry is no longer needed. Only the node's running time counts, so neither an outage nor a wrong clock
+//! expires it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use crate::admin::links::{Link, relays};
 
 /// Covers a map that a link had fetched before a change was reverted, and clients that reconnect to their control server.
 pub(super) const MARGIN: Duration = Duration::from_secs(120);
-/// Headscale rereads its map every three hours, but somebody has to edit one that is written by hand.
+/// How long to keep an entry that no link reports. Headscale rereads its map every three hours, but a handwritten map needs an
+/// operator's edit.
 pub(super) const IDLE_HOURS_MAX: u8 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -20,7 +22,7 @@ pub(super) enum Demand {
     Held,
     #[default]
     Unknown,
-    /// Every network's control server has another entry of this node, or it never reached one.
+    /// Every network's control server has another entry of this node, or this entry never reached a control server.
     Replaced,
 }
 

@@ -1,4 +1,4 @@
-//! The file in which the node remembers its entries. A lost or damaged one stops nothing.
+//! The file in which the node stores its DERP map entries. The node still runs if the file is lost or damaged.
 
 use std::fs::TryLockError;
 use std::io;
@@ -64,7 +64,7 @@ impl File {
         lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
-    /// True once for each deletion.
+    /// Whether the file has been deleted. Returns true once for each deletion.
     pub(super) fn notice_deletion(&mut self) -> bool {
         matches!(self.path.try_exists(), Ok(false)) && self.saved.take().is_some()
     }

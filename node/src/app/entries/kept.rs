@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::served::Served;
 
-/// The addresses of listeners beside the configured ones.
+/// The addresses of listeners that are kept in addition to the configured ones.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Kept {
     derp: BTreeSet<SocketAddr>,
@@ -15,7 +15,7 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// Those that the `previous` entries need.
+    /// The listeners that the `previous` entries need.
     pub(super) fn of<'a>(previous: impl IntoIterator<Item = &'a Served>, current: &Served) -> Self {
         let mut kept = Self::default();
         for served in previous {

@@ -1,4 +1,4 @@
-//! The port at which clients reach a node directly, beside its reverse proxy (`behind-a-proxy.md`).
+//! The node's "own port", at which clients reach it directly and bypass its reverse proxy (`behind-a-proxy.md`).
 //!
 //! The node's record keeps the proxy's entry, so `/derpmap`, tokens and older links are unaffected. Links learn of the port from the
 //! node's relay facts, and list it only while it is verified: a client that cannot reach it would end up in another region.
@@ -11,26 +11,27 @@ use causeway_proto::derpmap::Node;
 use causeway_rpc::wire::v1::RelayEndpoint;
 use serde::{Deserialize, Serialize};
 
-/// Other nodes dial an unverified port every 5 s.
+/// How long the port may stay unverified before a warning. Other nodes dial an unverified port every 5 s.
 const WARN_AFTER: Duration = Duration::from_secs(15);
-/// They dial a verified one every 30 s. This is long, because each change of the map may restart Headscale.
+/// How long probes must fail before the port is withdrawn. Other nodes dial a verified port every 30 s. The limit is long,
+/// because each change of the map may restart Headscale.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OwnPort {
     pub(super) port: u16,
     pub(super) pin: String,
-    /// Another node has logged in there. A node's probe of itself would bypass the firewalls in front of it.
+    /// Whether another node has logged in at this port. A node's probe of itself would bypass the firewalls in front of it.
     pub(super) is_verified: bool,
 }
 
 impl OwnPort {
-    /// Its entry, given that of the proxy.
+    /// The port's DERP map entry, derived from the proxy's entry.
     pub(super) fn entry(&self, proxy: &Node) -> Node {
         Node { derp_port: self.port.into(), cert_name: self.pin.clone(), ..proxy.clone() }
     }
 
-    /// For `RelayFacts.second_entry`. An unverified port is marked `stun_only`, so that nothing takes it for a relay.
+    /// The value of `RelayFacts.second_entry`. An unverified port is marked `stun_only`, so that nothing takes it for a relay.
     pub(super) fn as_second_entry(&self, proxy: &Node) -> RelayEndpoint {
         RelayEndpoint {
             host_name: proxy.host_name.clone(),

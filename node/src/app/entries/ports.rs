@@ -20,7 +20,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// The configured listeners must be bound already.
+    /// Binds the additional listeners. The configured ones must be bound already.
     pub(super) fn bind(
         previous: &mut [Served],
         current: &Served,
@@ -57,7 +57,8 @@ impl Ports {
         }
     }
 
-    /// Closes the listeners that none of the `previous` entries needs. Their connections stay.
+    /// Closes the listeners that none of the `previous` entries needs. Accepted connections stay
+    /// open.
     pub(super) fn retain(&mut self, previous: &[&Served], current: &Served) {
         self.derp.open.retain(|address, _| previous.iter().any(|served| served.derp_listener(current) == Some(*address)));
         self.stun.open.retain(|address, _| previous.iter().any(|served| served.stun_listener(current) == Some(*address)));

@@ -1,4 +1,4 @@
-//! Whether a previous entry works, and what the operator is told about it.
+//! Checks whether a previous entry still works, and reports it to the operator.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::server::certificates::ServerCertificate;
 use crate::server::certificates::previous::is_pinned;
 use crate::server::certificates::selection::Offer;
 
-/// Why the holders of an entry cannot connect.
+/// Why clients that have an entry in their map cannot connect.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("this machine no longer has the address {0}")]
@@ -36,7 +36,7 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    /// A link does not verify the certificate.
+    /// Whether the obstacle also stops a link, which does not verify the certificate.
     const fn stops_links(&self) -> bool {
         !matches!(self, Self::NoCertificate | Self::ProxyAdded)
     }
@@ -45,7 +45,7 @@ impl Obstacle {
 pub(super) struct Previous {
     pub(super) served: Served,
     expiry: Expiry,
-    /// Since a link last reported that clients hold it, or since the start.
+    /// The time since a link last reported that clients hold this entry, or since the node started.
     unreported_for: Duration,
     is_dialled: Arc<AtomicBool>,
     pub(super) obstacle: Option<Obstacle>,
@@ -68,12 +68,12 @@ impl Previous {
         self.expiry.advance(demand, step, &mut self.served.idle_hours)
     }
 
-    /// Whether a link's report still justifies its ports.
+    /// Whether a link has reported this entry recently enough to keep its ports open.
     pub(super) fn is_reported(&self) -> bool {
         self.unreported_for < MARGIN
     }
 
-    /// `None` if a proxy presents the certificate.
+    /// The certificate to serve for this entry. `None` if a proxy presents the certificate.
     pub(super) fn offer(
         &self,
         current: &Served,
@@ -125,7 +125,7 @@ impl Previous {
             || served.addresses().difference(&current.addresses()).any(|address| !served.own_addresses.contains(address))
     }
 
-    /// The links' own findings say how to deliver the map.
+    /// The finding about this entry. The links' own findings explain how to deliver the new map.
     pub(super) fn finding(
         &self,
         current: &Served,

@@ -15,19 +15,19 @@ use crate::server::certificates::previous::{Origin, is_pinned};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Served {
     pub(super) entry: Node,
-    /// The listeners. One that was released, or that another program has taken, is `None` from then on, so that a reboot does not
-    /// take it back.
+    /// The listeners. One that was released, or that another program has taken, stays `None`, so that the node does not bind it
+    /// again after a reboot.
     pub(super) derp: Option<SocketAddr>,
     pub(super) stun: Option<SocketAddr>,
-    /// The configuration provides for a proxy that terminates TLS.
+    /// Whether a proxy that terminates TLS is configured.
     pub(super) has_proxy: bool,
     pub(super) certificate: Origin,
     /// Those of the entry's addresses that this machine has ever had. Behind a NAT there are none.
     pub(super) own_addresses: BTreeSet<IpAddr>,
-    /// For how long it has been a previous entry that no link reports.
+    /// For how many hours this has been a previous entry that no link reports.
     pub(super) idle_hours: u8,
     pub(super) stage: Stage,
-    /// Only of the current entry. Release 0.4.0 ignores this field.
+    /// Set only for the current entry. Release 0.4.0 ignores this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) own_port: Option<OwnPort>,
 }
@@ -36,9 +36,9 @@ pub(super) struct Served {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
-    /// It has been the current one for only a few minutes.
+    /// The entry has been current for only a few minutes.
     New,
-    /// The node returned to an earlier entry while this one was new, and nobody has used it since.
+    /// The node returned to an earlier entry while this one was new, and no client has used it since.
     Undone,
     Established,
 }
@@ -57,7 +57,8 @@ impl Served {
         std::iter::once(self.entry.clone()).chain(self.own_port_entry())
     }
 
-    /// The entries that clients may hold. After a change, the proxy's and the own port's are needed for different times.
+    /// Splits this into the entries that clients may hold: the proxy's and the own port's. After a change, the two expire
+    /// separately.
     pub(super) fn split(mut self) -> Vec<Self> {
         let own = self.own_port.take().filter(|own| own.is_verified);
         let direct = own.map(|own| Self { entry: own.entry(&self.entry), has_proxy: false, ..self.clone() });
@@ -72,7 +73,7 @@ impl Served {
         }
     }
 
-    /// Whether the holders of `held` need nothing else, except for a STUN listener that is off.
+    /// Whether this entry fully serves clients that have `held` in their map. STUN is ignored if its listener is off.
     pub(super) fn covers(&self, held: &Node) -> bool {
         let needs_stun = self.stun.is_some() && held.stun_port().is_some();
         self.entries().any(|entry| leads_to(held, &entry)) && (!needs_stun || held.stun_port() == self.entry.stun_port())
@@ -88,7 +89,7 @@ impl Served {
         self.own_addresses.iter().copied().find(|address| !is_own_address(*address))
     }
 
-    /// Whether clients dial another port than the listener's.
+    /// Whether clients dial a port other than the listener's.
     pub(super) fn is_forwarded(&self) -> bool {
         self.derp.is_some_and(|listener| Some(listener.port()) != self.entry.derp_port())
     }
@@ -116,7 +117,8 @@ impl Served {
     }
 }
 
-/// A listener that the operator has narrowed to one address stays narrow.
+/// The address to bind for a previous listener. If the operator has since narrowed the listener to one address, that applies here
+/// too.
 fn listener_beside(previous: SocketAddr, current: SocketAddr) -> SocketAddr {
     let is_covered = previous.port() == current.port() && current.ip().is_unspecified();
     if is_covered || previous.ip().is_unspecified() { SocketAddr::new(current.ip(), previous.port()) } else { previous }

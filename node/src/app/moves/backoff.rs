@@ -1,5 +1,5 @@
-//! When each guest may next be returned. A guest that comes straight back, as from behind a firewall, waits twice as long each
-//! time. Pure.
+//! Schedules when to send a guest (a client that prefers another node) back to that node. A guest that comes straight back, as
+//! it does behind a firewall, waits twice as long each time. No I/O.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use causeway_rpc::wire::v1::Availability;
 
 use crate::dataplane::clients::ReturnPlan;
 
-/// The age of a connection at its first return. Whatever made the client miss its node may still last.
+/// The minimum age of a connection before its first return, because whatever kept the client from its node may persist.
 pub(super) const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// The wait after the first failure, and the longest.
 const WAIT_MIN: Duration = Duration::from_secs(30);
@@ -23,12 +23,12 @@ const DIAL_TIME: Duration = Duration::from_secs(10);
 /// How long the failures of a guest are remembered after it has left. Clients close idle connections to their peers' regions.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// A client at another address may be behind another firewall.
+/// Identifies a guest. The address is included, because at another address the client may be behind another firewall.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Guest {
     pub(super) key: NodePublic,
     pub(super) address: IpAddr,
-    /// The first entry of the region that it has dialled.
+    /// The first entry of the region that the client dialled.
     pub(super) ideal_node: Box<str>,
 }
 
@@ -37,11 +37,11 @@ pub(super) struct Guest {
 pub(super) struct Return {
     pub(super) at: Instant,
     pub(super) to: NodeId,
-    /// That of `to` at the time.
+    /// The condition of `to` at that time.
     pub(super) condition: Condition,
 }
 
-/// A node's availability, and whether the mesh reaches it. The latter changes first when it is killed.
+/// A node's availability, and whether the mesh reaches it. The latter changes first when the node is killed.
 pub(super) type Condition = (Availability, bool);
 
 struct Record {
@@ -54,7 +54,7 @@ enum State {
     CameBack { not_before: Instant, seen_at: Instant },
 }
 
-/// Has a record only for the guests that have been returned.
+/// The backoff of each guest that has been returned.
 #[derive(Default)]
 pub(super) struct Backoff(HashMap<Guest, Record>);
 
@@ -89,7 +89,8 @@ impl Backoff {
         self.0.insert(guest, Record { failures, state: State::Returned(attempt) });
     }
 
-    /// Forgets the guests whose node has changed its condition since their return. It is not their fault if they come back.
+    /// Forgets the guests whose node has changed its condition since their return. If they come back, that does not count as a
+    /// failure.
     pub(super) fn excuse(&mut self, condition_of: impl Fn(NodeId) -> Condition) {
         self.0.retain(|_, record| match record.state {
             State::Returned(attempt) => condition_of(attempt.to) == attempt.condition,
@@ -97,7 +98,7 @@ impl Backoff {
         });
     }
 
-    /// Call this after all open connections have been observed.
+    /// Removes expired records. Call this after all open connections have been observed.
     pub(super) fn forget_old(&mut self, now: Instant) {
         self.0.retain(|_, record| match record.state {
             State::Returned(Return { at, .. }) => now <= at + DIAL_TIME,
@@ -116,7 +117,7 @@ mod tests {
         Guest { key: NodePublic::default(), address: [192, 0, 2, address].into(), ideal_node: "a-1".into() }
     }
 
-    /// Returns the guest when it is due, and lets it reconnect after `away`. Returns the time of that.
+    /// Sends the guest back when it is due, and lets it reconnect after `away`. Returns the time of the reconnect.
     fn return_once(backoff: &mut Backoff, connected_at: Instant, away: Duration) -> Instant {
         let due = backoff.observe(&guest(1), connected_at, connected_at).not_before.expect("a time");
         backoff.observe(&guest(1), connected_at, due);

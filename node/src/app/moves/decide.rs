@@ -1,4 +1,5 @@
-//! Whether a node sends its clients away: pure functions of the [`Facts`]. `docs/reference/failover.md` has the same table.
+//! Decides whether a node sends its clients away: pure functions of the [`Facts`]. `docs/reference/failover.md` has the same
+//! table.
 
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::v1::Availability;
@@ -7,10 +8,10 @@ use super::facts::{Facts, Held, NetworkFacts, Offer, Peer, nearest};
 use super::room::{self, Shortage};
 use crate::admin::prober::Dialled;
 
-/// Why clients might have to go.
+/// Why clients might have to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
-    /// An operator empties the node.
+    /// An operator drains the node.
     Drain { even_if_crowded: bool, on_trial: bool },
     /// The process is about to exit, for a rollout, a changed configuration or a signal.
     Restart,
@@ -18,7 +19,7 @@ pub(super) enum Intent {
     SaveBudget,
     /// The node has reached a connection limit.
     Full,
-    /// The node has missed a key rotation, so its clients reach nobody on other nodes.
+    /// The node has missed a key rotation, so its clients cannot reach peers on other nodes.
     WrongMeshKey,
 }
 
@@ -43,7 +44,7 @@ pub(super) enum Obstacle {
     NoOtherNode,
     #[error("one of its clients may reach no other node")]
     ConfinedClient,
-    /// With the remedy.
+    /// Clients have no other entry in their map. The text includes the remedy.
     #[error("{0}")]
     NoEntry(String),
     #[error(transparent)]
@@ -53,7 +54,7 @@ pub(super) enum Obstacle {
 /// The peers that matter for `intent`, which are then asked for their offers.
 pub(super) fn candidates(intent: Intent, mut peers: Vec<Peer>, has_links: bool) -> Vec<Peer> {
     if intent == Intent::WrongMeshKey {
-        // None of them can be asked.
+        // With the wrong mesh key, no peer can be asked.
         return peers;
     }
     peers.retain(|peer| peer.is_connected || peer.is_proven);
@@ -101,7 +102,8 @@ fn dead_end(facts: &Facts) -> Option<Obstacle> {
     }
 }
 
-/// Networks without connected clients count too, because the listener is closed to all of them.
+/// The obstacle if some network's clients know no other node. Networks without connected clients count too, because the listener
+/// closes for all of them.
 fn missing_entry(facts: &Facts) -> Option<Obstacle> {
     facts.networks.iter().find(|network| network.is_at_risk()).map(|network| Obstacle::NoEntry(network.problem()))
 }
@@ -124,9 +126,9 @@ fn slow_move(facts: &Facts) -> Option<Obstacle> {
 /// What was found out about a node that precedes this one in a guest's region.
 #[derive(Clone, Debug)]
 pub(super) enum Earlier {
-    /// It is open and connected, so it was asked and probed.
+    /// The node is open and connected, so it was queried and probed.
     Asked(Offer),
-    /// Otherwise it was dialled as a client would.
+    /// Any other node was dialled, as a client would dial it.
     Dialled(Peer, Dialled),
 }
 
@@ -137,7 +139,7 @@ pub(super) fn better_node(network: NetworkId, earlier: &[&Earlier]) -> Option<us
     let position = earlier.iter().position(|node| !matches!(node, Earlier::Dialled(_, Dialled::Unreachable)))?;
     let serves = match earlier[position] {
         Earlier::Asked(offer) => offer.accepts(network),
-        // Without the mesh, its guests cannot reach the clients that it has, so a login suffices.
+        // Without a mesh link, guests here cannot reach that node's clients, so a successful login suffices.
         Earlier::Dialled(peer, dialled) => {
             let has_reported_obstacle = matches!(peer.availability, Availability::NotAdmitting | Availability::Throttled);
             *dialled == Dialled::LoggedIn && !peer.is_connected && !has_reported_obstacle

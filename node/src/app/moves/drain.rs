@@ -21,7 +21,7 @@ use crate::admin::usage::Handover;
 use crate::app::doors::OpenDoors;
 use crate::server::protocol::contract::DrainPlan;
 
-/// The least time that open tunnel streams get to finish.
+/// The minimum time that open tunnel streams get to finish.
 const STREAM_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) struct Drainer {
@@ -32,7 +32,7 @@ pub(super) struct Drainer {
     orders: DrainOrders,
     surveyor: Surveyor,
     trial: Trial,
-    /// What the current request needs from other nodes.
+    /// The part of the current request that waits for other nodes.
     request: Slot<Result<Step, AdminError>>,
     reply: Option<oneshot::Sender<Result<(), AdminError>>>,
     /// The running trial or drain, or the wait for a restart.
@@ -49,7 +49,7 @@ enum Step {
     Begin {
         drain: v1::Drain,
         warnings: Vec<String>,
-        /// The networks whose clients are tried first.
+        /// The networks whose clients take part in a trial first.
         to_try: Vec<NetworkFacts>,
     },
     /// The request concerns a drain that has begun.
@@ -90,7 +90,7 @@ impl Drainer {
         // The stage does not change while a request that was based on it is under way.
         if !self.request.is_idle() {
             let result = self.request.finished().await.map(|step| self.take(step));
-            // An operator who no longer waits asks again.
+            // If the operator has stopped waiting, the request can be repeated.
             drop(self.reply.take().map(|reply| reply.send(result)));
             return;
         }
@@ -122,7 +122,8 @@ impl Drainer {
             Step::Begin { drain, warnings, to_try } => self.begin(drain, warnings, to_try),
             Step::Continue(drain) => {
                 self.note_successor(&drain);
-                // An explicit drain is never undone. One with another reason is another operator's, who waits for this one to end.
+                // An explicit drain is never undone. A request with another reason is from another operator, who must wait for
+                // this drain to end.
                 let continues = drain.reason().is_permanent() || drain.why == self.orders.stage.borrow().1;
                 if continues && !drain.on_trial {
                     self.commit();
@@ -217,7 +218,7 @@ async fn check(admin: Admin, surveyor: Surveyor, drain: v1::Drain) -> Result<Ste
     Ok(Step::Begin { drain, warnings, to_try })
 }
 
-/// Tells the fleet if a node that is already draining will not return.
+/// Notifies the fleet if a node that is already draining will not return.
 async fn renew_lease(admin: Admin, drain: v1::Drain) -> Result<Step, AdminError> {
     if drain.reason().is_permanent() && !drain.without_lease {
         admin.signed(drain.signed.clone()).take_lease_for(drain.reason()).await?;
@@ -225,7 +226,8 @@ async fn renew_lease(admin: Admin, drain: v1::Drain) -> Result<Step, AdminError>
     Ok(Step::Continue(drain))
 }
 
-/// For a restart in place. Only a rollout's lease is held while the node serves: any other ends after a few seconds.
+/// Takes a lease without draining, for a restart in place. Only a rollout's lease is held while the node serves: any other
+/// expires after a few seconds.
 async fn take_lease_only(admin: Admin, drain: v1::Drain) -> Result<Step, AdminError> {
     if drain.reason().is_permanent() {
         let expected = "field keep_serving: expected the kind LEASE_KIND_ROLLOUT or LEASE_KIND_MAINTENANCE";
@@ -238,7 +240,7 @@ async fn take_lease_only(admin: Admin, drain: v1::Drain) -> Result<Step, AdminEr
     Ok(if drain.reason().is_rollout() { Step::HoldLease(Box::new(admin.hold_lease(drain.reason()))) } else { Step::Nothing })
 }
 
-/// Only the lease of a node that was to leave can fail to be released.
+/// Releases the lease. This can fail only for a node that was about to leave the fleet.
 async fn release_lease(admin: Admin) -> Result<Step, AdminError> {
     if let Err(error) = admin.release_lease().await {
         tracing::warn!(%error, "failed to cancel the removal of this node; keep it running until its maintenance lease has ended");

@@ -14,7 +14,7 @@ pub(super) struct Facts {
     pub(super) is_failing: bool,
     /// This node admits new clients of some network.
     pub(super) admits_new: bool,
-    /// Of the nodes that were asked.
+    /// The offers of the nodes that were asked.
     pub(super) offers: Vec<Offer>,
     pub(super) networks: Vec<NetworkFacts>,
 }
@@ -25,11 +25,11 @@ pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) name: String,
     pub(super) availability: Availability,
-    /// It is in this node's region.
+    /// Whether it is in this node's region.
     pub(super) is_neighbour: bool,
     /// Clients reach it at this node's address, through a load balancer.
     pub(super) shares_address: bool,
-    /// This node can call it.
+    /// Whether this node can reach it over the mesh.
     pub(super) is_connected: bool,
     /// Probes have logged in there, and its admission works. That stands in for an answer while the mesh link is down.
     pub(super) is_proven: bool,
@@ -81,29 +81,30 @@ impl Held {
 pub(super) struct NetworkFacts {
     pub(super) id: NetworkId,
     pub(super) name: String,
-    /// Its keys on this node.
+    /// The number of the network's keys on this node.
     pub(super) clients: u64,
-    /// This node admits no new client of it.
+    /// Whether this node admits no new client of the network.
     pub(super) is_closed: bool,
     pub(super) held: Held,
-    /// Of its link with the worst map. `None` if it has no link.
+    /// The network's link with the worst map. `None` if the network has no link.
     pub(super) link: Option<LinkFacts>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LinkFacts {
-    /// What makes clients get a newer map.
+    /// The step that gets clients a newer map.
     pub(super) next_step: String,
     /// Clients will get an entry for another node without the operator's help.
     pub(super) is_delivering: bool,
-    /// It runs, and could not reach the fleet without this node.
+    /// Whether the link is running, and could not reach the fleet without this node.
     pub(super) needs_this_node: bool,
     /// Some other node would serve the network.
     pub(super) has_candidate: bool,
 }
 
 impl NetworkFacts {
-    /// Whether its clients must not simply be sent away. Without a link, the map's delivery is up to the operator.
+    /// Whether the network's clients might be stranded if they were sent away. Without a link, the map's delivery is up
+    /// to the operator.
     pub(super) fn is_at_risk(&self) -> bool {
         self.link.is_some() && !self.held.is_yes()
     }

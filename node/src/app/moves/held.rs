@@ -17,7 +17,7 @@ pub(super) fn judge(network: NetworkId, links: &[Link], fleet: &Snapshot, offers
 
     let has_written_no_other = |link: &Link| link.written.as_deref().is_some_and(|map| held_in(map, fleet, &working) == Held::No);
     let by_link = |link: &Link| match link.served.as_deref().map(|served| held_in(served, fleet, &working)) {
-        // Clients may have got a newer map since the link died.
+        // Clients may have received a newer map since the link died.
         Some(Held::No) if !link.is_alive && (by_logins.is_yes() || !has_written_no_other(link)) => by_logins,
         Some(held) => held,
         None => by_logins,

@@ -1,5 +1,5 @@
-//! Opens and closes the client listeners, and tells the other nodes why. A node that clients cannot use must refuse their
-//! connections and ignore STUN, or they would not go on to another.
+//! Opens and closes the client listeners, and reports the reason to the other nodes. A node that clients cannot use must
+//! refuse their connections and ignore STUN, or they would not try another node.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ pub(in crate::app) struct Listeners {
     health: Health,
     board: Arc<UsabilityBoard>,
     status: Status,
-    /// Of every protocol. Only a drain closes it.
+    /// The gate of all protocols. Only a drain closes it.
     accepting: Arc<Gate>,
-    /// Of DERP over TLS, and of STUN.
+    /// The gate of DERP over TLS, and of STUN.
     derp: Arc<Gate>,
     published: watch::Receiver<Published>,
-    /// As last reported.
+    /// The findings as last reported.
     faults: Vec<Finding>,
     warnings: Vec<Finding>,
 }
@@ -70,7 +70,7 @@ impl Listeners {
                 );
             }
         }
-        // Doubts are logged where they arise.
+        // Faults that a proxy may hide are logged where they are detected.
         for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
             tracing::warn!("{}", text(warning));
         }

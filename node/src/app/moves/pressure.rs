@@ -1,6 +1,7 @@
-//! Reviews whether a node should withdraw that is full, has spent its egress budget, or has the wrong mesh key.
+//! Decides whether a node should withdraw from service because it is full, has spent its egress budget, or has the wrong
+//! mesh key.
 //!
-//! It stays in the DERP map either way, so that clients can return at once if the other nodes fail.
+//! The node stays in the DERP map either way, so that clients can return at once if the other nodes fail.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,12 +34,12 @@ pub(super) struct Pressure {
     surveyor: Surveyor,
     usage: Arc<Usage>,
     stance: Stance,
-    /// What the latest review was about, and when it is repeated.
+    /// The inputs of the latest review, and when it is repeated.
     intents: Vec<Intent>,
     candidates: Vec<(NodeId, Availability)>,
     review_at: Instant,
     review: Slot<Vec<(Intent, Decision)>>,
-    /// As last logged.
+    /// The obstacles as last logged.
     obstacles: Vec<(Intent, Obstacle)>,
     moving: Slot<()>,
 }
@@ -161,7 +162,8 @@ impl Pressure {
     }
 }
 
-/// The first decision that departs from the default wins. By default a spent node serves, and the others refuse new clients.
+/// The first decision that departs from the default wins. By default a node with a spent budget keeps serving, while one
+/// that is full or has the wrong key refuses new clients.
 fn stance_after(decisions: &[(Intent, Decision)]) -> Stance {
     let departure = |(intent, decision): &(Intent, Decision)| match (intent, decision) {
         (Intent::SaveBudget, Decision::Move) => Some(STANDBY),

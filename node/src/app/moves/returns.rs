@@ -1,4 +1,4 @@
-//! Returns guests to a node that they would rather use.
+//! Sends guests back to the node that they prefer. A guest is a client that is here because it could not reach that node.
 //!
 //! A client that cannot reach the first entry of a region names it in `Ideal-Node`, and stays on its substitute until that
 //! connection closes. It then dials the region's entries in order again.
@@ -34,7 +34,7 @@ type Connections = Vec<Arc<ClientConnection>>;
 pub(super) struct Returns {
     surveyor: Surveyor,
     backoff: Backoff,
-    /// Each node's entry when this process first saw it. By name, which a reinstalled node keeps.
+    /// Each node's entry when this process first saw it. Keyed by name, which a reinstalled node keeps.
     first_entries: HashMap<String, Node>,
     check_at: Instant,
     /// Yields the guests that were disconnected.
@@ -52,7 +52,7 @@ impl Returns {
         }
         self.check_at = now() + CHECK_PERIOD;
         self.remember_entries();
-        // Verdicts are too expensive for an idle node.
+        // Computing the verdicts is too expensive for an idle node, so do it lazily.
         let status = self.surveyor.status.clone();
         let fleet = LazyCell::new(|| Arc::new(Snapshot::of(&status)));
         let due = self.due_guests(|| &fleet);
@@ -134,22 +134,22 @@ fn guest_of(connection: &ClientConnection) -> Option<Guest> {
     Some(Guest { key: connection.facts().key, address: connection.facts().remote.ip(), ideal_node })
 }
 
-/// What some guests that may be returned have in common.
+/// The properties by which guests that are due for a return are grouped.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
     network: NetworkId,
     ideal_node: Box<str>,
-    /// Their backoff does not apply to their own node, because no packet passes between it and this one.
+    /// Whether the backoff is waived for a return to their preferred node, because no packet passes between it and this one.
     is_early: bool,
     /// The unspecified address of the family in which they are connected.
     family: IpAddr,
-    /// They were sent back before, without success.
+    /// Whether they were sent back before, without success.
     has_come_back: bool,
 }
 
 /// Removes the entries that a guest which is connected in `family` may be unable to dial.
 ///
-/// A dual-stack client prefers IPv6, so the family alone proves nothing. But the guest has already passed over the substitutes
+/// A dual-stack client prefers IPv6, so the family alone proves nothing. But the guest has already skipped the substitutes
 /// before this node. Its first entry was down then, so that gets one attempt.
 fn dialable(entries: Vec<Entry>, family: IpAddr, has_come_back: bool) -> Vec<Entry> {
     let is_worth_trying =
@@ -175,12 +175,12 @@ struct Route {
 /// One of the entries that a relay serves.
 #[derive(Clone, PartialEq)]
 struct Entry {
-    /// In [`Snapshot::others`].
+    /// The index into [`Snapshot::others`].
     relay: usize,
     entry: Node,
 }
 
-/// `served` are the maps that the links of the guest's network report.
+/// The route of a guest that prefers `ideal_node`. `served` are the maps that the links of its network report.
 fn route(ideal_node: &str, served: &[Arc<DerpMap>], first_entries: &HashMap<String, Node>, fleet: &Snapshot) -> Option<Route> {
     let is_dialled = |region: &&Region| region.nodes.first().is_some_and(|entry| entry.name == ideal_node);
     let mut regions = served.iter().flat_map(|map| map.regions.values()).filter(is_dialled);
@@ -199,7 +199,8 @@ fn route(ideal_node: &str, served: &[Arc<DerpMap>], first_entries: &HashMap<Stri
     Some(Route { entries: vec![Entry { relay: index, entry: relay.entry.clone() }], needs_login: !is_held })
 }
 
-/// Ends at the first entry that leads to no node of the fleet, because nothing is known about what a client finds there.
+/// The entries of `region` before this node's. The list ends at the first entry that leads to no node of the fleet, because
+/// nothing is known about what a client finds there.
 fn entries_before_own(region: &Region, fleet: &Snapshot) -> Option<Vec<Entry>> {
     let own = region.nodes.iter().position(|entry| fleet.own.is_reached_by(entry))?;
     let resolve = |held: &Node| {
@@ -210,7 +211,7 @@ fn entries_before_own(region: &Region, fleet: &Snapshot) -> Option<Vec<Entry>> {
     (!entries.is_empty()).then_some(entries)
 }
 
-/// The nodes behind a load balancer share one entry.
+/// The most available relay that `matches`. There may be several, because the nodes behind a load balancer share one entry.
 fn best(fleet: &Snapshot, matches: impl Fn(&Relay) -> bool) -> Option<(usize, &Relay)> {
     fleet.others.iter().enumerate().filter(|(_, relay)| matches(relay)).max_by_key(|(_, relay)| relay.peer.availability)
 }
@@ -253,7 +254,7 @@ fn choose(groups: Vec<Group>, checked: &[(Entry, Earlier)]) -> BTreeMap<usize, C
         let earlier: Vec<&Earlier> = route.entries.iter().map_while(outcome).collect();
         let Some(position) = better_node(network, &earlier) else { continue };
         let (room, has_login) = match earlier[position] {
-            // They never fill it, because it would then withdraw.
+            // Use at most half of the node's room, because a full node would withdraw.
             Earlier::Asked(offer) => (usize::try_from(offer.room / 2).unwrap_or(usize::MAX), offer.in_use.contains(&network)),
             Earlier::Dialled(..) => (usize::MAX, false),
         };

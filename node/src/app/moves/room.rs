@@ -1,4 +1,4 @@
-//! Whether the nearest other nodes have room for this node's clients, and admit them. Pure.
+//! Checks whether the nearest other nodes have room for this node's clients, and admit them. No I/O.
 
 use super::facts::{Facts, Offer, nearest};
 

@@ -1,4 +1,4 @@
-//! A slow step that the task polls beside its other work.
+//! A slot for a slow step, which the task polls alongside its other work.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -25,7 +25,7 @@ impl<T> Slot<T> {
         self.0.is_none()
     }
 
-    /// Never returns while the slot is idle. Cancel safe.
+    /// Waits for the future to complete. Never returns while the slot is idle. Cancel safe.
     pub(super) async fn finished(&mut self) -> T {
         let Some(future) = &mut self.0 else { return std::future::pending().await };
         let output = future.await;

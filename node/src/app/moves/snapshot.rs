@@ -12,7 +12,7 @@ use crate::admin::links::leads_to;
 #[derive(Default)]
 pub(super) struct Snapshot {
     pub(super) own: Relay,
-    /// Except those that only answer STUN.
+    /// The other relays, except those that only answer STUN.
     pub(super) others: Vec<Relay>,
 }
 
@@ -20,7 +20,7 @@ pub(super) struct Snapshot {
 pub(super) struct Relay {
     pub(super) peer: Peer,
     pub(super) region: RegionId,
-    /// Its entry of the fleet's map.
+    /// The relay's entry in the fleet's map.
     pub(super) entry: Node,
     /// Its own port beside a proxy, and earlier entries that it still serves.
     pub(super) other_entries: Vec<Node>,
@@ -28,7 +28,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// The entry at which a client arrives that holds the entry `held`.
+    /// The entry of this relay that a client with `held` in its map reaches.
     pub(super) fn entry_for(&self, held: &Node) -> Option<&Node> {
         std::iter::once(&self.entry).chain(&self.other_entries).find(|entry| leads_to(held, entry))
     }
@@ -37,7 +37,8 @@ impl Relay {
         self.entry_for(held).is_some()
     }
 
-    /// In another region than its own, its entry is named `NAME@REGION`.
+    /// Whether `entry_name` names this relay. In a region other than its own, its entry is named
+    /// `NAME@REGION`.
     pub(super) fn is_named(&self, entry_name: &str) -> bool {
         entry_name.strip_prefix(&self.entry.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('@'))
     }

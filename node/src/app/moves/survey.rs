@@ -44,7 +44,7 @@ enum Depth {
     /// One call for its state.
     State,
     Probe,
-    /// It asks its admission services about some of the clients.
+    /// The node also queries its admission services about some of the clients.
     Admission,
 }
 
@@ -139,7 +139,7 @@ impl Surveyor {
         if is_open && dialled.is_none_or(|dialled| dialled == Dialled::LoggedIn) {
             return Earlier::Asked(self.offer(relay, &Moving::of(guests), fleet, Depth::Admission).await);
         }
-        // Without the prober, the node's reports have to do.
+        // Without the prober, the node's reports must suffice.
         let dialled = dialled.unwrap_or(match peer.availability {
             Availability::Down | Availability::Closed | Availability::Full => Dialled::Unreachable,
             _ => Dialled::Failed,
@@ -160,7 +160,8 @@ impl Surveyor {
             return Offer { peer, ..Offer::default() };
         }
         let closed = self.admission.closed_networks();
-        // Release 0.3.0 fails this check for any network's outage. Its verdict shows whether that is the one that this node has.
+        // Release 0.3.0 fails this check for any network's outage. Its verdict shows whether that outage is the same as this
+        // node's.
         let has_known_outage =
             peer.availability.works() && !closed.is_empty() && !summary.proofs().any(|proof| proof == v1::Proof::Admission);
         let (is_admission_failing, refused) = if answer.admission_failed && !answer.by_network && has_known_outage {
@@ -173,7 +174,7 @@ impl Surveyor {
         Offer { peer, room: answer.room, is_listener_failing, is_admission_failing, refused, in_use }
     }
 
-    /// A node that is not connected is taken to have room. One that does not answer has none.
+    /// Queries a peer's capacity. One that is not connected is assumed to have room, and one that does not answer to have none.
     async fn ask(&self, peer: &Peer, moving: &Moving, depth: Depth) -> v1::DrainStatus {
         if !peer.is_connected {
             return v1::DrainStatus { room: u64::MAX, ..Default::default() };

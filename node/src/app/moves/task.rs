@@ -86,7 +86,7 @@ impl Task {
         }
     }
 
-    /// A step that is started here first runs in the `select!`, after the listeners have been operated.
+    /// A step that is started here first runs in the `select!`, after the listeners have been opened or closed.
     async fn serve(&mut self) {
         loop {
             self.pressure.review_if_due();

@@ -18,7 +18,7 @@ use crate::server::protocol::context::NodeContext;
 const DURATION: Duration = Duration::from_secs(19);
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
-/// The most clients of a network that are disconnected. Some may be asleep.
+/// The most clients of a network that are disconnected. Several are needed, because some may be asleep.
 const SAMPLE_LEN: usize = 16;
 
 #[derive(Clone)]

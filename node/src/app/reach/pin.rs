@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Behind a proxy each check is a connection, so the interval doubles up to this.
 const PROXY_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-/// Tells what to put into a DERP map that is written by hand, so that clients take the self-signed certificate.
+/// Logs the entry for a handwritten DERP map, with which clients accept the self-signed certificate.
 pub(in crate::app) fn tell_map_entry(pin: &str, nodes: &NodeSet) {
     let own = nodes.get(nodes.own()).and_then(|own| derp_map_entry(&own.record));
     let entry = own.and_then(|entry| serde_json::to_string(&entry).ok()).unwrap_or_default();
@@ -64,7 +64,7 @@ impl MapPin {
             }
             Tls::Files { .. } | Tls::Acme(_) => return None,
         };
-        // A proxy hardly forwards to a random port, so that is no reason to dial out where probes are turned off.
+        // A proxy is unlikely to forward to a random port, so do not dial out for that if probes are turned off.
         if may_be_hidden && config.derp.listen.port() == 0 && config.prober.is_none() {
             return None;
         }
@@ -129,7 +129,7 @@ struct Proxy {
     marker: PathBuf,
     /// The address of `derp.listen`.
     listener: IpAddr,
-    /// The configured one. The map may still have a previous entry, which bypasses the proxy.
+    /// The configured port. The map may still have a previous entry, which bypasses the proxy.
     port: u16,
 }
 

@@ -1,4 +1,4 @@
-//! What is counted about the configuration.
+//! The metrics of configuration reloads.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -17,7 +17,7 @@ pub struct ConfigMetrics {
 }
 
 impl ConfigMetrics {
-    /// Declares everything under `causeway_config_`.
+    /// Registers the metrics under `causeway_config_`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_config_reloads", "Configuration reload attempts", self.reloads.clone());
     }

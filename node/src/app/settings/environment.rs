@@ -9,12 +9,12 @@ use crate::base::config::{self, ConfigError, Declaration, Declared, Problem};
 
 const PREFIX: &str = "CAUSEWAYD_";
 
-/// Stands for the file in errors.
+/// The name that errors give in place of a file.
 const ORIGIN: &str = "environment";
 
 const UNKNOWN: &str = "matches no configuration field and is ignored: expected its path in capitals, such as CAUSEWAYD_REGION_ID";
 
-/// What the `CAUSEWAYD_*` variables say.
+/// The settings in the `CAUSEWAYD_*` variables.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Environment {
@@ -34,7 +34,8 @@ pub fn environment_overrides(variables: impl Iterator<Item = (OsString, OsString
     let ours: BTreeMap<_, _> = variables.filter(|(name, _)| name.starts_with(PREFIX)).collect();
     let (mut environment, mut problems) = (Environment::default(), Vec::new());
     for (name, value) in ours {
-        // The field's name may be that of a link, as in CAUSEWAYD_ADVERTISE_DERP_PORT=tcp://10.0.0.1:443.
+        // A field's variable may collide with a Kubernetes service link, as in
+        // CAUSEWAYD_ADVERTISE_DERP_PORT=tcp://10.0.0.1:443.
         let is_link_url = value.to_str().is_some_and(|value| value.starts_with("tcp://") || value.starts_with("udp://"));
         match fields.get(&name) {
             field if is_service_link(&name) && (field.is_none() || is_link_url) => {}

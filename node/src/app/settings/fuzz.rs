@@ -1,12 +1,12 @@
-//! What the fuzzer of the configuration runs: it fails by a panic, if reading or checking a text panics or breaks a promise.
+//! The fuzz target for the configuration. It panics if parsing or validation panics, or violates an invariant.
 
 use std::path::Path;
 
 use super::{Config, FileConfig};
 use crate::base::config::parse;
 
-/// Reads and checks a configuration as the program does, without looking at the files that it names. Behind the first NUL stand
-/// overrides (`--set`), a NUL between each two. What was read is printed, and read alike. The text is also read as a policy.
+/// Parses and validates a configuration as the program does, without reading the files that it names. NUL bytes separate the
+/// text from its overrides (`--set`). The result must survive printing and parsing again. The text is also parsed as a policy.
 pub fn config(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.split('\0');

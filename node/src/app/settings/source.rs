@@ -1,4 +1,4 @@
-//! Which changes of the configuration a running node takes up.
+//! Rereads the configuration, and determines which changes a running node can apply.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ pub struct Source {
     pub path: PathBuf,
     /// `--set`, in order.
     pub sets: Vec<String>,
-    /// What is in force.
+    /// The current configuration.
     pub file: FileConfig,
 }
 
@@ -34,7 +34,7 @@ impl Source {
         Some(if sets.is_empty() { text } else { table.to_string() })
     }
 
-    /// Reads everything again. Returns what is to be taken up, with the fields that changed; from then on it is in force.
+    /// Reads everything again. Returns the new configuration and the changed fields, and makes it the current one.
     ///
     /// # Errors
     /// [`ConfigError`]: it is not valid, or fields have changed that need a restart. What is in force stays as it is.
@@ -56,7 +56,8 @@ impl Source {
         Ok((config, changed))
     }
 
-    /// A failed command leaves an empty file, which the environment and `--set` may complete to a valid, open configuration.
+    /// Reads the file, and refuses an empty one. A failed command can leave an empty file, which the environment and `--set`
+    /// may complete to a valid, open configuration.
     fn read_file(&self) -> Result<FileConfig, ConfigError> {
         let text = config::read(&self.path)?;
         let file = config::parse(&self.path, &text, &self.sets)?;
@@ -73,7 +74,7 @@ pub(in crate::app) fn restart_keys(old: &FileConfig, new: &FileConfig) -> Vec<St
     changed_fields(old, new).into_iter().filter(|field| !is_live(field)).collect()
 }
 
-/// Whether a running node takes up a change of the field.
+/// Whether a reload can apply a change of the field.
 fn is_live(path: &str) -> bool {
     FileConfig::DECLARATION.field(path).is_some_and(|field| field.live)
 }
@@ -129,7 +130,7 @@ mod tests {
         let page = causeway_test_support::document("docs/operations/configuration.md");
         let (mut named, mut sections) = (0, FileConfig::DECLARATION.sections.to_vec());
         while let Some((section, declaration)) = sections.pop() {
-            // A door has a page of its own.
+            // Each protocol has a page of its own.
             let door = std::fs::read_to_string(format!("{PROTOCOLS}/{section}.md")).unwrap_or_default();
             for field in declaration.fields.iter().filter(|field| field.live) {
                 let (all, one) = (format!("`[{section}]` (all keys)"), format!("`{section}.{}`", field.name));

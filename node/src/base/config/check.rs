@@ -1,4 +1,4 @@
-//! Collects what is wrong with a configuration, and reads the values that many sections have.
+//! Collects the problems of a configuration, and parses the kinds of value that many sections share.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -14,16 +14,16 @@ use socket2::Type;
 use super::files::Files;
 use super::{Cidr, Problem};
 
-/// Most entries of a list: seeds, networks, names.
+/// The most entries in a list of seeds, networks or names.
 const LIST_LEN_MAX: usize = 256;
 
 /// Longest node name.
 const NAME_LEN_MAX: usize = 63;
 
-/// Collects problems; a field that has one gets a harmless value so that the others are still looked at.
+/// Collects problems. An invalid field gets a harmless value, so that the remaining fields are still checked.
 #[derive(Debug)]
 pub struct Check {
-    /// The node's own directory, where files are kept that are given no other place.
+    /// The node's data directory, the default location of its files.
     pub data_dir: PathBuf,
     /// The name that clients know the node by.
     pub host_name: String,
@@ -34,7 +34,7 @@ pub struct Check {
     pub(crate) files: Files,
     /// The policy that is being checked. Only its own files are read.
     pub(crate) policy: Option<Content>,
-    /// If set, takes the problems with files that disable a network but not the node.
+    /// If set, collects the problems with files that disable a network but not the node.
     pub(crate) tolerated: Option<Vec<Problem>>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) listeners: Vec<Listening>,
@@ -45,14 +45,14 @@ pub struct Check {
 pub struct Listening {
     /// The field that names it.
     pub field: &'static str,
-    /// Not bound yet.
+    /// The configured address, which is not bound yet.
     pub address: SocketAddr,
     /// TCP or UDP.
     pub kind: Type,
 }
 
 impl Check {
-    /// For sections that depend on no other.
+    /// A context for checking sections that depend on no other.
     pub(crate) fn new(files: Files) -> Self {
         let (data_dir, host_name, standalone, has_mesh_key, policy, tolerated, problems, listeners) = Default::default();
         Self { data_dir, host_name, standalone, has_mesh_key, files, policy, tolerated, problems, listeners }
@@ -67,7 +67,7 @@ impl Check {
         self.problems.push(Problem::new(field, message));
     }
 
-    /// A node name, which appears in messages and paths.
+    /// Validates a node name, which appears in messages and paths.
     pub(crate) fn name(&mut self, field: &str, text: &str) -> String {
         let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
         if text.is_empty() {
@@ -97,7 +97,7 @@ impl Check {
         self.parsed(field, networks)
     }
 
-    /// Those of a list that can be parsed; each other one is a problem.
+    /// Parses each entry of a list. Invalid entries are reported and omitted.
     pub(crate) fn parsed<T: FromStr<Err: fmt::Display>>(&mut self, field: &str, texts: &[String]) -> Vec<T> {
         let mut parsed = Vec::new();
         for text in texts {
@@ -124,14 +124,14 @@ impl Check {
         })
     }
 
-    /// An address that the node listens on, with TCP or UDP.
+    /// Parses and records an address that the node listens on, with TCP or UDP.
     pub(crate) fn listener(&mut self, field: &'static str, kind: Type, text: &str) -> SocketAddr {
         let address = self.address(field, text);
         self.listeners.push(Listening { field, address, kind });
         address
     }
 
-    /// As [`Check::listener`]; empty: off.
+    /// As [`Check::listener`], but an empty text disables the listener.
     pub(crate) fn optional_listener(&mut self, field: &'static str, kind: Type, text: &str) -> Option<SocketAddr> {
         if text.is_empty() { None } else { Some(self.listener(field, kind, text)) }
     }
@@ -139,7 +139,7 @@ impl Check {
     pub(crate) fn host_port(&mut self, field: &str, text: &str) {
         let is_host = |host: &str| match host.strip_prefix('[') {
             Some(rest) => rest.strip_suffix(']').is_some_and(|address| address.parse::<Ipv6Addr>().is_ok()),
-            // An address of the link names its interface behind `%`.
+            // A link-local address names its interface after `%`.
             None => is_host_name(&as_dialled(host.split('%').next().unwrap_or_default())),
         };
         let good =
@@ -150,7 +150,7 @@ impl Check {
     }
 }
 
-/// Whether a URL says where to go: a host, and a port that exists if it names one.
+/// Whether a URL has a host, and a valid port if it names one.
 pub(crate) fn has_authority(url: &str) -> bool {
     let authority = url.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next()).unwrap_or_default();
     let Ok(authority) = authority.parse::<Authority>() else { return false };
@@ -159,7 +159,7 @@ pub(crate) fn has_authority(url: &str) -> bool {
     !authority.host().is_empty() && (port.is_empty() || authority.port_u16().is_some())
 }
 
-/// Clients and certificates have names with other letters than ASCII's as DNS does: `xn--...`.
+/// Converts an internationalised name to the `xn--...` form that DNS, clients and certificates use.
 pub(crate) fn as_dialled(host_name: &str) -> String {
     let encoded = Name::from_utf8(host_name).ok().filter(|_| !host_name.is_ascii());
     encoded.map_or_else(|| host_name.to_owned(), |name| name.to_ascii())

@@ -1,19 +1,20 @@
-//! What an operator is told of a configuration that is not valid.
+//! The errors of an invalid configuration.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::text::abridged;
 
-/// A wrong list has a problem for each entry, and the error must fit in the log and in a reply.
+/// The most problems that are reported. An invalid list has one for each entry, and the error must
+/// fit in the log and in a reply.
 const PROBLEMS_MAX: usize = 40;
 
-/// One field and what would be right.
+/// A problem with one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// TOML path of the field, or the flag; empty if the whole file is meant.
     pub field: String,
-    /// What is wrong and what would be right.
+    /// What is wrong, and what was expected.
     pub message: String,
 }
 

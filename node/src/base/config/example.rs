@@ -1,8 +1,8 @@
-//! Writes the example file from what is declared.
+//! Generates the example configuration file from the sections' declarations.
 
 use super::{Declaration, Field};
 
-/// The section of that name as the example file has it; without a name: the whole file.
+/// Renders the section called `name` for the example file. An empty name renders the whole file.
 pub(crate) fn example(name: &str, section: &Declaration) -> String {
     let mut lines = Vec::new();
     write_section(&mut lines, name, section);
@@ -11,7 +11,7 @@ pub(crate) fn example(name: &str, section: &Declaration) -> String {
 
 fn write_section(lines: &mut Vec<String>, path: &str, section: &Declaration) {
     let defaults = (section.defaults)().expect("defaults are TOML");
-    // What may be absent stands there as a comment, and is explained before it begins.
+    // An optional section is commented out, and its description precedes its header.
     let off = if section.optional { "# " } else { "" };
     let at = lines.len();
     lines.extend(section.text.iter().map(|text| format!("#{text}")));

@@ -1,4 +1,4 @@
-//! What a check reads of this machine: the files that a configuration names.
+//! Reads the files that a configuration names, during validation.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 /// Largest key, certificate or seed file worth reading.
 const KEY_FILE_LEN_MAX: usize = 4096;
 
-/// Where the files are.
+/// Whether validation may access the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Files {
-    /// On this machine.
+    /// Read the files on this machine.
     Here,
-    /// There are none, and nothing is looked at: a text from nowhere may name any file.
+    /// Treat every file as missing, without accessing it, because fuzzed input may name any path.
     #[cfg(any(test, feature = "fuzzing"))]
     Nowhere,
 }
@@ -30,7 +30,8 @@ impl Files {
         self == Self::Here && path.is_dir()
     }
 
-    /// A small file that other users cannot access. Files among systemd credentials are guarded by their directory.
+    /// Reads a small file that other users cannot access. Files among systemd credentials are guarded by their
+    /// directory.
     pub(crate) fn secret(self, path: &Path) -> Result<Zeroizing<String>, String> {
         self.there()?;
         let metadata = std::fs::metadata(path).map_err(|error| format!("cannot read: {error}"))?;
@@ -45,13 +46,13 @@ impl Files {
         decode(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(text)
     }
 
-    /// What `load` makes of a file.
+    /// Reads a file with `load`.
     pub(crate) fn load<T, E: Display>(self, path: &Path, load: impl FnOnce(&Path) -> Result<T, E>) -> Result<T, String> {
         self.there()?;
         load(path).map_err(text)
     }
 
-    /// The roots in a file, or without one those of the system.
+    /// The root certificates in `ca_file`, or else the system's.
     pub(crate) fn trust(self, ca_file: Option<&Path>) -> Result<Trust, String> {
         self.there()?;
         ca_file.map_or_else(Trust::system, Trust::ca_file).map_err(text)

@@ -1,4 +1,4 @@
-//! Networks, by which hosts are told apart.
+//! IP networks in CIDR notation, for matching peer addresses.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ impl Cidr {
 impl std::str::FromStr for Cidr {
     type Err = &'static str;
 
-    /// Parses `ADDRESS/BITS`; an address alone is a network of one.
+    /// Parses `ADDRESS/BITS`; a bare address is a single-host network.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WANTED: &str = "invalid network: expected ADDRESS/BITS, such as 10.0.0.0/8 or fd00::/8";
         // `IpNet`'s own parser accepts 010.0.0.0, which other programs read as octal.

@@ -1,4 +1,4 @@
-//! How an option is declared: once, beside its owner.
+//! The `section!` macro, which declares each configuration option once, in the module that uses it.
 
 use std::ops::RangeInclusive;
 
@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::Check;
 
-/// Declares a section of the file. A line says all there is to say about an option: name, type,
-/// default (left out: empty), and the facts of [`Field`] that differ from [`Field::PLAIN`]. The
-/// comment above it is what the example file tells. A size or a rate names its parser in `causeway_proto::units`.
+/// Declares a section of the file. Each line defines one option: its name, type and default (empty if omitted), and the
+/// properties of [`Field`] that differ from [`Field::PLAIN`]. The comment above it goes into the example file. A size
+/// or a rate names its parser in `causeway_proto::units`.
 macro_rules! section {
     (
         $(#[doc = $about:literal])*
@@ -21,7 +21,7 @@ macro_rules! section {
             $([$inner:ident]: $section:ty;)*
         }
     ) => {
-        /// As it stands in the file. What is left out has its default; an unknown field is refused.
+        /// The section as written in the file. Omitted fields have their defaults, and unknown ones are errors.
         #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         $vis struct $name {
@@ -58,9 +58,9 @@ macro_rules! section {
 }
 pub(crate) use section;
 
-/// Something that `section!` declares.
+/// A section that `section!` has declared.
 pub trait Declared {
-    /// Everything that is said of it.
+    /// The section's metadata.
     const DECLARATION: Declaration;
 }
 
@@ -68,28 +68,28 @@ impl<T: Declared> Declared for Option<T> {
     const DECLARATION: Declaration = Declaration { optional: true, ..T::DECLARATION };
 }
 
-/// What becomes of a section.
+/// Validates a section and converts it to settings.
 pub trait Section: Declared + Serialize {
-    /// What its owner works with.
+    /// The validated settings.
     type Settings;
 
-    /// Tells `check` what is wrong; such a field gets a harmless value.
+    /// Validates the section. Problems go to `check`, and an invalid field gets a harmless value.
     fn settings(&self, check: &mut Check) -> Self::Settings;
 
-    /// Takes out what may not be shown. Secrets stand in files of their own, but a URL may hold some.
+    /// Redacts secrets. Most are kept in separate files, but a URL may contain some.
     fn redact(&mut self) {}
 }
 
-/// All that is said of a section.
+/// The metadata of a section.
 #[derive(Debug, Clone, Copy)]
 pub struct Declaration {
-    /// What the example file says of it as a whole, line by line.
+    /// The section's description in the example file, line by line.
     pub text: &'static [&'static str],
     /// Its fields, in order.
     pub fields: &'static [Field],
     /// The sections inside, by name.
     pub sections: &'static [(&'static str, Self)],
-    /// It may be absent, which is something else than all of its defaults.
+    /// Whether the section may be absent, which differs from being present with all defaults.
     pub optional: bool,
     /// Its fields with their defaults.
     pub defaults: fn() -> Result<toml::Table, toml::ser::Error>,
@@ -106,27 +106,27 @@ impl Declaration {
     }
 }
 
-/// What is said of an option, beside its type and its default.
+/// The metadata of an option, apart from its type and default.
 #[derive(Debug, Clone)]
 pub struct Field {
     /// Its name in the file.
     pub name: &'static str,
-    /// What the example file says of it, line by line; `{range}` stands for the range.
+    /// The option's description in the example file, line by line. `{range}` is replaced by the range.
     pub text: &'static [&'static str],
-    /// The least and the greatest number that it takes.
+    /// The range of valid numbers.
     pub range: RangeInclusive<u64>,
-    /// A running node takes up a change.
+    /// Whether a reload applies a change.
     pub live: bool,
-    /// What the example file shows where a default would be none.
+    /// The value that the example file shows if there is no useful default.
     pub example: &'static str,
 }
 
 impl Field {
-    /// Takes any value, and is shown with its default.
+    /// An option that accepts any value, and is shown with its default.
     pub const PLAIN: Self = Self { name: "", text: &[], range: 0..=u64::MAX, live: false, example: "" };
 }
 
-/// An identifier without the mark of one that is a keyword as well.
+/// Strips the `r#` prefix of a raw identifier.
 pub(crate) const fn plain(identifier: &str) -> &str {
     match identifier.as_bytes() {
         [b'r', b'#', ..] => identifier.split_at(2).1,
@@ -135,7 +135,7 @@ pub(crate) const fn plain(identifier: &str) -> &str {
 }
 
 impl Check {
-    /// Checks the section of that name: first the ranges, then as its owner does.
+    /// Validates the section called `name`: first the ranges, and then the section's own checks.
     pub fn section<S: Section>(&mut self, name: &str, section: &S) -> S::Settings {
         match toml::Table::try_from(section) {
             Ok(values) => self.ranges(name, S::DECLARATION.fields, &values),

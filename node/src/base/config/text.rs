@@ -1,6 +1,6 @@
 //! Reads the text of a configuration: TOML, with `--set` overrides.
 //!
-//! Nothing is required here: what is missing is found by a [`super::Check`], which can say everything that is wrong at once.
+//! No field is required at this stage. A [`super::Check`] finds the missing ones, so that all problems are reported together.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{ConfigError, Problem};
 
-/// No section is nested nearly as deeply.
+/// The most parts in a `--set` key. No section is nested nearly as deeply.
 const KEY_PARTS_MAX: usize = 8;
 
 /// Reads the file and applies the `--set` overrides in order.
@@ -28,7 +28,7 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     decode(&bytes).map(String::from).map_err(|error| refused(error.to_string()))
 }
 
-/// As [`load`], with the text at hand; `path` is for messages.
+/// As [`load`], for a text that has already been read; `path` is for messages.
 ///
 /// # Errors
 /// As [`load`].
@@ -42,7 +42,7 @@ pub(crate) fn parse_with_table<T: DeserializeOwned>(
     text: &str,
     sets: &[String],
 ) -> Result<(toml::Table, T), ConfigError> {
-    // The text alone first: only then does the parser know lines.
+    // Parse the text without overrides first, because only then do errors have line numbers.
     let refused = |error: toml::de::Error| {
         let hint = error.span().and_then(|span| lookalike_hint(text, span.start));
         let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
@@ -57,14 +57,14 @@ pub(crate) fn parse_with_table<T: DeserializeOwned>(
     Ok((table, config))
 }
 
-/// With one `KEY=VALUE` more: the first meaning of VALUE that the field can have.
+/// Applies one `KEY=VALUE`, using the first interpretation of VALUE that the field accepts.
 fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(toml::Table, T), String> {
     let (key, value) = set.split_once('=').ok_or("expected KEY=VALUE, such as region.id=901")?;
     let mut first_error = None;
     for value in meanings(value.trim()) {
         let mut table = table.clone();
         apply_set(&mut table, key, value)?;
-        // As text: a second deserializer for all sections would add 0.7 MB of code.
+        // Go through text, because a second deserializer for all sections would add 0.7 MB of code.
         match toml::from_str(&table.to_string()) {
             Ok(config) => return Ok((table, config)),
             Err(error) => first_error = first_error.or(Some(error)),
@@ -73,11 +73,11 @@ fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(to
     Err(first_error.map(|error: toml::de::Error| error.message().to_owned()).unwrap_or_default())
 }
 
-/// What may be meant by a value as it is typed, the likeliest first: as TOML, as a string without quotes, as a list without brackets.
+/// The possible interpretations of a value, the most likely first: TOML, an unquoted string, and a list without brackets.
 fn meanings(value: &str) -> Vec<toml::Value> {
     let parsed = toml::from_str::<toml::Table>(&format!("v = {value}")).ok().and_then(|mut parsed| parsed.remove("v"));
     let list = value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(toml::Value::from).collect();
-    // What TOML takes for a comment belongs to a string.
+    // If TOML would treat part of the value as a comment, prefer to read it as a string.
     let whole = parsed.clone().filter(|_| value.parse::<toml::Value>().is_ok());
     whole.into_iter().chain([toml::Value::String(value.to_owned())]).chain(parsed).chain([toml::Value::Array(list)]).collect()
 }

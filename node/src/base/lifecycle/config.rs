@@ -1,4 +1,4 @@
-//! `[runtime]`.
+//! The `[runtime]` section.
 
 use crate::base::config::{Check, Section, section};
 
@@ -10,12 +10,12 @@ section! {
     }
 }
 
-/// Threads of each runtime.
+/// The number of worker threads of each runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Threads {
-    /// Of the packet runtime.
+    /// Threads of the packet runtime.
     pub packet: usize,
-    /// Of the control runtime.
+    /// Threads of the control runtime.
     pub control: usize,
 }
 

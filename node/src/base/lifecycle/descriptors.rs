@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors kept for everything that is no client: logs, Raft, links, listeners, operators.
+/// Descriptors kept for everything other than clients: logs, Raft, links, listeners, operators.
 const RESERVED: u64 = 256;
 
 /// The limit belongs to the process, so nodes that are embedded in one process share the budget too.
@@ -51,7 +51,7 @@ pub fn clients_max(wanted: usize) -> usize {
     fit(wanted, current)
 }
 
-/// No limit is `None`. At least one client is let in, whatever the limit.
+/// How many of the `wanted` clients fit within `descriptors`, where `None` means no limit. The result is at least 1.
 fn fit(wanted: usize, descriptors: Option<u64>) -> usize {
     // A limit too low for the reserve leaves half of it to clients.
     let room = descriptors.map(|descriptors| descriptors.saturating_sub(RESERVED).max(descriptors / 2));

@@ -1,15 +1,15 @@
-//! Tells one version of a file from another, for files that are read again when they change.
+//! Detects changes of a file, so that it can be reloaded.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// A version of a file: when it was written, its length and its inode; nothing while it cannot be looked at.
+/// Identifies a version of a file by its modification time, length and inode. Empty while the file is inaccessible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamp(Option<(SystemTime, u64, u64)>);
 
 impl FileStamp {
-    /// The version that is there now. Links are followed, so that a link that is turned counts.
+    /// The file's current stamp. Symbolic links are followed, so retargeting one counts as a change.
     #[must_use]
     pub fn of(path: &Path) -> Self {
         let looked = || {

@@ -1,4 +1,4 @@
-//! Whether this node is ready for traffic, and if not, why, in sentences, and what that means for clients.
+//! The node's health: whether it is ready for traffic, the reasons if it is not, and their effect on clients.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,27 +8,28 @@ use parking_lot::RwLock;
 
 use super::job::Job;
 
-/// What can be amiss. The list is closed, because each entry decides whether the node goes on taking clients.
+/// The kinds of problem that a node can have. The list is fixed, because each kind determines whether the node keeps accepting
+/// clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Raft or the fleet's membership. Packets flow and clients are served all the same.
+    /// A problem with Raft or the fleet's membership. The node still serves clients and forwards packets.
     Fleet,
-    /// The node missed a key rotation, so its clients would reach nobody on other nodes.
+    /// The node missed a key rotation, so its clients could not reach peers on other nodes.
     MeshKey,
-    /// Clients verify this node's certificate, and cannot.
+    /// Clients cannot verify this node's certificate.
     Certificate,
-    /// The same, but a proxy in front may show them its own.
+    /// The same, but a proxy in front of the node may present its own certificate.
     UnseenCertificate,
     /// The node has reached its connection limit, or leaves clients to other nodes because its egress budget is spent.
     Full,
-    /// An operator has emptied the node, or it is about to end.
+    /// An operator has drained the node, or it is shutting down.
     Drained,
-    /// The DERP door is still closed after something was mended.
+    /// The DERP listener has not reopened yet after a problem was fixed.
     Door,
 }
 
 impl Cause {
-    /// Whether no new client can use the node: it then refuses them, so that they go on to the next one.
+    /// Whether new clients cannot use the node. It then refuses them, so that they try the next node.
     #[must_use]
     pub const fn keeps_clients_out(self) -> bool {
         match self {
@@ -37,8 +38,8 @@ impl Cause {
         }
     }
 
-    /// Whether somebody must mend it, and the DERP map does better without the node until then. An edit of the map would drive away the
-    /// clients of a node that is full.
+    /// Whether the problem needs a repair, and the node should leave the DERP map until then. A full node stays in the map,
+    /// because removing it would drive its clients away.
     #[must_use]
     pub const fn is_fault(self) -> bool {
         !matches!(self, Self::Full)
@@ -56,7 +57,7 @@ impl Cause {
     }
 }
 
-/// Says what is amiss; nothing if all is well.
+/// Describes the current problems. Returns nothing if there are none.
 pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// Returns the findings of one health check; none if it passes.
@@ -118,17 +119,17 @@ impl Health {
         self.conditions.read().iter().any(|(cause, condition)| *cause == Cause::Full && !condition().is_empty())
     }
 
-    /// Whether the node is on standby, and nothing else is amiss.
+    /// Whether the node is on standby, and has no other problem.
     pub(crate) fn is_only_on_standby(&self) -> bool {
         matches!(self.stance.get(), Stance::Standby(reason) if self.not_ready_because() == [reason])
     }
 
-    /// Adds a condition that leaves the node ready: what clients could have better.
+    /// Adds a condition that degrades the service but leaves the node ready.
     pub fn add_warning(&self, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         self.add_check(Code::NodeWarning, condition);
     }
 
-    /// As [`Self::add_warning`], for a condition whose sentences all have this code.
+    /// As [`Self::add_warning`], for a condition whose messages all have this code.
     pub(crate) fn add_check(&self, code: Code, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         self.add_findings(move || condition().into_iter().map(|warning| code.of_fleet(warning)).collect());
     }
@@ -168,7 +169,7 @@ impl Health {
         self.findings(|cause| cause == Cause::UnseenCertificate)
     }
 
-    /// Everything that is amiss; empty if the node is ready.
+    /// All current problems. Empty if the node is ready.
     #[must_use]
     pub fn not_ready_because(&self) -> Vec<String> {
         self.reasons_or_closed_listener(|cause| cause != Cause::Door)
@@ -198,11 +199,11 @@ impl Health {
 
     fn reasons_or_closed_listener(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
         let causes = self.reasons(of);
-        // A door that is closed for one of them needs no words of its own.
+        // A closed listener is reported only if no other cause explains it.
         if causes.is_empty() { self.reasons(|cause| cause == Cause::Door) } else { causes }
     }
 
-    /// What of it must be mended before clients can use the node.
+    /// The faults that must be fixed before clients can use the node.
     #[must_use]
     pub fn faults_for_clients(&self) -> Vec<String> {
         messages(self.fault_findings())

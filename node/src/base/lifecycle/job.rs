@@ -1,4 +1,4 @@
-//! A background job that retries by itself. It is a warning while it keeps failing.
+//! Tracks a background job that retries by itself, and raises a warning while it keeps failing.
 
 use std::fmt::Display;
 use std::panic::UnwindSafe;
@@ -11,11 +11,11 @@ use causeway_proto::outage::{LOCAL_GRACE, Outage, REMOTE_GRACE};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Cheap to clone. `Health::add_job` reports it.
+/// The state of one job. Cheap to clone. `Health::add_job` reports it.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     code: Code,
-    /// Completes "it keeps failing to".
+    /// What the job does, worded to complete "it keeps failing to".
     task: Arc<str>,
     grace: Duration,
     outage: Arc<Mutex<Outage>>,

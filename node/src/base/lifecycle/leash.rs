@@ -1,4 +1,5 @@
-//! `--leash FILE`: somebody holds an exclusive lock on FILE; when it becomes free, even by `kill -9`, the node ends.
+//! `--leash FILE`: the parent process holds an exclusive lock on FILE, and the node exits when the lock is released,
+//! even by `kill -9`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,8 @@ pub struct LeashError {
 
 /// Starts watching; the token is cancelled when the lock becomes free.
 ///
-/// A thread of its own waits in the kernel, so nothing polls and nothing is missed. It ends with the process.
+/// A dedicated thread blocks on the lock, so there is no polling and no release is missed. The thread ends with the
+/// process.
 ///
 /// # Errors
 /// [`LeashError`] if the file cannot be opened.
@@ -27,7 +29,7 @@ pub fn watch(path: &Path) -> Result<CancellationToken, LeashError> {
     let released = CancellationToken::new();
     let token = released.clone();
     let wait = move || {
-        // A lock that cannot be waited for counts as free: better to end than to stay behind for ever.
+        // A failed wait counts as a release, because exiting is better than staying behind as an orphan.
         while flock(&file, FlockOperation::LockShared) == Err(rustix::io::Errno::INTR) {}
         token.cancel();
     };

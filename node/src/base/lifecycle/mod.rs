@@ -1,4 +1,4 @@
-//! How a process lives: runtimes, the root of all tasks, signals, the leash, the ready file, the service manager, the wall clock, its health.
+//! The process lifecycle: runtimes, task tracking, signals, `--leash`, the ready file, systemd notification, clocks and health.
 
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod clock;

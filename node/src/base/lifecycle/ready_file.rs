@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// Version of the format.
 pub const VERSION: u32 = 1;
 
-/// What the file says; documented in `docs/operations/configuration.md`.
+/// The contents of the file, documented in `docs/operations/configuration.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ready {
     /// `VERSION`.
@@ -22,10 +22,9 @@ pub struct Ready {
     pub node_id: String,
     /// Process id.
     pub pid: u32,
-    /// Raised at each start.
+    /// The node's epoch, which increases at each start.
     pub epoch: u64,
-    /// `listeners`: where the node listens, by name; beside it a field for each name that the first
-    /// release had.
+    /// The listeners' addresses by name, under `listeners`. Those that the first release had are also top-level fields.
     #[serde(flatten)]
     pub listeners: v1::Listeners,
     /// 64 hex digits.
@@ -58,7 +57,7 @@ impl ReadyFile {
         }
     }
 
-    /// Writes the file so that a reader sees all of it or none.
+    /// Writes the file atomically.
     ///
     /// # Errors
     /// [`ReadyFileError`].
@@ -67,7 +66,7 @@ impl ReadyFile {
         file.replace(ready).map(|()| file)
     }
 
-    /// Writes it anew, as [`Self::write`].
+    /// Replaces the contents, as [`Self::write`] does.
     ///
     /// # Errors
     /// [`ReadyFileError`].
@@ -82,7 +81,7 @@ impl ReadyFile {
 
 impl Drop for ReadyFile {
     fn drop(&mut self) {
-        // The process ends either way; a file left behind is cleared by the next start.
+        // Errors are ignored, because the process is exiting and the next start removes a leftover file.
         drop(Self::clear(&self.path));
     }
 }

@@ -1,4 +1,5 @@
-//! The only place that chooses threads: a control runtime (Raft, accept, TLS handshakes, login, operators) and a packet runtime.
+//! The node's two Tokio runtimes: one for control (Raft, accept, TLS handshakes, logins and operators), and one for packets. No
+//! other module chooses threads.
 
 use std::io;
 use std::time::Duration;
@@ -24,7 +25,7 @@ impl Runtimes {
     /// Starts their threads.
     ///
     /// # Errors
-    /// The system cannot start so many threads.
+    /// The system cannot start that many threads.
     pub fn start(control_threads: usize, packet_threads: usize) -> io::Result<Self> {
         let runtime = |name: &str, threads| {
             Builder::new_multi_thread()
@@ -37,7 +38,7 @@ impl Runtimes {
         Ok(Self { control: runtime("control", control_threads)?, packet: runtime("packet", packet_threads)? })
     }
 
-    /// Where everything runs that is no packet.
+    /// The runtime for everything except packet forwarding.
     #[must_use]
     pub fn control(&self) -> &Handle {
         self.control.handle()
@@ -54,7 +55,7 @@ impl Runtimes {
         self.control.block_on(future)
     }
 
-    /// Ends both; tasks that are left are cut off.
+    /// Shuts both runtimes down, and aborts any remaining tasks.
     pub fn stop(self) {
         self.packet.shutdown_timeout(BLOCKING_DEADLINE);
         self.control.shutdown_timeout(BLOCKING_DEADLINE);
@@ -64,13 +65,13 @@ impl Runtimes {
 /// Registers a socket with a runtime's reactor.
 ///
 /// # Errors
-/// The reactor's.
+/// The socket cannot be registered.
 pub fn adopt(runtime: &Handle, socket: std::net::TcpStream) -> io::Result<TcpStream> {
     let _entered = runtime.enter();
     TcpStream::from_std(socket)
 }
 
-/// Moves a socket to another runtime's reactor. A socket on another reactor than its task wakes two threads per event.
+/// Moves a socket to another runtime's reactor. A socket whose task runs on a different runtime wakes two threads per event.
 pub(crate) fn move_to(runtime: &Handle, socket: TcpStream) -> io::Result<TcpStream> {
     adopt(runtime, socket.into_std()?)
 }

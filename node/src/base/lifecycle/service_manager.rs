@@ -1,18 +1,19 @@
-//! Tells systemd how far the node is, so that a unit of `Type=notify` is active while it serves. Nobody else is told.
+//! Reports the node's state to systemd, so that a `Type=notify` unit is active while the node serves. Other service
+//! managers are not supported.
 
 use sd_notify::NotifyState;
 
-/// Clients are served.
+/// Reports that the node is serving clients.
 pub fn ready() {
     tell(&[NotifyState::Ready, NotifyState::Status("serving clients")]);
 }
 
-/// It is up to somebody else how long it takes until clients are served.
+/// Reports that the node has started, but is waiting for an external event that may take any time.
 pub fn waiting(why: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(why)]);
 }
 
-/// The node is on its way out.
+/// Reports that the node is shutting down.
 pub fn stopping() {
     tell(&[NotifyState::Stopping]);
 }

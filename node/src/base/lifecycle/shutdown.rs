@@ -1,14 +1,15 @@
-//! Signals that end the process, or make it read its configuration again.
+//! The signals that stop the process or reload its configuration.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How long shutdown may take before what is left is cut, after clients and derpers had up to 2 s to go: 8 s in all.
+/// How long tasks get to finish at shutdown before they are aborted. Clients and derpers have had up to 2 s to
+/// disconnect before that, which makes 8 s in total.
 pub const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(6);
 
-/// SIGTERM, SIGINT and SIGHUP, caught from the moment this is made.
+/// Handlers for SIGTERM, SIGINT and SIGHUP, active from their creation.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -19,14 +20,14 @@ pub struct Signals {
 /// What a signal asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// To end; the signal's name.
+    /// Stop. Holds the signal's name.
     End(&'static str),
-    /// To read the configuration again.
+    /// Reload the configuration.
     Reload,
 }
 
 impl Signals {
-    /// Starts catching. Needs a runtime.
+    /// Installs the handlers. Needs a runtime.
     ///
     /// # Errors
     /// The handlers cannot be installed.
@@ -35,7 +36,7 @@ impl Signals {
         Ok(Self { terminate: terminate?, interrupt: interrupt?, hangup: hangup? })
     }
 
-    /// Waits for one.
+    /// Waits for the next signal.
     ///
     /// # Cancel safety
     /// Safe: no signal is lost.

@@ -1,4 +1,4 @@
-//! The root of all tasks: every task starts here, knows when to end, and is joined at shutdown.
+//! Task tracking. Every task is spawned here, has a cancellation token, and is joined at shutdown.
 
 use std::any::Any;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tokio_util::task::TaskTracker;
 /// How long requests under way may continue after shutdown began.
 const REQUEST_GRACE: Duration = Duration::from_secs(1);
 
-/// A tracker and the token that ends what it tracks.
+/// A task tracker, and the token that cancels its tasks.
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
-    /// Counts what runs.
+    /// Tracks the running tasks.
     pub tracker: TaskTracker,
-    /// Ends it.
+    /// Cancels the tasks.
     pub cancel: CancellationToken,
 }
 
@@ -25,7 +25,7 @@ pub struct Tasks {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{running} tasks were still running {} s after shutdown began", deadline.as_secs())]
 pub struct StillRunning {
-    /// How many.
+    /// The number of tasks that are still running.
     pub running: usize,
     /// How long they were given.
     pub deadline: Duration,
@@ -40,10 +40,10 @@ impl Tasks {
         spawn_boxed(&self.tracker, runtime, Box::pin(task))
     }
 
-    /// Tells every task to end and waits for them.
+    /// Cancels all tasks and waits for them.
     ///
     /// # Errors
-    /// [`StillRunning`] after `deadline`; what is left ends with the process.
+    /// [`StillRunning`] after `deadline`; the remaining tasks end with the process.
     pub async fn end(&self, deadline: Duration) -> Result<(), StillRunning> {
         self.cancel.cancel();
         self.tracker.close();
@@ -77,7 +77,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
     async { Ok(*task.await?.downcast().expect("the type that `work` returns")) }
 }
 
-/// Runs what hyper starts for its connections as tasks of the node.
+/// An executor for hyper, which runs its connection tasks as tasks of the node.
 #[derive(Clone, Debug)]
 pub struct Executor {
     runtime: Handle,
@@ -85,7 +85,7 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Starts them on `runtime`.
+    /// An executor that spawns on `runtime`.
     #[must_use]
     pub const fn new(runtime: Handle, tasks: Tasks) -> Self {
         Self { runtime, tasks }

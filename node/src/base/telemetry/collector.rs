@@ -112,12 +112,14 @@ impl Variable {
         Problem::new(&self.name, message.to_string())
     }
 
-    /// For a file that has been read, whose name is therefore no secret.
+    /// A problem with a file's contents. The file has been read, so its name is not a secret and
+    /// can be shown.
     fn expected(&self, content: &str) -> Problem {
         self.problem(format!("{}: expected {content}", self.value.display()))
     }
 
-    /// The error omits the value, which may be a key in place of its file's name.
+    /// Reads the file that the variable names. The error omits the value, which may be a key that
+    /// was given in place of a path.
     fn read_file(&self) -> Result<Vec<u8>, Problem> {
         input::read(&self.value, input::BUNDLE)
             .map_err(|error| self.problem(format!("failed to read the file: {error}; expected the path of a PEM file")))

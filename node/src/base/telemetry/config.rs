@@ -1,4 +1,4 @@
-//! `[metrics]`, `[otlp]` and `[log]`.
+//! The `[metrics]`, `[otlp]` and `[log]` sections.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -8,7 +8,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::base::config::{Check, Section, has_authority, section, without_credentials};
 
-/// Headscale and Prometheus have the same default: where it is taken, metrics are served elsewhere.
+/// The default metrics address. Headscale and Prometheus have the same default, so the node falls back to another port
+/// if it is taken.
 pub const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 
 section! {
@@ -23,7 +24,7 @@ section! {
 /// The metrics port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metrics {
-    /// Its address: `None` is off.
+    /// The address, or `None` if the port is disabled.
     pub listen: Option<SocketAddr>,
 }
 
@@ -60,7 +61,7 @@ impl Otlp {
 }
 
 impl Section for OtlpSection {
-    /// `None` is off.
+    /// `None` if trace export is disabled.
     type Settings = Option<Otlp>;
 
     fn settings(&self, check: &mut Check) -> Option<Otlp> {
@@ -98,7 +99,7 @@ section! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,

@@ -1,4 +1,5 @@
-//! An exporter that logs each cause of an outage once, and its end. The library would log every batch.
+//! A span exporter that logs each cause of an outage once, and logs the recovery. The library would log every failed
+//! batch.
 
 use std::sync::{LazyLock, Once};
 use std::time::Duration;
@@ -17,15 +18,15 @@ use crate::base::lifecycle::job::Job;
 pub(crate) static EXPORTING_TRACES: LazyLock<Job> =
     LazyLock::new(|| Job::remote(Code::JobFailing, "export traces to otlp.endpoint"));
 
-/// Per outage, in case every error has a different text.
+/// The most causes that are logged per outage, in case every error has a different text.
 const CAUSES_MAX: usize = 8;
 
-/// Hands spans on to another exporter. A batch that is not taken is lost.
+/// Forwards spans to another exporter. A batch that fails is lost.
 #[derive(Debug)]
 pub(super) struct ToldOnce<E> {
     exporter: E,
     endpoint: String,
-    /// Those logged during the current outage.
+    /// The causes logged during the current outage.
     causes: Mutex<Vec<String>>,
     /// The process is exiting, so a failure says nothing about the collector.
     abandoned: CancellationToken,
@@ -77,7 +78,7 @@ impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
             }
             Ok(()) | Err(_) => {}
         }
-        // It has been told.
+        // The failure has been logged already.
         Ok(())
     }
 

@@ -32,7 +32,7 @@ impl Exporter {
         Self { registry: Arc::new(RwLock::new(registry)) }
     }
 
-    /// Exports more, such as what a door counts.
+    /// Registers further metrics, such as those of a protocol.
     pub fn add(&self, register: impl FnOnce(&mut Registry)) {
         register(&mut self.registry.write());
     }

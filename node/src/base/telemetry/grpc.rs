@@ -20,12 +20,12 @@ pub struct TraceLayer {
 }
 
 impl TraceLayer {
-    /// A request that is in no trace may start one: for what operators ask.
+    /// Lets a request without a trace start one. Used for operators' requests.
     pub const STARTS: Self = Self { starts: true };
-    /// Only requests that are in a sampled trace have spans: nodes talk all the time.
+    /// Creates spans only for requests in a sampled trace. Used between nodes, which make calls constantly.
     pub const CONTINUES: Self = Self { starts: false };
 
-    /// All services of `routes`, with spans.
+    /// Applies the layer to all services of `routes`.
     #[must_use]
     pub fn on(self, routes: Routes) -> Routes {
         Routes::from(routes.into_axum_router().layer(RecordStatusLayer).layer(self))
@@ -47,7 +47,8 @@ pub struct Trace<S> {
     starts: bool,
 }
 
-/// The span of a request: in its caller's trace if that is sampled, in a new one if it may start one and the sampler says so.
+/// The span of a request. It joins the caller's trace if that is sampled. Otherwise it starts a new trace, if `starts` is set
+/// and the sampler agrees.
 fn span_of<B>(request: &Request<B>, starts: bool) -> Option<tracing::Span> {
     let parent = extract(request.headers());
     let is_traced = parent.span().span_context().is_sampled();
@@ -57,7 +58,7 @@ fn span_of<B>(request: &Request<B>, starts: bool) -> Option<tracing::Span> {
     }
     let span = tracing::info_span!(target: TARGET, "rpc", otel.name = request.uri().path(), otel.kind = "server");
     if is_traced {
-        // An error means that nothing exports here.
+        // An error means that this process exports no traces.
         let _not_exported = span.set_parent(parent);
     }
     Some(span)

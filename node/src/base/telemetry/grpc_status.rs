@@ -15,7 +15,8 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::traces::TARGET;
 
-/// Goes directly inside the layer that opens the span. That one is released for any type of response, so it cannot do this itself.
+/// Must be applied directly inside the layer that opens the span. That layer's released API is generic over the response, so it
+/// cannot record the status itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordStatusLayer;
 
@@ -33,7 +34,7 @@ pub(crate) struct RecordStatus<S>(S);
 fn record_status(span: &tracing::Span, status: &tonic::Status) {
     span.set_attribute("rpc.grpc.status_code", status.code() as i64);
     if status.code() != Code::Ok {
-        // Without the message, which may quote a client's whole key or an operator's input.
+        // Omit the message, which may quote a client's whole key or an operator's input.
         span.set_status(Status::error(format!("{:?}", status.code())));
     }
 }

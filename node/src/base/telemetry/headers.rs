@@ -17,7 +17,7 @@ pub(super) enum HeadersError {
     TooMany,
 }
 
-/// The values are marked as sensitive, so they do not print.
+/// Parses the list. The values are marked as sensitive, so that they are never printed.
 pub(super) fn parse(list: &[u8]) -> Result<HeaderMap, HeadersError> {
     let mut headers = HeaderMap::new();
     for (position, entry) in (1..).zip(list.split(|byte| *byte == b',')) {

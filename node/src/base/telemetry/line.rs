@@ -69,6 +69,6 @@ pub fn report(format: LogFormat, level: Level, message: &str) {
             out.write_all(event.to_string().as_bytes())
         }
     };
-    // There is nowhere else to report that.
+    // There is nowhere else to report a failed write.
     drop(written.and_then(|()| out.flush()));
 }

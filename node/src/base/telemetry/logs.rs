@@ -15,22 +15,23 @@ pub enum LogsError {
     /// `log.filter` does not parse.
     #[error("log.filter: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
-    /// There is a subscriber already.
+    /// A subscriber is already installed.
     #[error(transparent)]
     Taken(#[from] TryInitError),
 }
 
-/// Libraries whose lines are only for their own authors: what matters of Raft, the control plane says itself. The configured filter comes after and may say otherwise.
+/// Silences libraries whose logs help only their own authors. The control plane logs the important Raft events itself. The
+/// configured filter is applied later, and can override this.
 const QUIETER: &str = "openraft=off,chunked_wal=warn,raft_log=warn,opentelemetry-otlp=off";
 
-/// Changes the filter of a process that logs.
+/// Changes the log filter at run time.
 #[derive(Debug, Clone)]
 pub struct LogFilter {
     handle: reload::Handle<EnvFilter, Registry>,
 }
 
 impl LogFilter {
-    /// Goes on with another filter.
+    /// Replaces the filter.
     ///
     /// # Errors
     /// [`LogsError::Filter`].
@@ -42,7 +43,7 @@ impl LogFilter {
     }
 }
 
-/// Makes this process log, and trace if `traces` is given.
+/// Installs the process's subscriber, which also exports spans if `traces` is given.
 ///
 /// # Errors
 /// [`LogsError`].
@@ -58,10 +59,10 @@ pub fn init(filter_text: &str, format: LogFormat, traces: Option<&Traces>) -> Re
     Ok(LogFilter { handle })
 }
 
-/// The filter in place of one that would let nothing of the node through by mistake.
+/// The fallback for a mistyped filter, which would suppress all of the node's logs.
 const INSTEAD: &str = "info";
 
-/// What is wrong with a filter that is none by mistake: a word meant as a level is none.
+/// Describes the mistake if `filter` has a word that was meant as a level but is not one.
 #[must_use]
 pub fn fault(filter: &str) -> Option<String> {
     let word = no_level(filter)?;

@@ -1,4 +1,4 @@
-//! What the process says of itself: logs, metrics, traces.
+//! Telemetry: logs, metrics and traces.
 
 pub(crate) mod collector;
 pub(crate) mod config;

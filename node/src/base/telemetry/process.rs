@@ -1,4 +1,4 @@
-//! Metrics of the process itself, read when asked for.
+//! Metrics of the process itself, read at each scrape.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +10,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::stderr;
 
-/// Panics of any thread since start. A panic ends one connection only, and must be 0 in every test.
+/// The number of panics in any thread. A panic closes only one connection, but the count must be 0
+/// in every test.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 /// Counts and logs panics from now on.
@@ -23,7 +24,7 @@ pub fn count_panics() {
     }));
 }
 
-/// `causeway_process_*`.
+/// Collects the metrics named `causeway_process_*`.
 #[derive(Debug)]
 pub struct ProcessMetrics;
 
@@ -54,7 +55,7 @@ impl Collector for ProcessMetrics {
     }
 }
 
-/// Memory of the process that is in RAM; `None` where the system does not tell.
+/// The resident set size, or `None` if the system does not report it.
 fn resident_bytes() -> Option<u64> {
     status_bytes("VmRSS:")
 }
@@ -69,7 +70,7 @@ fn status_bytes(field: &str) -> Option<u64> {
     kib.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-/// Ticks of `/proc` per second: fixed in the kernel's interface.
+/// The clock ticks per second in `/proc`, which the kernel's ABI fixes.
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Field of `/proc/self/stat`, counted from 1 as in its manual.
@@ -87,7 +88,7 @@ fn start_time_seconds() -> Option<u64> {
     Some(boot_time_seconds()? + stat_field(22)? / TICKS_PER_SECOND)
 }
 
-/// Boot of the machine, in seconds since the Unix epoch.
+/// The machine's boot time, in seconds since the Unix epoch.
 #[must_use]
 pub fn boot_time_seconds() -> Option<u64> {
     input::read_string("/proc/stat").ok()?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()

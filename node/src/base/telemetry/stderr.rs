@@ -1,6 +1,7 @@
-//! Standard error behind a bounded buffer: whoever logs never waits for the terminal, pipe or disk at its other end.
+//! Standard error behind a bounded buffer, so that logging never blocks on a terminal, pipe or disk.
 //!
-//! A thread of its own writes what was logged, in order and in large pieces. Lines for which there is no room are lost and counted.
+//! A dedicated thread writes the lines in order and in large batches. Lines that do not fit in the buffer are dropped and
+//! counted.
 
 use std::io::{self, Write};
 use std::sync::Once;
@@ -9,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-/// Bytes that wait to be written at most; as many again may be with the writing thread.
+/// The most buffered bytes. The writer thread may hold as many again.
 const BUFFER_MAX: usize = 1 << 20;
 
-/// How long the end of the process waits for the other end to take the last lines.
+/// How long the process waits at exit for the last lines to be written.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(1);
 
 static LINES: Lines = Lines::new();
@@ -26,34 +27,34 @@ impl Write for StandardError {
         static WRITER: Once = Once::new();
         WRITER.call_once(|| {
             let writer = std::thread::Builder::new().name("log".into());
-            // Without a thread there is nobody to write: every line beyond the buffer is counted as lost.
+            // If the thread cannot start, the buffer fills up, and further lines are counted as lost.
             drop(writer.spawn(|| LINES.drain(&mut io::stderr())));
         });
         LINES.push(line);
         Ok(line.len())
     }
 
-    /// Waits until all is written, for a second at most.
+    /// Waits up to a second for all lines to be written.
     fn flush(&mut self) -> io::Result<()> {
         if LINES.wait_until_written(FLUSH_DEADLINE) { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
     }
 }
 
-/// Lines lost since start because standard error did not take them.
+/// The number of lines dropped because standard error did not accept them.
 pub fn lost_lines() -> u64 {
     LINES.lost.load(Ordering::Relaxed)
 }
 
 struct Lines {
     waiting: Mutex<Waiting>,
-    /// There is something to write, or nothing any more.
+    /// Notified when there are lines to write, and when all have been written.
     changed: Condvar,
     lost: AtomicU64,
 }
 
 struct Waiting {
     bytes: Vec<u8>,
-    /// The thread is at it.
+    /// Whether the writer thread is writing a batch.
     writing: bool,
 }
 
@@ -108,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes nothing until it is let, then all until nobody receives.
+    /// Blocks until it is released, and then accepts writes until the receiver is dropped.
     struct Stalled(Option<Receiver<()>>, SyncSender<Vec<u8>>);
 
     impl Write for Stalled {
@@ -143,7 +144,7 @@ mod tests {
         let kept = pushed - usize::try_from(lost).expect("few");
         assert_eq!(written.len(), kept * 1024);
         assert!(written.starts_with(&line(0)));
-        // An end that is gone loses every line.
+        // Once the reader is gone, every line is lost.
         drop(pieces);
         lines.push(&line(0));
         assert!(lines.wait_until_written(Duration::from_secs(30)));

@@ -1,7 +1,7 @@
-//! Traces over OTLP: which spans are exported, who decides on sampling, and how context crosses gRPC.
+//! Trace export over OTLP: span selection, sampling, and the propagation of context over gRPC.
 //!
-//! Only spans of target [`TARGET`] are exported. Whoever starts a trace asks [`sample`] first, so an unsampled packet costs one
-//! comparison; whoever continues one takes the decision of its parent.
+//! Only spans of target [`TARGET`] are exported. Code that starts a trace calls [`sample`] first, so an unsampled packet costs
+//! one comparison. A span that continues a trace inherits its parent's decision.
 
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
@@ -44,13 +44,13 @@ const BRIEF_FLUSH: Duration = Duration::from_millis(100);
 /// Sampling threshold on a 32-bit random number; unset: nothing is traced.
 static THRESHOLD: OnceLock<u64> = OnceLock::new();
 
-/// Whether a trace shall start here.
+/// Decides whether a new trace is sampled.
 #[must_use]
 pub fn sample() -> bool {
     THRESHOLD.get().is_some_and(|threshold| *threshold > 0 && u64::from(rand::random::<u32>()) < *threshold)
 }
 
-/// The exporter cannot be made.
+/// The exporter cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TracesError(Problem);
@@ -136,15 +136,15 @@ impl Traces {
             .and_then(self.rejections.clone().with_filter(filter_fn(|metadata| metadata.name() == rejections::EVENT)))
     }
 
-    /// Sends what is still waiting. Blocks for at most a few seconds.
+    /// Exports the pending spans. Blocks for at most a few seconds.
     ///
     /// # Errors
-    /// What the exporter says.
+    /// The exporter's error.
     pub fn flush(&self) -> Result<(), OTelSdkError> {
         self.flush_within(FLUSH)
     }
 
-    /// As [`Self::flush`], while clients wait for the next process.
+    /// As [`Self::flush`], but with a short timeout, for when clients are waiting for the next process.
     pub(crate) fn flush_briefly(&self) -> Result<(), OTelSdkError> {
         self.flush_within(BRIEF_FLUSH)
     }
@@ -184,7 +184,7 @@ struct HeaderInjector<'a>(&'a mut http::HeaderMap);
 
 impl Injector for HeaderInjector<'_> {
     fn set(&mut self, key: &str, value: String) {
-        // An empty trace state says nothing.
+        // Omit an empty `tracestate` header.
         if value.is_empty() {
             return;
         }

@@ -85,7 +85,7 @@ impl FileConfig {
     /// The effective configuration as one line of JSON, redacted.
     ///
     /// # Errors
-    /// A value that JSON does not have, such as an infinite number.
+    /// A value cannot be represented in JSON, such as an infinite number.
     pub fn to_line(&self) -> Result<String, serde_json::Error> {
         settings::FileConfig::from(self.clone()).to_line()
     }

@@ -1,4 +1,4 @@
-//! Changed copies of the documented example and of the fuzzer's seeds: whatever an operator's editor leaves behind is read or refused, never a panic.
+//! Mutates the documented example and the fuzzer's seeds. Any result must be accepted or refused, and never cause a panic.
 
 #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
@@ -12,14 +12,14 @@ use rand::{Rng, SeedableRng};
 use super::super::{FileConfig, fuzz};
 use crate::base::config::parse;
 
-/// Changed copies, and random texts.
+/// The numbers of mutated copies and of random texts.
 const CHANGED_COPIES: usize = 2_000;
 const RANDOM_TEXTS: usize = 500;
 const RANDOM_LEN_MAX: usize = 300;
 
 const EXAMPLE: &str = include_str!("../../../../config.example.toml");
 
-/// What configurations are made of, and what breaks them.
+/// Fragments of valid configurations, and fragments that break them.
 const PIECES: [&str; 20] = [
     "=",
     "\"",

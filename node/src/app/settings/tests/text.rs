@@ -1,4 +1,4 @@
-//! How the text is read, and printed back.
+//! Tests of parsing and printing the configuration.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
