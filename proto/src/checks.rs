@@ -30,7 +30,7 @@ impl Severity {
     }
 }
 
-/// What a finding is evidence against. A failure of any subject makes the fleet unhealthy.
+/// The component that a finding concerns. A failure of any subject makes the fleet unhealthy.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {

@@ -21,7 +21,7 @@ pub struct DerpMap {
     /// Region weights for choosing a home. If absent, clients keep their previous values.
     #[serde(rename = "HomeParams", skip_serializing_if = "Option::is_none")]
     pub home_params: Option<HomeParams>,
-    /// By id.
+    /// The regions by ID.
     #[serde(rename = "Regions")]
     pub regions: BTreeMap<RegionId, Region>,
     /// Whether clients omit Tailscale's default regions.
@@ -72,7 +72,7 @@ pub struct Node {
     /// Unique across all regions.
     #[serde(rename = "Name")]
     pub name: String,
-    /// The region that its measurements are filed under.
+    /// The region to which the node's measurements are attributed.
     #[serde(rename = "RegionID")]
     pub region_id: RegionId,
     /// DNS name or IP address; server name and certificate name of TLS.
@@ -87,13 +87,13 @@ pub struct Node {
     /// Fixed address; empty: by DNS; anything else, e.g. `none`: no IPv6.
     #[serde(rename = "IPv6", skip_serializing_if = "String::is_empty")]
     pub ipv6: String,
-    /// 0 is 3478, -1 is no STUN.
+    /// The STUN port. 0 means 3478, and -1 disables STUN.
     #[serde(rename = "STUNPort", skip_serializing_if = "is_zero_port")]
     pub stun_port: i32,
-    /// Not a relay.
+    /// Whether the node serves only STUN, and is not a relay.
     #[serde(rename = "STUNOnly", skip_serializing_if = "std::ops::Not::not")]
     pub stun_only: bool,
-    /// 0 is 443.
+    /// The DERP port. 0 means 443.
     #[serde(rename = "DERPPort", skip_serializing_if = "is_zero_port")]
     pub derp_port: i32,
     /// Certificates are not verified.

@@ -1,9 +1,10 @@
-//! How Go reads JSON, where peers rely on it: field names without regard to case, `null` leaves a field as it is, the last of equal
-//! names wins, unknown fields are ignored; plus a bound on nesting.
+//! Emulates Go's JSON decoder where peers rely on it: field names ignore case, `null` leaves a field unchanged, the
+//! last duplicate wins, and unknown fields are ignored. It also limits nesting.
 
 use crate::limits::JSON_DEPTH_MAX;
 
-/// Whether Go's decoder takes `name` for `field`: equal under simple case folding. `field` is ASCII.
+/// Whether Go's decoder matches `name` to `field`, that is, whether they are equal under simple case folding. `field`
+/// is ASCII.
 pub(crate) fn same_field(name: &str, field: &str) -> bool {
     // The only letters beyond ASCII that fold into it are the long s and the Kelvin sign.
     let fold = |c: char| match c {

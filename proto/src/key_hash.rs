@@ -7,7 +7,7 @@
 
 use std::hash::{BuildHasher, Hasher};
 
-/// Words of a key.
+/// The number of 64-bit words in a key.
 const WORDS: usize = 4;
 
 /// Builds hashers that share secrets. Types other than 32-byte keys can be hashed, but without the collision guarantee.
@@ -110,7 +110,7 @@ mod tests {
         })
     }
 
-    /// With secrets that are always the same: some have a bucket that is fuller, and a test must not fail by chance.
+    /// Uses fixed secrets, because some random ones give a fuller bucket and would fail the test by chance.
     #[test]
     fn chosen_keys_spread_over_every_part_of_the_hash() {
         let mut rng = StdRng::seed_from_u64(1);

@@ -16,8 +16,8 @@ use crate::key::{NodePublic, TypedKeyError};
 use crate::text::{self, NotText};
 pub use remarks::Remarks;
 
-/// What a list is for. A key in any comment is not allowed, but only `#` ends a denial: earlier releases deny a key behind `//`,
-/// and an upgrade must not admit it.
+/// Whether a list allows or denies keys. Any comment style disables a key in an allow list, but only `#` does in a deny
+/// list: earlier releases deny a key after `//`, and an upgrade must not admit it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
@@ -26,7 +26,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Of a file that is embedded in a policy, if it is a key list.
+    /// The purpose of a file that is embedded in a policy, if it is a key list.
     #[must_use]
     pub fn of_embedded(name: &str) -> Option<Self> {
         match name.rsplit('.').next() {
@@ -71,14 +71,14 @@ impl<'a> Entry<'a> {
 /// A row that is not blank, a comment, a title or the header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row<'a> {
-    /// Of its first line, from 1.
+    /// The number of the row's first line, counted from 1.
     pub line: usize,
-    /// As written. It may hold a misplaced secret.
+    /// The row as written. It may hold a misplaced secret.
     pub text: Cow<'a, str>,
     pub key: Result<NodePublic, TypedKeyError>,
     /// The machine and its user. Either may be empty.
     pub names: [String; 2],
-    /// No line break follows it.
+    /// Whether the row ends the text without a line break.
     pub is_last: bool,
 }
 

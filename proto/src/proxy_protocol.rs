@@ -112,11 +112,11 @@ fn parse_v1(bytes: &[u8]) -> Result<Option<(ProxyHeader, usize)>, ProxyError> {
     Ok(Some((parse_line(line).ok_or(ProxyError::Malformed)?, end + 2)))
 }
 
-/// What follows `PROXY `: fields are parted by exactly one space.
+/// Parses the line after `PROXY `. Fields are separated by exactly one space.
 fn parse_line(line: &str) -> Option<ProxyHeader> {
     let (family, rest) = line.split_once(' ').unwrap_or((line, ""));
     if family == "UNKNOWN" {
-        // The rest of the line says nothing that may be used.
+        // The rest of the line must be ignored.
         return Some(ProxyHeader::Local);
     }
     let fields: Vec<&str> = rest.split(' ').collect();
@@ -149,7 +149,7 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<(ProxyHeader, usize)>, ProxyError> {
         return Err(ProxyError::Malformed);
     }
     let Some(body) = rest.get(..body_len) else { return Ok(None) };
-    // Behind the addresses stand extensions (TLV); none says whose connection it is.
+    // Extensions (TLVs) after the addresses are ignored, since none identifies the client.
     let header = match (command, transport) {
         (V2_LOCAL, _) | (V2_PROXY, V2_UNSPECIFIED) => ProxyHeader::Local,
         (_, V2_TCP_IPV4) => ipv4_ends(body.first_chunk().ok_or(ProxyError::Malformed)?),

@@ -190,7 +190,7 @@ pub fn tx3_record() -> impl Strategy<Value = tx3::Record> {
     ]
 }
 
-/// Bytes, and where to cut them.
+/// Bytes, and the offsets at which to split them.
 pub fn with_cuts(bytes: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = (Vec<u8>, Vec<usize>)> {
     bytes.prop_flat_map(|bytes| {
         let places: Vec<_> = (0..bytes.len()).collect();
@@ -199,7 +199,7 @@ pub fn with_cuts(bytes: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value =
     })
 }
 
-/// What a decoder makes of `bytes` arriving in pieces: its frames, what is left over, and the error it ended with.
+/// Feeds `bytes` to a decoder in pieces. Returns the frames, the unconsumed bytes and any error.
 pub fn decode_pieces<F, E>(
     bytes: &[u8],
     cuts: &[usize],

@@ -31,7 +31,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(NotText::Binary),
         [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        // No text of ours begins with a NUL, nor with a letter and a NUL: without a mark that is UTF-16, too.
+        // Valid input never has a NUL in its first two bytes, so such text is UTF-16 without a byte-order mark.
         [first, 0, ..] if *first != 0 => return utf16(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => return utf16(bytes, u16::from_be_bytes),
         _ => {}

@@ -13,7 +13,7 @@ pub enum Unit {
     BitsPerSecond,
 }
 
-/// Why a text is no size or rate.
+/// Why a text is not a valid size or rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnitError {

@@ -111,7 +111,7 @@ pub struct CloseCode(pub u16);
 impl CloseCode {
     /// Normal closure.
     pub const NORMAL: Self = Self(1000);
-    /// One side goes away.
+    /// The endpoint is shutting down or leaving.
     pub const GOING_AWAY: Self = Self(1001);
     /// The other side broke the protocol.
     pub const PROTOCOL: Self = Self(1002);
@@ -122,7 +122,7 @@ impl CloseCode {
     /// The subprotocol is missing.
     pub const POLICY: Self = Self(1008);
 
-    /// Whether the stream ended as it should.
+    /// Whether the code indicates a graceful close.
     #[must_use]
     pub const fn is_orderly(self) -> bool {
         matches!(self, Self::NORMAL | Self::GOING_AWAY | Self::NONE)
@@ -152,14 +152,14 @@ impl FrameError {
     }
 }
 
-/// The frame under way.
+/// The decoder's position in the current frame.
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// So many bytes of a header are there.
+    /// This many bytes of a header have arrived.
     Header(usize),
     /// Payload of a binary message: bytes left, and which byte of the mask is next.
     Data { left: u64, at: usize },
-    /// Payload of a control frame: its kind, bytes there and in all.
+    /// Payload of a control frame: its opcode, the bytes received and its total length.
     Control { opcode: u8, have: usize, len: usize },
     /// The client closed.
     Closed(CloseCode),
@@ -176,7 +176,7 @@ pub struct Decoder {
     control: [u8; CONTROL_LEN_MAX],
     /// A message has begun whose last frame is still to come.
     in_message: bool,
-    /// Of the newest ping only: that is all that must be answered.
+    /// The payload of the newest ping, which is the only one that must be answered.
     pong: Option<Vec<u8>>,
 }
 
@@ -232,7 +232,7 @@ impl Decoder {
                     self.state = State::Control { opcode, have: end, len };
                     self.finish_control()?;
                 }
-                // What follows a close is nothing.
+                // Bytes after a close frame are ignored.
                 State::Closed(_) => break,
             }
         }
@@ -334,7 +334,7 @@ impl Decoder {
                 self.state = State::Closed(CloseCode(code));
             }
             (CLOSE, _) => return Err(FrameError::Protocol),
-            // A pong nobody asked for.
+            // An unsolicited pong.
             _ => {}
         }
         Ok(())
@@ -342,7 +342,7 @@ impl Decoder {
 }
 
 fn unmask(bytes: &mut [u8], mask: [u8; 4], at: usize) {
-    // Turned so that it begins with the next byte due; whole words are quick.
+    // Rotate the mask to start at the next byte, so that whole words can be unmasked at once.
     let mask = [mask[at % 4], mask[(at + 1) % 4], mask[(at + 2) % 4], mask[(at + 3) % 4]];
     let wide_mask = u128::from(u32::from_ne_bytes(mask)) * 0x0000_0001_0000_0001_0000_0001_0000_0001;
     let (words, rest) = bytes.as_chunks_mut();
@@ -414,13 +414,13 @@ fn put_masked(header: &[u8], payload: &[u8], mask: [u8; 4], out: &mut BytesMut) 
     unmask(&mut out[start..], mask, 0);
 }
 
-/// A pong with the bytes of a ping, which are at most [`CONTROL_LEN_MAX`].
+/// Encodes a server's pong for a ping's payload of at most [`CONTROL_LEN_MAX`] bytes.
 #[must_use]
 pub fn pong(payload: &[u8]) -> Vec<u8> {
     control(PONG, payload)
 }
 
-/// A close.
+/// Encodes a server's close frame.
 #[must_use]
 pub fn close(code: CloseCode) -> Vec<u8> {
     if code == CloseCode::NONE { control(CLOSE, &[]) } else { control(CLOSE, &code.0.to_be_bytes()) }

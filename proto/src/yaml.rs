@@ -1,5 +1,6 @@
-//! YAML as a tree that keeps what a reader of maps would forget: which of two equal names came first, what stood in quotes. Scalars mean what the
-//! Go package `gopkg.in/yaml.v3` takes them for. Libraries that build a tree lose the first, and follow YAML 1.2 in the second.
+//! Parses YAML into a tree that preserves duplicate keys in order, and whether a scalar was quoted. Scalars are
+//! resolved as in the Go package `gopkg.in/yaml.v3`. Existing tree-building libraries drop duplicate keys, and resolve
+//! scalars by YAML 1.2.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -21,7 +22,7 @@ pub(crate) enum Yaml {
     Map(Rc<[(Self, Self)]>),
 }
 
-/// What a scalar means where nothing says which type is wanted.
+/// The type that a scalar resolves to when no particular type is expected.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scalar {
     Null,
@@ -32,7 +33,7 @@ pub(crate) enum Scalar {
 }
 
 impl Yaml {
-    /// What it is, for people.
+    /// The value's type, for error messages.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Scalar(Scalar::Null, _) => "null",
@@ -53,7 +54,7 @@ impl Yaml {
 pub(crate) struct File {
     /// The first document; `None` if there is none.
     pub(crate) document: Option<Yaml>,
-    /// Others follow, which nobody reads.
+    /// Whether further documents follow. They are ignored.
     pub(crate) has_more: bool,
 }
 
@@ -101,7 +102,7 @@ struct Reader<'a> {
     anchors: HashMap<usize, (Yaml, usize)>,
     /// The bytes that aliases have added.
     expansion: usize,
-    /// Of the last event.
+    /// The line of the last parser event.
     line: usize,
 }
 
@@ -207,7 +208,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a text without quotes means.
+/// Resolves the type of an unquoted scalar.
 fn meaning(text: &str) -> Scalar {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Scalar::Null,
@@ -230,7 +231,7 @@ fn meaning(text: &str) -> Scalar {
     }
 }
 
-/// With the prefixes that Go knows; a leading 0 is octal.
+/// Parses an integer with Go's prefixes. A leading 0 means octal.
 fn integer(plain: &str) -> Option<i128> {
     let unsigned = plain.strip_prefix(['+', '-']).unwrap_or(plain);
     let (radix, digits) = match unsigned.as_bytes() {

@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Rewriting history changes the commit but no file. `ops/package/compile` signals that through this variable.
     println!("cargo::rerun-if-env-changed=CAUSEWAY_INPUTS_COMMIT");
 
-    // Only a repository of our own: an unpacked archive may lie in somebody else's.
+    // Use only the project's own repository: an unpacked archive may lie inside another one.
     let commit = match git_dir(&root) {
         Some(git_dir) => last_change(&root, &git_dir).or_else(|| recorded(&git_dir)),
         None => archived(&root),
@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Runs this script again when the file changes. One that is not there would run it each time.
+/// Reruns this script when the file changes. A missing file is skipped, because it would force a rerun in every build.
 fn watch(file: &Path) {
     if file.exists() {
         println!("cargo::rerun-if-changed={}", file.display());
@@ -76,7 +76,7 @@ fn git_on_inputs(root: &Path, arguments: &[&str]) -> Option<String> {
     let inputs = INPUTS.lines().filter(|line| !line.starts_with('#'));
     let mut git = Command::new("git");
     git.args(arguments).arg("--").args(inputs).current_dir(root).env("GIT_OPTIONAL_LOCKS", "0");
-    // Set by git where a hook builds, for a repository that may be another.
+    // Git sets these for hooks, and they may point to another repository.
     for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
         git.env_remove(variable);
     }
@@ -84,7 +84,7 @@ fn git_on_inputs(root: &Path, arguments: &[&str]) -> Option<String> {
     String::from_utf8(output.stdout).ok()
 }
 
-/// Without git, or where it refuses (a checkout of another user): the commit that HEAD last moved to.
+/// Reads the commit that HEAD last moved to, for when git is missing or refuses a checkout of another user.
 fn recorded(git_dir: &Path) -> Option<String> {
     watch_head(git_dir);
     let moves = fs::read_to_string(git_dir.join("logs/HEAD")).unwrap_or_default();
@@ -98,7 +98,7 @@ fn archived(root: &Path) -> Option<String> {
     short(&fs::read_to_string(file).ok()?)
 }
 
-/// The first seven digits of a commit; `None` if it is none.
+/// The first seven digits of a commit hash, or `None` if the text is not one.
 fn short(commit: &str) -> Option<String> {
     let commit = commit.trim();
     (commit.len() >= 7 && commit.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| commit[..7].to_owned())

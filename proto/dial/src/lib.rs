@@ -18,7 +18,8 @@ pub const HEAD_START: Duration = Duration::from_millis(200);
 /// Connects to the address of `host` that answers first. The caller sets the time limit.
 ///
 /// # Errors
-/// That of the lookup or of the only address family. If both families fail, the message has the error of each.
+/// Returns the error of the lookup, or of the only address family. If both families fail, the message has the error of
+/// each.
 pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let attempt = async |address: SocketAddr| TcpStream::connect(address).await.map_err(|error| (address, error));
     let addresses = alternating(lookup_host(host).await?.collect());
@@ -28,7 +29,7 @@ pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
 /// Returns the first success, and drops the other attempts. Each starts when one has failed, or `head_start` after the previous.
 ///
 /// # Errors
-/// Those of all attempts, in the order in which they have failed.
+/// Returns the errors of all attempts, in the order in which they failed.
 pub async fn race<T, E, F: Future<Output = Result<T, E>>>(
     attempts: impl IntoIterator<Item = F>,
     head_start: Duration,
@@ -46,7 +47,7 @@ pub async fn race<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// The families take turns, beginning with the one that the resolver prefers.
+/// Interleaves the address families, beginning with the one that the resolver prefers.
 fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let prefers_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let (preferred, other): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv4() == prefers_ipv4);

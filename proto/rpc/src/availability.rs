@@ -1,15 +1,16 @@
-//! Whether a node can take clients. Nodes judge that in `causeway_control`'s verdict, and everything else asks here.
+//! Whether a node can take clients. Nodes compute their availability in `causeway_control`'s verdict, and all other
+//! code interprets it through this module.
 
 use crate::wire::v1::{Availability, NodeSummary, Verdict};
 
 impl Availability {
-    /// Whether it works for its clients, even if it should get no more.
+    /// Whether the node works for its clients, even if it should get no more.
     #[must_use]
     pub fn works(self) -> bool {
         self >= Self::Maintenance
     }
 
-    /// Whether it can take the clients of another node.
+    /// Whether the node can take over the clients of another node.
     #[must_use]
     pub fn takes_clients(self) -> bool {
         self >= Self::Throttled
@@ -21,7 +22,7 @@ impl NodeSummary {
     #[must_use]
     pub fn availability_in_any_release(&self) -> Availability {
         let reported = self.availability();
-        // A node behind a broken mesh link is not heard, but has a good verdict.
+        // A node behind a broken mesh link sends no heartbeats, but has a good verdict.
         let is_running = self.heard || self.verdict() >= Verdict::Unverified;
         if reported != Availability::Unspecified {
             reported

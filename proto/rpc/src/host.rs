@@ -1,4 +1,5 @@
-//! Whether two processes run on one server. Addresses cannot tell: NAT hides a server's own, and gives several servers the same.
+//! Decides whether two processes run on the same server. Addresses cannot show that: NAT hides a server's own address,
+//! and gives several servers the same one.
 
 use std::fs::{self, File};
 use std::io::Read;

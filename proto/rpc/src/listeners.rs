@@ -1,12 +1,12 @@
-//! Where a node listens: one map from names to addresses, beside the fields that programs of the
-//! first releases read.
+//! A node's listener addresses: a map by name, kept in sync with the fixed fields that the first
+//! releases read.
 
 use std::collections::BTreeMap;
 
 use crate::wire::v1::Listeners;
 
 impl Listeners {
-    /// The listeners of a node by their names. What is off is empty or not there.
+    /// Creates the message from addresses by listener name. A disabled listener is empty or absent.
     #[must_use]
     pub fn new(by_name: BTreeMap<String, String>) -> Self {
         let mut listeners = Self::default();
@@ -16,8 +16,7 @@ impl Listeners {
         Self { by_name, ..listeners }.with_names()
     }
 
-    /// The same with everything in the map that a field has: nodes and files of older releases have
-    /// no map.
+    /// Copies the fixed fields into the map, which the nodes and files of older releases lack.
     #[must_use]
     pub fn with_names(mut self) -> Self {
         let mut by_name = std::mem::take(&mut self.by_name);

@@ -1,19 +1,20 @@
-//! Which node an operator means by a name or an id: one rule for nodes and for the command line.
+//! Resolves the name or id that an operator gives to a node. Nodes and the CLI share this rule.
 
 use causeway_proto::id::NodeId;
 
 use crate::wire::v1;
 
-/// A node that may be meant.
+/// A candidate node.
 #[derive(Debug, Clone, Copy)]
 pub struct Named<'a> {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name, which several nodes may have: a machine was rebuilt, or its configuration was copied.
+    /// The node's name. Several nodes may share one, after a machine was rebuilt or its configuration
+    /// was copied.
     pub name: &'a str,
     /// Code of its region.
     pub region: &'a str,
-    /// It is alive, as far as the node asked knows.
+    /// Whether the node is reachable, according to the node that was asked.
     pub heard: bool,
 }
 
@@ -31,13 +32,13 @@ impl<'a> Named<'a> {
     }
 }
 
-/// Why a name or id stands for no single node.
+/// Why a name or id does not identify exactly one node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotOneNode {
-    /// No node has it.
+    /// No node has this name or id.
     #[error("{0}")]
     None(String),
-    /// Several have it.
+    /// Several nodes have this name.
     #[error("{0}")]
     Several(String),
 }
@@ -45,10 +46,10 @@ pub enum NotOneNode {
 /// The node with this id, or the only one with this name.
 ///
 /// # Errors
-/// [`NotOneNode`]: names all there are, or all that have the name.
+/// [`NotOneNode`], whose message lists all nodes, or all that have the name.
 pub fn find<'a>(nodes: impl IntoIterator<Item = Named<'a>>, name_or_id: &str) -> Result<NodeId, NotOneNode> {
     let nodes: Vec<Named<'_>> = nodes.into_iter().collect();
-    // An id first: nobody may hide behind a name that looks like the id of another.
+    // Ids take precedence, so that a name that looks like another node's id cannot shadow that node.
     if let Ok(id) = name_or_id.parse::<NodeId>()
         && nodes.iter().any(|node| node.id == id)
     {

@@ -1,4 +1,4 @@
-//! What nodes and the CLI agree on about policies and backups.
+//! The limits and names for policies and backups that nodes and the CLI share.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ pub const CERTIFICATE_ITEM: &str = "certificate";
 pub const SETUP_ITEM: &str = "setup";
 pub const SETUP_VERSION: u32 = 1;
 
-/// Derives the sealing key from the mesh key. Changing it makes everything unreadable that was sealed before.
+/// The label that derives the sealing key from the mesh key. Changing it makes all previously sealed data
+/// unreadable.
 pub const SEALING_LABEL: &[u8] = b"causeway fleet secrets v1";
 
 /// The associated data of a sealed backup item.

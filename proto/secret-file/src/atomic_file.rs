@@ -238,7 +238,7 @@ mod tests {
             assert!(outer.is_symlink() && fs::read_to_string(dir.path().join("file"))? == content);
         }
         let mut refused = vec![link("loop", "loop")?, link("directory", ".")?];
-        // Only root can give a link away.
+        // Only root can change the owner of a link.
         refused.extend(lchown(inner, Some(64_123), None).ok().map(|()| outer));
         for path in refused {
             assert_eq!(replace(&path, b"", PRIVATE).map_err(|error| error.kind()), Err(io::ErrorKind::InvalidInput));

@@ -27,7 +27,7 @@ macro_rules! catalogue {
 }
 
 catalogue! {
-    // What nodes know of themselves and of each other.
+    // Checks that nodes run on themselves and on each other.
     NoFleet, "no_fleet", Failure,
         "the node is in no fleet",
         "give the node reachable seeds, or resolve what its fleet reports; only for a new fleet, run `causeway cluster init` once";
@@ -122,7 +122,7 @@ catalogue! {
         "a node of another release reports a warning",
         "follow the advice in the message";
 
-    // What a client sees: `causeway doctor`, and the prober in each node.
+    // Checks from a client's view: `causeway doctor`, and the prober in each node.
     MapUnavailable, "map_unavailable", Failure,
         "the DERP map cannot be loaded",
         "check its URL; a node serves `/derpmap` once it has joined a fleet";
@@ -208,7 +208,7 @@ catalogue! {
         "the nodes of a region do not forward to each other",
         "put them in one fleet or mesh, or give each a region of its own";
 
-    // What takes a history of metrics: the alert rules.
+    // Checks that need a history of metrics: the alert rules.
     MetricsNotScraped, "metrics_not_scraped", Warning,
         "no Prometheus job is named `causeway`, so a dead node raises no alert",
         "rename the job that scrapes the nodes, or change the name in the rules";

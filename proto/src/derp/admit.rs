@@ -51,7 +51,7 @@ pub fn read_admit_answer(bytes: &[u8]) -> AdmitAnswer {
     if !depth_is_bounded(bytes) {
         return AdmitAnswer::Malformed;
     }
-    // First whether there is a whole value: errors about a field hide that its text only broke off.
+    // Check for a complete value first, because an error about a field would hide that the text is only truncated.
     match first_value::<IgnoredAny>(bytes) {
         None => return AdmitAnswer::Incomplete,
         Some(Err(error)) if error.is_eof() && bytes.len() < ADMIT_ANSWER_LEN_MAX => return AdmitAnswer::Incomplete,
@@ -59,7 +59,7 @@ pub fn read_admit_answer(bytes: &[u8]) -> AdmitAnswer {
     }
     match first_value::<Option<Answer>>(bytes) {
         Some(Ok(Some(Answer { allow: true }))) => AdmitAnswer::Allow,
-        // Go takes `null` for an object without fields.
+        // Go treats `null` as an object without fields.
         Some(Ok(Some(Answer { allow: false }) | None)) => AdmitAnswer::Deny,
         Some(Err(_)) | None => AdmitAnswer::Malformed,
     }

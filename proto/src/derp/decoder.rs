@@ -63,12 +63,12 @@ impl DecodeError {
     }
 }
 
-/// Whose rules a decoder follows.
+/// The role and phase whose rules a decoder applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rules {
     /// Server after login.
     Server,
-    /// Server before login: ClientInfo only, of at most so many bytes.
+    /// Server before login: only a ClientInfo of at most this many bytes.
     Login(usize),
     /// Client after the greeting.
     Client,
@@ -86,9 +86,9 @@ enum Admission {
 /// Counts of skipped frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Skipped {
-    /// Of a type that this side does not know.
+    /// Frames of a type that this side does not know.
     pub unknown: u64,
-    /// Of a known type, but too short to mean something (tolerated by `derp.md` section 3).
+    /// Frames of a known type that are too short to be meaningful (tolerated by `derp.md` section 3).
     pub malformed: u64,
 }
 
@@ -213,7 +213,7 @@ fn admit_at_server(byte: u8, len: u32) -> Result<Admission, DecodeError> {
         Some(t @ FrameType::WatchConns) => exactly(t, len, n == 0),
         Some(t @ FrameType::ClosePeer) => exactly(t, len, n == KEY_LEN),
         Some(t @ FrameType::Ping) => exactly(t, len, (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n)),
-        // Unknown to upstream servers, so no length of it may close the connection where theirs would not.
+        // Upstream servers skip Pong as unknown, so an odd length must not close the connection here either.
         Some(t @ FrameType::Pong) if (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n) => Ok(Admission::Take(t)),
         _ if n > DERP_UNKNOWN_LEN_MAX => Err(DecodeError::TooLong { frame_type: byte, len }),
         _ => Ok(Admission::SkipUnknown),
@@ -289,7 +289,7 @@ fn parse(frame_type: FrameType, mut payload: BytesMut) -> Result<Option<Frame>, 
     }))
 }
 
-/// Parts that are missing were not told (`derp.md` section 3.1).
+/// The address and the flags are optional (`derp.md` section 3.1).
 fn parse_peer_present(mut reader: Reader<'_>) -> Result<Frame, UnexpectedEnd> {
     let peer = reader.key()?;
     let Ok([ip @ .., p0, p1]) = reader.array::<18>() else {

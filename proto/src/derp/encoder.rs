@@ -1,4 +1,4 @@
-//! DERP frames to bytes: exact lengths, straight into the caller's buffer.
+//! Encodes DERP frames directly into the caller's buffer.
 
 use std::net::{IpAddr, SocketAddr};
 

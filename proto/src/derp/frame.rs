@@ -120,7 +120,7 @@ pub enum Frame {
     PeerGone {
         /// The peer.
         peer: NodePublic,
-        /// Which of the two.
+        /// Whether the peer disconnected or was never connected.
         reason: PeerGoneReason,
     },
     /// A key is connected (sent to watchers).
@@ -160,7 +160,7 @@ pub enum Frame {
     },
     /// A problem to show to the user, or empty once it is resolved.
     Health {
-        /// Text; what is not UTF-8 is replaced.
+        /// The description. Invalid UTF-8 is replaced.
         problem: String,
     },
     /// The server is about to restart.

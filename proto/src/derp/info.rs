@@ -18,9 +18,9 @@ pub enum InfoError {
     /// Not JSON, or a field of the wrong type.
     #[error("invalid login JSON (line {line}, column {column})")]
     Json {
-        /// Where, from 1.
+        /// The line of the error, counted from 1.
         line: usize,
-        /// Where, from 1.
+        /// The column of the error, counted from 1.
         column: usize,
     },
 }
@@ -44,15 +44,15 @@ pub fn to_app_name(name: &str) -> String {
 /// A client's self-description at login.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ClientInfo {
-    /// Asks for the rights of a mesh peer.
+    /// The mesh key, if the client requests the rights of a mesh peer.
     pub mesh_key: Option<MeshKey>,
     /// DERP protocol version. Any value is accepted.
     pub version: i64,
-    /// Answers pings of the server.
+    /// Whether the client answers the server's pings.
     pub can_ack_pings: bool,
-    /// Is a prober.
+    /// Whether the client is a prober.
     pub is_prober: bool,
-    /// Opaque, for statistics.
+    /// The application's name, used for statistics.
     pub app_name: String,
 }
 

@@ -135,7 +135,8 @@ impl RequestHead {
         if !value.eq_ignore_ascii_case("websocket") {
             return None;
         }
-        // As upstream servers look for it: a subprotocol whose name only holds the word is refused later, as a WebSocket.
+        // Upstream servers match a substring too. A subprotocol whose name merely contains `derp` is refused later, in
+        // the WebSocket handshake.
         let names_derp = self.header_values("Sec-WebSocket-Protocol").any(|value| value.to_ascii_lowercase().contains("derp"));
         Some(if names_derp { Upgrade::WebSocket } else { Upgrade::Derp })
     }
@@ -214,7 +215,7 @@ fn from_hex(digits: [u8; 2]) -> Option<u8> {
     Some(high? << 4 | low?)
 }
 
-/// An address, which may stand in brackets or with a port.
+/// Parses an address, which may have brackets or a port.
 fn address_of(text: &str) -> Option<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let address = bare.parse().ok().or_else(|| text.parse().ok().map(|end: SocketAddr| end.ip()))?;

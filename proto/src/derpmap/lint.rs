@@ -21,7 +21,7 @@ pub use yaml::lint_yaml;
 #[doc(hidden)]
 pub use {pasted::read_file, yaml::read_yaml};
 
-/// Whether a text that shall be a map is YAML rather than JSON, which begins with a brace.
+/// Guesses whether the text of a map is YAML rather than JSON, which begins with a brace.
 #[must_use]
 pub fn is_yaml(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
@@ -340,7 +340,7 @@ fn needs_dns(node: &Node) -> bool {
     !has_address && !node.stun_only && is_host_name(&node.host_name) && !is_loopback_only(node)
 }
 
-/// `None`: the family is left out; `Some(None)`: by DNS.
+/// Returns `None` if the family is disabled, and `Some(None)` if it is resolved by DNS.
 fn address_of<A: Into<IpAddr>>(address: NodeAddress<A>) -> Option<Option<IpAddr>> {
     match address {
         NodeAddress::Fixed(address) => Some(Some(address.into())),
@@ -359,7 +359,7 @@ fn is_loopback_only(node: &Node) -> bool {
     }
 }
 
-/// Which names are taken, and where.
+/// The node names seen so far, each with its path in the map.
 #[derive(Default)]
 struct Names<'a>(BTreeMap<&'a str, String>);
 
@@ -382,7 +382,7 @@ fn check_homes(map: &DerpMap, findings: &mut Findings) {
     }
 }
 
-/// Where a node answers, if the map says so fully.
+/// The node's address or host name, and its DERP port.
 fn endpoint(node: &Node) -> (String, Option<u16>) {
     let address = [&node.ipv4, &node.ipv6].into_iter().find(|address| address.parse::<IpAddr>().is_ok());
     (address.unwrap_or(&node.host_name).to_ascii_lowercase(), node.derp_port())

@@ -31,7 +31,7 @@ impl Nonce {
     /// # Errors
     /// [`ParseKeyError`].
     pub fn from_typed(text: &str) -> Result<Self, ParseKeyError> {
-        // Written as a mesh key is.
+        // A nonce has the same text form as a mesh key.
         MeshKey::from_typed(text).map(|typed| Self(*typed.expose_bytes()))
     }
 

@@ -58,31 +58,31 @@ pub struct Prover<'a> {
 }
 
 impl Prover<'_> {
-    /// An operator knows the machine's nonce.
+    /// Proves that an operator knows the machine's nonce.
     #[must_use]
     pub fn operator(&self, nonce: &Nonce) -> Proof {
         self.prove(nonce.expose_bytes(), b"operator", &[])
     }
 
-    /// The machine knows its nonce, and waits.
+    /// Proves that the waiting machine knows its nonce.
     #[must_use]
     pub fn machine(&self, nonce: &Nonce) -> Proof {
         self.prove(nonce.expose_bytes(), b"machine", &[])
     }
 
-    /// An operator knows the mesh key.
+    /// Proves that an operator knows the mesh key.
     #[must_use]
     pub fn holder(&self, key: &MeshKey) -> Proof {
         self.prove(key.expose_bytes(), b"holder", &[])
     }
 
-    /// The machine has the mesh key, and which nonce it was given for.
+    /// Proves that the machine has the mesh key, and states the nonce with which it enrolled.
     #[must_use]
     pub fn enrolled(&self, key: &MeshKey, incarnation: Incarnation) -> Proof {
         self.prove(key.expose_bytes(), b"enrolled", &incarnation.0)
     }
 
-    /// A node has the hash of a token's secret.
+    /// Proves that a node has the hash of a token's secret.
     #[doc(hidden)]
     #[must_use]
     pub fn issuer(&self, secret_hash: &[u8; 32]) -> Proof {
@@ -91,7 +91,7 @@ impl Prover<'_> {
 
     fn prove(&self, secret: &[u8; 32], role: &[u8], about: &[u8]) -> Proof {
         let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(secret).expect("HMAC takes keys of any length");
-        // Role and what it is about have a length of their own for each role; the name comes last.
+        // The input is unambiguous: each role fixes the length of `about`, and the name comes last.
         [LABEL, role, b" ", &self.binding.0, about, self.name.as_bytes()].iter().for_each(|part| mac.update(part));
         Proof(mac.finalize().into_bytes().into())
     }

@@ -4,7 +4,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::{KEY_LEN, MeshKey, NodePrivate, NodePublic, PRIVATE_PREFIX, PUBLIC_PREFIX, ParseKeyError};
 
-/// What keys of another kind begin with in upstream software.
+/// The prefixes of Tailscale's other kinds of key.
 const OTHER_PREFIXES: [&str; 4] = ["mkey:", "discokey:", "tlpub:", "nlpub:"];
 
 /// The text does not contain exactly one valid key. The error never echoes the text, which may be a misplaced secret.

@@ -105,11 +105,11 @@ fn legend_len(text: &str) -> Option<usize> {
     (inside[end..].starts_with(')') && !inside[..end].ends_with('*')).then_some("(*".len() + end + 1)
 }
 
-/// The block comments of a list. Both lists are in order.
+/// The block comments of a key list. Both vectors are sorted by position.
 #[derive(Default)]
 pub(super) struct Blocks {
     blocks: Vec<(Range<usize>, Commented)>,
-    /// What would be a block, had it opened at the start of a line.
+    /// Ranges that would be block comments if they opened at the start of a line.
     unopened: Vec<Range<usize>>,
 }
 

@@ -22,7 +22,7 @@ const OTHER_TITLES: [&str; 3] = [
      所有者 사용자",
 ];
 
-/// Where a table has what.
+/// The separator and the column layout of a table.
 pub(super) struct Header {
     /// Its index among the rows above the first key.
     pub(super) row: usize,

@@ -190,7 +190,7 @@ impl Reader {
 
     fn commented(&mut self, offset: usize, text: &str) -> Commented {
         let by_block = self.blocks.cover(offset, text);
-        // There may be a million lines like this.
+        // A fast path, since a list may have a million such lines.
         if text.starts_with("nodekey:") {
             return by_block;
         }

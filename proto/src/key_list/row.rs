@@ -22,7 +22,7 @@ fn parse_key(text: &str) -> Result<NodePublic, TypedKeyError> {
 
 /// Reads a line that has no header to go by.
 fn read_line(line: &str, splitter: &mut Splitter) -> Parsed {
-    // There may be a million lines like this.
+    // A fast path, since a list may have a million such lines.
     if let Ok(key) = line.parse() {
         return (Ok(key), Default::default());
     }

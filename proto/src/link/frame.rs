@@ -1,4 +1,5 @@
-//! Frames of `causeway-link/1`, from and to bytes: `u32` body length, `u8` type, body. Same shape as DERP's decoder and encoder.
+//! Encodes and decodes the frames of `causeway-link/1`: a `u32` body length, a `u8` type and the body. The API mirrors
+//! DERP's decoder and encoder.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -25,7 +26,7 @@ const NOT_HERE: u8 = 8;
 const FLAG_TRACE: u8 = 0x01;
 const FLAG_FROM_DERPER: u8 = 0x02;
 
-/// Longest of what precedes a payload.
+/// Maximum length of a packet's frame without its payload.
 const PACKET_HEADER_LEN_MAX: usize = LINK_HEADER_LEN + LINK_BODY_LEN_MAX - PACKET_LEN_MAX;
 
 /// The first frame in each direction, which identifies the sender.
@@ -529,7 +530,7 @@ fn build_packet_header<R>(
         NetworkId::DEFAULT => (LinkFrameType::Packet as u8, route.rank_used),
         NetworkId(id) => (NETWORK_PACKET, Rank { node: NodeId(id.into()), ..route.rank_used }),
     };
-    // Put together on the stack: one check of the buffer's room instead of one per field.
+    // Built on the stack, so that the output's capacity is checked once instead of once per field.
     let mut header = [0; PACKET_HEADER_LEN_MAX];
     let mut rest = &mut header[..];
     let body_len = packet_header_len(route) - LINK_HEADER_LEN + payload_len;

@@ -11,7 +11,7 @@ pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(305);
 /// Maximum number of reports kept. A run every 20 s needs 16.
 pub const REPORTS_MAX: usize = 64;
 
-/// A move must gain at least this much...
+/// The minimum latency gain that justifies a change of home.
 const MOVE_GAIN_MIN: Duration = Duration::from_millis(10);
 /// A DERP frame this recent shows that a region is accessible.
 const HEARD_RECENTLY: Duration = Duration::from_secs(8);
@@ -122,12 +122,13 @@ impl History {
     }
 }
 
-/// Whether `best` beats the old home by at least 10 ms and at least one third. A home that is only heard, not measured, is kept.
+/// Whether `best` beats the old home by at least 10 ms and at least one third. A home that sent frames but has no
+/// measured latency is kept.
 fn is_worth_moving(home: Option<Duration>, best: Duration) -> bool {
     home.is_some_and(|home| home.saturating_sub(best) >= MOVE_GAIN_MIN && best.saturating_mul(3) <= home.saturating_mul(2))
 }
 
-/// Times `score` if that is above 0.
+/// Multiplies the latency by `score`, if that is positive.
 fn scaled(latency: Duration, score: Option<&f64>) -> Duration {
     match score {
         Some(score) if *score > 0.0 => Duration::try_from_secs_f64(latency.as_secs_f64() * score).unwrap_or(Duration::MAX),

@@ -100,7 +100,7 @@ impl Families {
 fn by_last_latency<'a>(map: &'a DerpMap, last: &Report, home: Option<RegionId>) -> Vec<&'a Region> {
     let may_probe = |r: &&Region| !r.no_measure_no_home && (!r.avoid || home == Some(r.region_id));
     let mut regions: Vec<_> = map.regions.values().filter(may_probe).collect();
-    // Reverse of an option: known before unknown.
+    // Sort measured regions before unmeasured ones.
     regions.sort_by_key(|r| {
         let latency = last.latency.get(&r.region_id);
         (Reverse(latency.is_some()), latency.copied(), r.region_id)

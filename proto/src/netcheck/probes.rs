@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::{ENOUGH_REGIONS, Family, Plan, Probe, Report, STUN_TIMEOUT};
 
-/// So many IPv4 answers tell whether our address looks the same to all: more are pointless for regions that are known.
+/// This many IPv4 answers show whether all servers see the same address. Further probes of measured regions add
+/// nothing.
 const ENOUGH_IPV4_ANSWERS: usize = 2;
 
-/// A netcheck's STUN part as it runs.
+/// The state of a netcheck's STUN phase.
 #[derive(Debug)]
 pub struct StunProbes {
     queue: VecDeque<Probe>,
@@ -20,7 +21,7 @@ pub struct StunProbes {
 }
 
 impl StunProbes {
-    /// Starts now.
+    /// Starts executing `plan` at `now`.
     #[must_use]
     pub fn new(plan: Plan, now: Instant) -> Self {
         let report = Report::new(now, plan.is_full);

@@ -203,7 +203,7 @@ mod tests {
             assert_eq!((own.open(&datagram), other.open(&datagram)), (Some(probe), None));
             assert_eq!(destination(&datagram), Err(Unroutable::Malformed));
             assert_eq!(own.open(&datagram[..PROBE_LEN - 1]), None);
-            // An ask that was sent back is no answer.
+            // A reflected request is not a valid response.
             datagram[0] ^= 3;
             assert_eq!(own.open(&datagram), None);
         }

@@ -93,7 +93,7 @@ impl PeerKey {
         &self.0
     }
 
-    /// The id that the peer uses as its `counter`th, from 1.
+    /// Derives the peer's connection id with this counter, which starts at 1.
     #[must_use]
     pub fn id(&self, counter: u32) -> ConnectionId {
         let mut id = self.derive(counter);
@@ -119,7 +119,7 @@ impl PeerKey {
     }
 
     fn derive(&self, counter: u32) -> [u8; CONNECTION_ID_LEN] {
-        // Every length that a key may have is one that the hash takes.
+        // BLAKE2b accepts every valid key length.
         let Ok(mut hash) = Blake2bMac::<U12>::new_from_slice(&self.0) else { unreachable!("a key of {} bytes", self.0.len()) };
         hash.update(&counter.to_be_bytes());
         hash.finalize_fixed().into()
@@ -180,7 +180,7 @@ impl FromStr for RegistrationId {
 mod tests {
     use super::*;
 
-    /// As the published Go programs and Python's `hashlib` make them.
+    /// The expected ids come from the published Go programs and Python's `hashlib`.
     #[test]
     fn ids_are_those_that_stock_programs_make() {
         let counted = PeerKey::from_bytes(&(0..16).collect::<Vec<u8>>()).expect("a key");

@@ -43,7 +43,7 @@ pub enum Record {
         is_sought: bool,
         /// Number of hops so far, starting at 1.
         hops: u8,
-        /// Length of each; the last may be shorter.
+        /// The length of each datagram. The last may be shorter.
         each: u16,
         /// The sender.
         from: Party,
@@ -54,7 +54,7 @@ pub enum Record {
     Found {
         /// The key from which the peer's IDs are derived.
         key: PeerKey,
-        /// From 1.
+        /// The counter of the newest ID, starting at 1.
         newest: u32,
     },
     /// Requests the handover of a peer that has registered at the sending node as this subject.
@@ -66,7 +66,7 @@ pub enum Record {
     },
     /// The handover is granted. Carries the peer's newest ID counter, or 0 if the peer was not registered here.
     Taken {
-        /// From 1.
+        /// The counter of the newest ID, starting at 1.
         newest: u32,
     },
     /// The handover is refused, because the registration belongs to another subject.
@@ -78,7 +78,7 @@ pub enum Record {
 #[error("malformed record of type {0}")]
 pub struct RecordError(pub u8);
 
-/// Most bytes of datagrams in one record, of `each` bytes; 0 for those that are longer than any of UDP.
+/// Maximum datagram bytes in one record, for datagrams of `each` bytes. Returns 0 if they are longer than UDP allows.
 const fn bytes_max(each: usize) -> usize {
     match (u16::MAX as usize - SENDER_LEN).checked_div(each) {
         Some(datagrams) => datagrams * each,

@@ -4,19 +4,19 @@ use super::id::{CONNECTION_ID_LEN, ConnectionId};
 
 /// Longest connection id of QUIC version 1.
 const ID_LEN_MAX: usize = 20;
-/// Shortest datagram with a short header that an end reacts to (RFC 9000, section 10.3).
+/// Shortest datagram with a short header that an endpoint reacts to (RFC 9000, section 10.3).
 const SHORT_LEN_MIN: usize = 21;
 
 const LONG_HEADER: u8 = 0x80;
 /// Set in every packet of QUIC.
 const FIXED: u8 = 0x40;
 
-/// Header form, fixed bit and type of a packet, and what they are in an Initial.
+/// The mask of the header form, fixed bit and packet type, and their values in an Initial packet.
 const INITIAL_BITS: u8 = 0xf0;
 const INITIAL: u8 = 0xc0;
-/// Datagrams with an Initial packet are no shorter (RFC 9000, section 14.1).
+/// Minimum length of a datagram with an Initial packet (RFC 9000, section 14.1).
 const FIRST_LEN_MIN: usize = 1200;
-/// What a DERP packet with one begins with.
+/// The first byte of a DERP packet that carries an initial datagram.
 const IN_DERP: u8 = b'Q';
 
 /// The destination of a datagram.
@@ -54,7 +54,8 @@ pub fn destination(datagram: &[u8]) -> Result<Destination, Unroutable> {
         return Ok(if id.is_for_relay() { Destination::Relay } else { Destination::Peer(id) });
     }
     let (to, from) = long_ids(rest)?;
-    // A client invents the first id that it sends to, so only its own one says what it wants.
+    // A client picks its first destination id at random, so only its source id shows that it is connecting
+    // to the relay.
     if of_ours(from).is_some_and(|id| id.is_for_relay()) {
         return Ok(Destination::Relay);
     }
@@ -95,7 +96,7 @@ fn of_ours(id: &[u8]) -> Option<ConnectionId> {
     <[u8; CONNECTION_ID_LEN]>::try_from(id).ok().map(ConnectionId::from_bytes)
 }
 
-/// An id behind its length.
+/// Splits off a length-prefixed id.
 fn take_id(bytes: &[u8]) -> Result<(&[u8], &[u8]), Unroutable> {
     let (len, rest) = bytes.split_first().ok_or(Unroutable::Malformed)?;
     let len = usize::from(*len);

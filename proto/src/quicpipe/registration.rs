@@ -29,7 +29,7 @@ pub struct Registration {
     pub first: u32,
     /// The requested idle timeout, subject to the relay's limits.
     pub idle: Option<Duration>,
-    /// The only registration that may send to it.
+    /// The only registration that may send to this peer.
     pub peer: Option<RegistrationId>,
 }
 
@@ -43,9 +43,9 @@ pub enum RegistrationError {
     /// The body is not JSON, or a field is missing or has the wrong type.
     #[error("invalid request body at line {line}, column {column}")]
     Json {
-        /// From 1.
+        /// The line of the error, counted from 1.
         line: usize,
-        /// From 1.
+        /// The column of the error, counted from 1.
         column: usize,
     },
     /// `key` is not valid base64.
@@ -138,9 +138,9 @@ pub struct Registered {
     pub ttl: u32,
     /// Number of valid IDs beyond the highest one used.
     pub window: u32,
-    /// Where its packets come from, as the relay sees it.
+    /// The peer's address, as the relay sees it.
     pub observed: Option<SocketAddr>,
-    /// The node that sends to it.
+    /// The host name of the node that holds the registration.
     pub node: String,
     /// The registration ID, by which operators and other peers refer to this peer.
     pub reg: String,

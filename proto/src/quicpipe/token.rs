@@ -9,7 +9,7 @@ pub const TOKEN_LEN_MAX: usize = 4 * 1024;
 /// Length of a signature.
 pub const SIGNATURE_LEN: usize = 64;
 
-/// What all tokens begin with. Other orders or spaces are read as well.
+/// The JOSE header of issued tokens. The parser also accepts other field orders and whitespace.
 const HEADER: &str = r#"{"alg":"EdDSA","typ":"JWT"}"#;
 
 /// The identity and limits that a token grants.

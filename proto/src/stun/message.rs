@@ -21,7 +21,7 @@ const ATTRIBUTE_FINGERPRINT: u16 = 0x8028;
 const FAMILY_IPV4: u8 = 1;
 const FAMILY_IPV6: u8 = 2;
 
-/// What Tailscale's clients call themselves.
+/// The SOFTWARE value that Tailscale's clients send.
 const SOFTWARE: &[u8; 8] = b"tailnode";
 
 /// Length of [`binding_request`].

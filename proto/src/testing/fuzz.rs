@@ -1,4 +1,4 @@
-//! What the fuzz targets run: each takes arbitrary bytes and fails by a panic, if a decoder panics or breaks a promise.
+//! The bodies of the fuzz targets. Each takes arbitrary bytes, and panics if a decoder panics or violates an invariant.
 //!
 //! The tests below run the same functions over the committed corpora and over random bytes.
 
@@ -93,7 +93,7 @@ pub const TARGETS: [(&str, Target); 31] = [
     ("key_list_names", key_list_names),
 ];
 
-/// The first byte says where the rest is cut; so a fuzzer finds splits that matter.
+/// The first byte determines where the rest is split, so that the fuzzer can find splits that matter.
 fn cuts(data: &[u8]) -> (&[u8], Vec<usize>) {
     let Some((step, rest)) = data.split_first() else {
         return (data, Vec::new());
@@ -101,7 +101,7 @@ fn cuts(data: &[u8]) -> (&[u8], Vec<usize>) {
     (rest, (1..rest.len()).step_by(usize::from(*step).max(1)).collect())
 }
 
-/// Frames to a server after login: any split decodes the same, and what was decoded is written and read alike.
+/// Frames to a server after login: any split decodes the same, and decoded frames survive a round trip.
 pub fn derp_server_frames(data: &[u8]) {
     derp_frames(data, Decoder::server);
 }
@@ -183,7 +183,7 @@ fn assert_reads_back<F: PartialEq + Debug, E: PartialEq + Debug>(
     assert_eq!((&read[..], rest.len(), error), (frames, 0, None), "a written frame does not read back");
 }
 
-/// One server and one client for all inputs; making keys is slow.
+/// One server and one client for all inputs, because key generation is slow.
 static LOGIN: LazyLock<(Arc<ServerIdentity>, NodePublic, BoxKey)> = LazyLock::new(|| {
     let client = NodePrivate::from_bytes([0x22; 32]);
     let identity = Arc::new(ServerIdentity::new(NodePrivate::from_bytes([0x11; 32]), MeshKeys::default()));
@@ -191,7 +191,7 @@ static LOGIN: LazyLock<(Arc<ServerIdentity>, NodePublic, BoxKey)> = LazyLock::ne
     (identity, client.public(), box_key)
 });
 
-/// A login: the bytes as they are, and as the JSON inside a box that opens.
+/// A login: tries the input as raw bytes, and as the JSON inside a valid box.
 pub fn login(data: &[u8]) {
     let (identity, key, box_key) = &*LOGIN;
     let read = |bytes: &[u8]| ServerHandshake::new(identity.clone()).read_login(&mut BytesMut::from(bytes));
@@ -212,7 +212,7 @@ pub fn login(data: &[u8]) {
     }
 }
 
-/// Heads of HTTP requests and answers: bounded, and what follows is left alone.
+/// HTTP request and response heads: the limits hold, and the bytes after a head are not consumed.
 pub fn http_head(data: &[u8]) {
     let mut buf = BytesMut::from(data);
     if let Ok(Some(head)) = RequestHead::take(&mut buf) {
@@ -233,7 +233,7 @@ pub fn http_head(data: &[u8]) {
     }
 }
 
-/// A PROXY header and what follows it: any split decodes the same, and what is not taken is left alone.
+/// A PROXY header: any split decodes the same, and the bytes after it are not consumed.
 pub fn proxy_header(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let mut whole = BytesMut::from(bytes);
@@ -257,7 +257,7 @@ pub fn proxy_header(data: &[u8]) {
     assert_eq!(at_once, Ok(None));
 }
 
-/// Frames of a WebSocket client: any split strips to the same stream.
+/// Frames of a WebSocket client: any split decodes to the same stream.
 pub fn websocket(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let strip = |cuts: &[usize]| {
@@ -276,8 +276,8 @@ pub fn websocket(data: &[u8]) {
     assert_eq!(strip(&cuts), strip(&[]), "a split changes the stream");
 }
 
-/// The answer of an admission URL as it arrives: who is not let in by a part of it is not let in by the whole. The first byte says how long
-/// the part is.
+/// A partial response from an admission URL: a client that a prefix refuses is not admitted by the whole response. The
+/// first byte is the length of the prefix.
 pub fn admit_answer(data: &[u8]) {
     let Some((len, answer)) = data.split_first() else {
         return;
@@ -287,7 +287,7 @@ pub fn admit_answer(data: &[u8]) {
     assert!(!is_decided || part == AdmitAnswer::Allow || whole != AdmitAnswer::Allow, "{part:?} became {whole:?}");
 }
 
-/// STUN requests and answers: what is taken is answered, and answers read back.
+/// STUN messages: every accepted request gets a response that parses.
 pub fn stun(data: &[u8]) {
     let strict = message::parse_binding_request(data, true);
     let lax = message::parse_binding_request(data, false);
@@ -304,7 +304,7 @@ pub fn stun(data: &[u8]) {
     }
 }
 
-/// A DERP map: what is read is written and read alike, and the linter misses nothing that validation refuses.
+/// A DERP map: a parsed map survives a round trip, and the linter reports everything that validation rejects.
 pub fn derp_map(data: &[u8]) {
     entry_name(data);
     let faulty = lint(data).iter().any(|finding| finding.level != Level::Note);
@@ -325,13 +325,13 @@ fn entry_name(data: &[u8]) {
     assert!(name.relay != text || (name.region.is_none() && !name.is_proxy));
 }
 
-/// A DERP map in YAML, as Headscale reads files: judged, whatever it is.
+/// A DERP map or a Headscale configuration in YAML: no input causes a panic.
 pub fn derp_map_yaml(data: &[u8]) {
     drop(lint_yaml(data));
     drop(crate::headscale::Listeners::parse(&String::from_utf8_lossy(data)));
 }
 
-/// Packed operations: what is unpacked packs to the same bytes.
+/// Packed operations: unpacking and packing again gives the same bytes.
 pub fn presence_ops(data: &[u8]) {
     if let Ok(Ok(ops)) = unpack_log(data).map(Iterator::collect::<Result<Vec<LogOp>, _>>) {
         assert_eq!(pack_log(&ops), data);
@@ -341,7 +341,8 @@ pub fn presence_ops(data: &[u8]) {
     }
 }
 
-/// What follows the identifier on a carrier: any split gives the same packets, and those that may be sent read back.
+/// A carrier's bytes after the session ID: any split gives the same packets, and those short enough to send survive a
+/// round trip.
 pub fn carrier(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let read = |bytes: &[u8], cuts: &[usize]| {
@@ -362,7 +363,7 @@ pub fn carrier(data: &[u8]) {
     assert_eq!(read(&again, &[]), (packets, BytesMut::new(), 0), "a written packet does not read back");
 }
 
-/// All packets that a session has to send; none may be longer than peers take.
+/// Drains a session's output, and checks that no packet exceeds the size that peers accept.
 fn transmit(kcp: &mut Kcp, now: Instant) {
     let mut packet = BytesMut::new();
     while kcp.poll_transmit(now, &mut packet) {
@@ -371,8 +372,8 @@ fn transmit(kcp: &mut Kcp, now: Instant) {
     }
 }
 
-/// Packets of conversation 0 as a carrier brings them, while we send and time goes on: a session holds no more than its windows, and moves to
-/// another process at any moment.
+/// Incoming packets of conversation 0, interleaved with sends and timeouts: a session buffers no more than its windows,
+/// and can be saved and restored at any point.
 pub fn kcp_input(data: &[u8]) {
     let config = kcp::Config { send_window: 8, ..kcp::Config::default() };
     let (mut decoder, mut buf, mut now) = (carrier::Decoder::new(), BytesMut::from(data), Instant::now());
@@ -396,7 +397,7 @@ pub fn kcp_input(data: &[u8]) {
     kcp_state(&state);
 }
 
-/// The state of a session as another node sends it: what is taken is a session, and saved again the same.
+/// A saved KCP state from another node: an accepted state yields a working session, and survives a round trip.
 pub fn kcp_state(data: &[u8]) {
     let now = Instant::now();
     if let Ok(kcp) = Kcp::restore(data, now) {
@@ -408,7 +409,7 @@ pub fn kcp_state(data: &[u8]) {
     }
 }
 
-/// What a session gets from its peer, or was saved as: any split leaves the same session, and one that is read back is the same, too.
+/// An smux peer's bytes, or a saved session: any split gives the same session, and saving it survives a round trip.
 pub fn smux(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let now = Instant::now();
@@ -433,7 +434,7 @@ pub fn smux(data: &[u8]) {
     }
 }
 
-/// Does with a session whatever its owner may.
+/// Exercises a session through the operations that its owner may call.
 fn use_session(mut session: Session, config: &smux::Config, now: Instant) {
     let saved = session.to_bytes();
     let again = Session::from_bytes(&saved, config.clone(), now).map(|session| session.to_bytes());
@@ -457,8 +458,8 @@ fn use_session(mut session: Session, config: &smux::Config, now: Instant) {
     assert!(session.handle_timeout(timeout).is_err() || session.poll_timeout().0 > timeout, "what was due is done");
 }
 
-/// The first bytes of a connection to a tx3 relay, between the relay's digest, a target's and a token: they stand for one of them or for
-/// nothing, and what they are first they are whatever else they equal.
+/// The first bytes of a connection to a tx3 relay: they match the relay's digest, a target's digest, a token or
+/// nothing, and the first match in that order wins.
 pub fn tx3_preamble(data: &[u8]) {
     let (known, _) = data.as_chunks::<OPENING_LEN>();
     let [first, relay, target, token, ..] = known else { return };
@@ -473,7 +474,7 @@ pub fn tx3_preamble(data: &[u8]) {
     }
 }
 
-/// Control streams of tx3 in each dialect: any split decodes the same, and what was decoded is written and read alike.
+/// Control streams of tx3 in each dialect: any split decodes the same, and decoded records survive a round trip.
 pub fn tx3_control(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     for dialect in [Dialect::A, Dialect::B, Dialect::C] {
@@ -492,7 +493,7 @@ pub fn tx3_control(data: &[u8]) {
     }
 }
 
-/// An address of tx3: what is read is written and read alike in both dialects.
+/// A tx3 address: a parsed address survives a round trip in both dialects.
 pub fn tx3_address(data: &[u8]) {
     let Some(address) = std::str::from_utf8(data).ok().and_then(|text| text.parse::<Address>().ok()) else { return };
     for written in [address.in_dialect(Dialect::A), address.in_dialect(Dialect::B), address] {
@@ -500,14 +501,14 @@ pub fn tx3_address(data: &[u8]) {
     }
 }
 
-/// The configuration of a stock tx3 relay: read or refused with a reason.
+/// The configuration of an upstream tx3 relay: it is parsed, or rejected with a reason.
 pub fn tx3_relay_file(data: &[u8]) {
     if let Err(error) = RelayFile::parse(data) {
         assert!(!error.to_string().is_empty());
     }
 }
 
-/// A datagram at a relay: whoever gets it, its id is in it, and what follows both ids changes nothing.
+/// A datagram at a relay: its destination id occurs in it, and the bytes after both ids do not affect the routing.
 pub fn quicpipe_datagram(data: &[u8]) {
     let to = destination(data);
     if let Ok(Destination::Peer(id)) = to {
@@ -527,7 +528,7 @@ pub fn quicpipe_datagram(data: &[u8]) {
     }
 }
 
-/// What a peer sends to register, and the token it shows: what is read is written and read alike.
+/// A registration request or a token: a parsed value survives a round trip.
 pub fn quicpipe_registration(data: &[u8]) {
     match Registration::from_json(data) {
         Ok(registration) => {
@@ -542,7 +543,7 @@ pub fn quicpipe_registration(data: &[u8]) {
     }
 }
 
-/// Records between nodes: any split decodes the same, and what was decoded is written and read alike.
+/// Records between nodes: any split decodes the same, and decoded records survive a round trip.
 pub fn quicpipe_mesh(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let (records, _, error) = decode_pieces(bytes, &[], Record::decode);
@@ -553,7 +554,7 @@ pub fn quicpipe_mesh(data: &[u8]) {
     assert_reads_back(&records, &again, Record::decode);
 }
 
-/// Where a peer says that it is: what is read is written and read alike, and is no more than may be.
+/// A peer's candidates for a direct path: a decoded message respects the limits and survives a round trip.
 pub fn quicpipe_direct(data: &[u8]) {
     let Ok(reach) = Reach::decode(data) else { return };
     assert!(reach.addresses.len() <= ADDRESSES_MAX && reach.ids.len() <= IDS_MAX);
@@ -561,7 +562,7 @@ pub fn quicpipe_direct(data: &[u8]) {
     assert_eq!(Reach::decode(&reach.encode()), Ok(reach));
 }
 
-/// What somebody types to get a file, and the relays in it: what is read is written and read alike.
+/// A transfer code and its relays: a parsed value survives a round trip.
 pub fn transfer_code(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(relay) = text.parse::<Relay>() {
@@ -574,7 +575,7 @@ pub fn transfer_code(data: &[u8]) {
     }
 }
 
-/// What is told of a file: its name is one of a file here, whatever it says.
+/// A file offer: any offered name is sanitised to a plain local file name.
 pub fn transfer_offer(data: &[u8]) {
     let Some(offer) = Offer::from_json(data) else { return };
     let name = file_name(&offer.name);
@@ -612,7 +613,7 @@ pub fn tunnel_frame(data: &[u8]) {
     }
 }
 
-/// What a machine and who enrols it say to each other: it is read in one way.
+/// An enrolment message has only one encoding.
 pub fn enrolment(data: &[u8]) {
     if let Ok(message) = Message::decode(data) {
         assert_eq!(&message.encode()[2..], data);

@@ -22,7 +22,7 @@ pub const RELAY_PORT_DEFAULT: u16 = 7443;
 pub const CODE_LEN_MAX: usize = pasted::LEN_MAX;
 
 const SECRET_LEN: usize = 16;
-/// Behind the secret: they tell a code that was mistyped.
+/// Length of the checksum after the secret, which detects a mistyped code.
 const CHECK_LEN: usize = 2;
 
 /// A node whose quicpipe relay and whose DERP both ends use: `HOST[:PORT][+DERP PORT]`.

@@ -1,4 +1,5 @@
-//! The list of files, directories and symbolic links in a transfer. No path in a valid manifest is absolute, climbs, or leads through a link.
+//! The list of files, directories and symbolic links in a transfer. No path in a valid manifest is absolute, contains
+//! `..`, or leads through a link.
 
 use std::collections::HashMap;
 

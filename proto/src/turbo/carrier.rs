@@ -105,7 +105,7 @@ pub fn peek(buf: &[u8]) -> Result<Option<&[u8]>, TooLong> {
 /// Turns what follows the identifier into packets. Owns no buffer.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Bytes of a packet that is too long which have not arrived yet.
+    /// Bytes of an oversized packet that are still to be skipped.
     skip: usize,
     skipped: u64,
 }

@@ -1,12 +1,12 @@
-//! KCP: a reliable byte stream over packets that may be lost, doubled or late.
+//! KCP: a reliable byte stream over packets that may be lost, duplicated or delayed.
 //!
-//! A [`Kcp`] is one end of a conversation, without a socket and without a clock. Whoever owns it
+//! A [`Kcp`] is one end of a conversation, without a socket or a clock. Its owner must:
 //!
-//! 1. gives each packet to [`Kcp::input`], and takes what is in order with [`Kcp::recv`];
-//! 2. gives bytes to [`Kcp::send`], which takes as many as the window allows;
-//! 3. after each of these, and at [`Kcp::poll_timeout`], calls [`Kcp::poll_transmit`] until there is nothing to send, or until the carrier
-//!    takes no more; while there is no carrier, not at all;
-//! 4. calls [`Kcp::carrier_changed`] when packets will take another way from now on.
+//! 1. Pass each received packet to [`Kcp::input`], and read the in-order bytes with [`Kcp::recv`].
+//! 2. Pass outgoing bytes to [`Kcp::send`], which accepts as many as the window allows.
+//! 3. After each of these, and at [`Kcp::poll_timeout`], call [`Kcp::poll_transmit`] until there is nothing to send or
+//!    the carrier is full. Do not call it while there is no carrier.
+//! 4. Call [`Kcp::carrier_changed`] when packets start to use another carrier.
 //!
 //! KCP has no handshake and no close. [`opens_session`] identifies the packet that may start a session, and the layer above ends
 //! it.
@@ -29,23 +29,23 @@ pub use segment::opens_session;
 use segment::{Command, HEADER_LEN, Segment};
 use send::Sender;
 
-/// So many segments a peer may send before it has been told our window.
+/// The number of segments that a peer may send before it has learned this end's window.
 const RECEIVE_WINDOW_MIN: u16 = 128;
-/// Shortest packets that can be asked for.
+/// The smallest MTU that can be configured.
 const MTU_MIN: u16 = 64;
 const MTU_MAX: u16 = TURBO_PACKET_LEN_MAX as u16;
 
 /// Version of what [`Kcp::save`] writes.
 const STATE_VERSION: u8 = 1;
 
-/// A state that [`Kcp::save`] did not write.
+/// The bytes are not a state that [`Kcp::save`] wrote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {
-    /// Of another release.
+    /// The state has another release's format version.
     #[error("unsupported KCP session state version {0}: expected {STATE_VERSION}")]
     Version(u8),
-    /// Cut off, too long, or beyond its own limits.
+    /// The state is truncated, too long, or exceeds its own limits.
     #[error("malformed KCP session state")]
     Malformed,
 }
@@ -74,7 +74,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The nearest that is possible.
+    /// Clamps each setting to its valid range.
     fn clamped(self) -> Self {
         Self {
             send_window: self.send_window.max(1),
@@ -113,7 +113,7 @@ pub enum PacketError {
     /// A payload that is longer than the packet, or than any that is sent.
     #[error("invalid payload length: {0} bytes")]
     Length(u32),
-    /// Of another conversation.
+    /// The segment belongs to another conversation.
     #[error("the segment belongs to conversation {0}")]
     Conversation(u32),
 }
@@ -131,7 +131,7 @@ impl PacketError {
     }
 }
 
-/// Milliseconds, as they are on the wire. They go on when a session moves to another process.
+/// The millisecond clock for timestamps on the wire. It continues when a session migrates to another process.
 struct Clock {
     started: Instant,
     offset_ms: u32,
@@ -180,7 +180,7 @@ impl Kcp {
         }
     }
 
-    /// The number that all its segments carry.
+    /// The conversation number, which every segment carries.
     #[must_use]
     pub const fn conversation(&self) -> u32 {
         self.conversation
@@ -263,7 +263,7 @@ impl Kcp {
         {
             Segment { command: Command::Push, number, payload, ..blank }.put(out);
         }
-        // Every segment tells the window, so it needs one of its own only if there is no other.
+        // Every segment advertises the window, so a separate update is needed only if the packet is otherwise empty.
         if out.len() == start && self.receiver.must_tell() {
             blank.put(out);
         }
@@ -321,7 +321,7 @@ impl Kcp {
 }
 
 impl fmt::Debug for Kcp {
-    /// Without what is transported.
+    /// Omits the payload.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Kcp")
             .field("conversation", &self.conversation)

@@ -71,7 +71,7 @@ impl Place {
     /// [`AddressError::Host`], [`AddressError::Port`].
     pub fn parse(stack: Stack, text: &str) -> Result<Self, AddressError> {
         let (host, port) = text.rsplit_once(':').ok_or(AddressError::Port)?;
-        // `u16` would take a sign.
+        // Parsing as `u16` alone would accept a sign.
         let port = port.parse().ok().filter(|_| port.bytes().all(|byte| byte.is_ascii_digit())).ok_or(AddressError::Port)?;
         let host = match host.strip_prefix('[') {
             Some(rest) => rest.strip_suffix(']').filter(|host| host.parse::<Ipv6Addr>().is_ok()).ok_or(AddressError::Host)?,
@@ -154,7 +154,7 @@ impl Address {
     fn parse_dialect_a(text: &str) -> Result<Self, AddressError> {
         let (stack, rest) = text.split_once("://").ok_or(AddressError::Scheme)?;
         let stack = Stack::from_name(stack)?;
-        // What follows the digest says nothing.
+        // A query, a fragment and any path after the digest are ignored.
         let rest = rest.split(['?', '#']).next().unwrap_or_default();
         let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
         let digest = path.split('/').next().filter(|digest| !digest.is_empty());

@@ -48,11 +48,11 @@ pub struct Notice {
 pub struct RefusalCode(pub u16);
 
 impl RefusalCode {
-    /// Its source has too many control streams.
+    /// The target's source address has too many control streams.
     pub const SOURCE: Self = Self(1);
     /// The relay has too many control streams.
     pub const FULL: Self = Self(2);
-    /// Its certificate is not among those that may register.
+    /// The target's certificate is not allowed to register.
     pub const NOT_ALLOWED: Self = Self(3);
     /// The relay is shutting down.
     pub const ENDING: Self = Self(4);
@@ -167,7 +167,6 @@ fn encode_framed(record: &Record, out: &mut BytesMut) -> bool {
     }
 }
 
-/// 16 bytes of address, IPv4 mapped, and the port. All zero: not known.
 fn read_token(reader: &mut Reader<'_>) -> Result<Token, UnexpectedEnd> {
     reader.array::<DIGEST_LEN>().map(Token::from_bytes)
 }
@@ -191,7 +190,7 @@ pub enum ControlError {
 #[derive(Clone, Debug)]
 pub struct ControlDecoder {
     dialect: Dialect,
-    /// So many bytes of a record of unknown type are still to come.
+    /// Bytes of an unknown record that are still to be skipped.
     skip: usize,
     relays: Option<Vec<Place>>,
     status: Option<Status>,
@@ -268,7 +267,7 @@ impl ControlDecoder {
     }
 }
 
-/// What a later release puts behind the fields that are known is left out.
+/// Ignores any trailing fields that a later release adds.
 fn read_framed(kind: u8, payload: &[u8]) -> Result<Record, ControlError> {
     let mut reader = Reader::new(payload);
     let mut read = || {

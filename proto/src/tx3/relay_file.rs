@@ -14,9 +14,9 @@ use crate::yaml::{self, Scalar, Yaml};
 /// The contents of the file. Missing keys take the upstream relay's defaults.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RelayFile {
-    /// Where it listens; only [`Stack::Relay`].
+    /// The relay's listen addresses, all of [`Stack::Relay`].
     pub bind: Vec<Address>,
-    /// In which dialect those addresses are written, which is the one the relay speaks.
+    /// The dialect of those addresses, which is also the one that the relay speaks.
     pub dialect: Dialect,
     /// `maxInboundConnections`.
     pub connections: u32,

@@ -1,7 +1,7 @@
 //! The client's side of a login.
 //!
-//! `ClientHandshake` -> (with fast start at once, else after the greeting) ClientInfo bytes and `AwaitServerInfo` ->
-//! ServerInfo and the [`ClientSession`].
+//! [`ClientHandshake`] produces the ClientInfo bytes, at once with fast start or else after the greeting.
+//! [`AwaitServerInfo`] then reads ServerInfo and yields the [`ClientSession`].
 
 use bytes::{Bytes, BytesMut};
 
@@ -109,7 +109,7 @@ fn unexpected(frame: &Frame, expected: FrameType) -> HandshakeError {
 pub struct AwaitServerInfo {
     server_key: NodePublic,
     box_key: BoxKey,
-    /// The greeting is to come.
+    /// Set while the server's greeting is still expected.
     greeting: Option<Decoder>,
     decoder: Decoder,
 }
@@ -134,7 +134,7 @@ impl AwaitServerInfo {
         Ok(Step::Done((info, session)))
     }
 
-    /// `false` if more bytes are needed. A server that leaves the greeting out is as good.
+    /// Returns `false` if more bytes are needed. A server may omit the greeting.
     fn read_late_greeting(&mut self, buf: &mut BytesMut) -> Result<bool, HandshakeError> {
         let (Some(first), Some(greeting)) = (buf.first(), &mut self.greeting) else {
             return Ok(false);

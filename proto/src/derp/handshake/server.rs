@@ -1,7 +1,8 @@
 //! The server's side of a login.
 //!
-//! `ServerHandshake` (send [`ServerHandshake::greeting`], read ClientInfo) -> `PendingLogin` (the caller admits or drops it) ->
-//! [`PendingLogin::accept`] -> bytes of ServerInfo and the [`ServerSession`].
+//! [`ServerHandshake`] provides the [greeting](ServerHandshake::greeting) and reads ClientInfo. The caller admits or
+//! drops the resulting [`PendingLogin`]. [`PendingLogin::accept`] yields the ServerInfo bytes and the
+//! [`ServerSession`].
 
 use std::sync::Arc;
 
@@ -70,7 +71,7 @@ impl MeshKeys {
     #[must_use]
     pub fn matches(&self, offered: &MeshKey) -> bool {
         let one = |key: &Option<MeshKey>| key.as_ref().is_some_and(|key| key == offered);
-        // Not `||`: that would end early.
+        // Not `||`, which would short-circuit.
         one(&self.current) | one(&self.previous)
     }
 }

@@ -1,5 +1,5 @@
-//! Maps as people keep them in files: in a Tailscale policy file, which is JSON with comments and trailing commas (HuJSON), or as a piece of
-//! one that a guide told them to paste.
+//! Reads DERP maps as people keep them in files: inside a Tailscale policy file, which is JSON with comments and
+//! trailing commas (HuJSON), or as a fragment pasted from a guide.
 
 use std::ops::Range;
 
@@ -11,11 +11,11 @@ use super::{Finding, Findings, Level, Reading, is_yaml, read_json, read_yaml};
 use crate::json::same_field;
 use crate::text;
 
-/// What stands in a policy file beside the map.
+/// Fields that identify a policy file.
 const POLICY_FIELDS: [&str; 8] = ["acls", "grants", "groups", "hosts", "nodeAttrs", "ssh", "tagOwners", "autoApprovers"];
 
-/// Judges a file that holds a DERP map: JSON as clients get it, YAML as Headscale reads it, a policy file, or a piece of either of these two
-/// JSON forms. Paths begin at the map.
+/// Lints a file that holds a DERP map: JSON as clients get it, YAML as Headscale reads it, a policy file, or a fragment
+/// of either JSON form. The paths of findings are relative to the map.
 #[must_use]
 pub fn lint_file(file: &[u8]) -> Vec<Finding> {
     read_file(file).findings
@@ -155,7 +155,7 @@ fn members(json: &str) -> Vec<(&str, &str)> {
     members
 }
 
-/// Spaces in place of comments and of commas before a closing bracket: lines and columns stay as they are.
+/// Replaces comments and trailing commas with spaces, which preserves line and column numbers.
 fn without_comments(text: &str) -> String {
     let mut plain = text.as_bytes().to_vec();
     let mut comma = None;

@@ -1,15 +1,15 @@
-//! Addresses in a map that only machines nearby can dial.
+//! Finds addresses in a map that are not reachable from the internet.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Findings, Level, address_of};
 use crate::derpmap::Node;
 
-/// Domains that stand for no machine of the internet (RFC 6761).
+/// Domains that are reserved, and never name a host on the internet (RFC 6761).
 const TEST_DOMAINS: [&str; 2] = ["test", "localhost"];
 
 pub(super) fn check(node: &Node, path: &str, findings: &mut Findings) {
-    // Maps for tests on one machine are meant so.
+    // Test maps use local addresses on purpose.
     let for_tests = node.insecure_for_tests || node.host_name.rsplit('.').next().is_some_and(|last| TEST_DOMAINS.contains(&last));
     let level = if for_tests { Level::Note } else { Level::Warning };
     let fixed = [("IPv4", address_of(node.ipv4())), ("IPv6", address_of(node.ipv6()))];
@@ -23,7 +23,7 @@ pub(super) fn check(node: &Node, path: &str, findings: &mut Findings) {
     }
 }
 
-/// `None`: by everybody, as far as the address tells.
+/// Describes from where a non-public address is reachable. Returns `None` for a public address.
 fn who_reaches(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         address if address.is_loopback() => Some("the relay's own machine"),
@@ -36,7 +36,7 @@ fn who_reaches(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// 100.64.0.0/10: carriers' NAT, and the addresses inside a tailnet.
+/// 100.64.0.0/10, which carrier-grade NAT and tailnets use.
 const fn is_shared(address: Ipv4Addr) -> bool {
     matches!(address.octets(), [100, 64..=127, ..])
 }

@@ -1,5 +1,5 @@
-//! Is it JSON, are the fields known, are their values of the right type? Judged on the text's own tree, because reading a map forgets what it
-//! does not know and which of two equal names came first.
+//! Checks that a map is valid JSON, with known fields of the right types. It works on the text's own syntax tree,
+//! because deserialising a map discards unknown fields and duplicate names.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -76,7 +76,7 @@ impl<'de> Deserialize<'de> for Json {
     }
 }
 
-/// What a field holds.
+/// The expected type of a field.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Bool,
@@ -128,7 +128,7 @@ pub(super) fn all_fields() -> impl Iterator<Item = &'static str> {
     [MAP, REGION, NODE].into_iter().flatten().map(|(field, _)| *field)
 }
 
-/// Judges the text; whether a map can be read from it.
+/// Checks the text, and returns whether a map can be read from it.
 pub(super) fn check(json: &[u8], findings: &mut Findings) -> bool {
     let tree: Json = match serde_json::from_slice(json) {
         Ok(tree) => tree,
@@ -151,7 +151,7 @@ pub(super) fn check(json: &[u8], findings: &mut Findings) -> bool {
     !findings.0[before..].iter().any(|finding| finding.level == super::Level::Error)
 }
 
-/// A text that is no JSON is often something close to it.
+/// Explains a syntax error. Invalid JSON is often a similar format.
 fn explain(json: &[u8], error: &serde_json::Error) -> (String, &'static str) {
     let text = String::from_utf8_lossy(json);
     let mut lines = text.lines().map(str::trim_start).filter(|line| !line.is_empty());
@@ -221,7 +221,7 @@ fn check_object(entries: &[(String, Json)], fields: Fields, path: &str, findings
 
 fn check_value(value: &Json, kind: Kind, path: &str, findings: &mut Findings) {
     let expected = match (kind, value) {
-        // Leaves the field as if it were not there.
+        // `null` counts as an absent field.
         (_, Json::Null)
         | (Kind::Bool, Json::Bool)
         | (Kind::Number, Json::Integer(_) | Json::Float)
@@ -254,7 +254,7 @@ fn check_value(value: &Json, kind: Kind, path: &str, findings: &mut Findings) {
     findings.error(path, format!("is {}: clients reject the whole map", name(value)), expected);
 }
 
-/// Ids are judged where the map is; here, what no reader can hold.
+/// Rejects only numbers that no parser can represent. Region IDs are checked later, with the map.
 pub(super) fn is_in_range(number: i128, path: &str, findings: &mut Findings) -> bool {
     let id = path.ends_with("RegionID") || path.ends_with("regionid");
     let fits = if id { (0..=i128::from(i64::MAX)).contains(&number) } else { i32::try_from(number).is_ok() };

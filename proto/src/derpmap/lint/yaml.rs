@@ -1,5 +1,5 @@
-//! A map in YAML, as Headscale's `derp.paths` takes it: with the names of Go's fields in lower case, matched exactly. Names that are not among
-//! them are ignored without a word; a value that does not fit refuses the file.
+//! Lints a map in the YAML form of Headscale's `derp.paths`, whose keys are Go's field names in lower case, matched
+//! exactly. Headscale silently ignores unknown keys, and rejects the file if a value has the wrong type.
 
 use serde_json::Value;
 
@@ -10,7 +10,8 @@ use crate::limits::DERP_MAP_LEN_MAX;
 use crate::text;
 use crate::yaml::{self, Scalar, Yaml};
 
-/// Judges a DERP map in YAML as Headscale reads files; errors first, else in the map's order. Paths are spelt as in the file.
+/// Lints a DERP map in YAML as Headscale reads it. Returns errors first, and otherwise follows the map's order. Paths
+/// are spelt as in the file.
 #[must_use]
 pub fn lint_yaml(yaml: &[u8]) -> Vec<Finding> {
     read_yaml(yaml).findings
@@ -29,7 +30,7 @@ pub fn read_yaml(yaml: &[u8]) -> Reading {
     findings.of(map)
 }
 
-/// The map, unless Headscale would refuse the file or there is nothing further to judge.
+/// Returns the map, unless Headscale would reject the file or there is nothing further to lint.
 fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
     if yaml.len() > DERP_MAP_LEN_MAX {
         findings.error("", format!("has {} bytes", yaml.len()), format!("keep it below {DERP_MAP_LEN_MAX}"));
@@ -83,7 +84,7 @@ fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
     let map = DerpMap::from_json(Value::Object(map).to_string().as_bytes());
     match map {
         Ok(map) if map.regions.is_empty() && removes => None,
-        // Headscale tells clients nothing of the vendor's regions but what it was told itself.
+        // Headscale sends clients only the regions that it was given, so Tailscale's default regions never apply.
         Ok(map) => Some(DerpMap { omit_default_regions: true, ..map }),
         Err(error) => {
             findings.error("", error.to_string(), "fix the reported field");
@@ -92,7 +93,7 @@ fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
     }
 }
 
-/// A finding about the map, spelt as its YAML is.
+/// Rewrites a finding with the lower-case field names of the YAML form.
 fn in_lower_case(finding: Finding) -> Finding {
     let names = |text: &str| {
         let parts = text.split('`').map(|part| match all_fields().find(|field| *field == part) {
@@ -105,10 +106,10 @@ fn in_lower_case(finding: Finding) -> Finding {
     Finding { path, problem, advice, ..finding }
 }
 
-/// Turns the tree into the JSON of a map, as far as it fits.
+/// Converts the YAML tree into the JSON of a map, and reports the values that do not fit.
 struct Reader<'f> {
     findings: &'f mut Findings,
-    /// A region is null, which takes it out of what Headscale read before.
+    /// Set if a region is null, which removes it from the maps that Headscale has read before.
     removes: bool,
 }
 
@@ -148,7 +149,7 @@ impl Reader<'_> {
         self.findings.warning(at, problem, advice);
     }
 
-    /// `None`: the field is as if it were not there.
+    /// Returns `None` if the field counts as absent.
     fn value(&mut self, value: &Yaml, kind: Kind, path: &str) -> Option<Value> {
         if value.is_null() {
             return None;
@@ -243,7 +244,7 @@ impl Reader<'_> {
     }
 }
 
-/// What older YAML has for truth values, and Go still takes where one is wanted.
+/// Parses the booleans of YAML 1.1, which Go still accepts for a boolean field.
 fn truth(text: &str) -> Option<bool> {
     match text {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),

@@ -1,5 +1,5 @@
-//! Runs the bodies of the fuzz targets over their committed corpora, over changed copies of them, and over random bytes: what a fuzzer
-//! does, in the time of an ordinary test.
+//! Runs the fuzz targets as an ordinary test: over their committed corpora, over mutated copies of them, and over
+//! random bytes.
 
 #![expect(clippy::disallowed_methods, reason = "tests read their own files")]
 
@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 
 use super::Target;
 
-/// Changed copies of each corpus file, and random inputs, per target.
+/// The number of mutated copies of each corpus file, and of random inputs, per target.
 const CHANGED_COPIES: usize = 40;
 const RANDOM_INPUTS: usize = 300;
 const RANDOM_LEN_MAX: usize = 512;
@@ -26,7 +26,7 @@ fn corpus(folder: &Path) -> Vec<Vec<u8>> {
     files.iter().map(|file| fs::read(file).expect("a corpus file")).collect()
 }
 
-/// Says which input made a target fail: in hex, to be added to its corpus.
+/// Runs a target, and on failure prints the input in hex so that it can be added to the corpus.
 fn run(name: &str, target: Target, input: &[u8]) {
     let result = std::panic::catch_unwind(|| target(input));
     assert!(result.is_ok(), "{name} fails for {}", data_encoding::HEXLOWER.encode(input));

@@ -1,4 +1,4 @@
-//! What arrives: the stream in order, the pieces behind a gap, and the acknowledgements that are owed.
+//! The receiving half of KCP: the in-order stream, the segments after a gap, and the pending acknowledgements.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use super::segment::{PAYLOAD_LEN_MAX, is_before};
 use super::{Counters, StateError};
 use crate::codec::Reader;
 
-/// Stands for the length of a piece that has not arrived.
+/// The length that marks a missing segment in a saved state.
 const MISSING: u16 = u16::MAX;
 
-/// The number and the timestamp of a Push, to be returned.
+/// The sequence number and the timestamp of a Push, which its acknowledgement echoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ack {
     pub(super) number: u32,
@@ -21,17 +21,17 @@ pub(super) struct Ack {
 /// The receiving half. Holds at most `window` times [`PAYLOAD_LEN_MAX`] bytes.
 pub(super) struct Receiver {
     window: u16,
-    /// Lowest number that has not arrived.
+    /// The lowest sequence number that has not arrived.
     next: u32,
-    /// In order, for the application.
+    /// In-order bytes for the application.
     ready: BytesMut,
-    /// Pieces behind the gap: the first place is for `next + 1`.
+    /// Segments after the gap. Index 0 is for the number `next + 1`.
     early: VecDeque<Option<Bytes>>,
-    /// Owed for pieces behind a gap; at most `window`.
+    /// Pending acknowledgements of segments after a gap, at most `window`.
     acks: VecDeque<Ack>,
-    /// Owed for the last Push. Those before it are covered by `next`, unless they are in `acks`.
+    /// The pending acknowledgement of the last Push. Earlier ones are covered by `next`, unless they are in `acks`.
     last: Option<Ack>,
-    /// The window that the other end was told last.
+    /// The window that was last advertised.
     told: u16,
     is_asked: bool,
 }
@@ -54,14 +54,14 @@ impl Receiver {
         self.next
     }
 
-    /// How many more segments there is room for. Bytes that wait for the application count as if they had come in the longest segments, so
-    /// that what was promised once is never taken back.
+    /// The free receive window in segments. Unread bytes count as if they had arrived in full-size segments, so that an
+    /// advertised window is never retracted.
     pub(super) fn free(&self) -> u16 {
         let taken = self.ready.len().div_ceil(PAYLOAD_LEN_MAX);
         self.window.saturating_sub(u16::try_from(taken).unwrap_or(u16::MAX))
     }
 
-    /// Takes a piece of the stream, and owes an acknowledgement for it unless it is refused.
+    /// Accepts a data segment and queues its acknowledgement, unless it is beyond the window.
     pub(super) fn push(&mut self, number: u32, timestamp: u32, payload: &[u8], counters: &mut Counters) {
         if is_before(number, self.next) {
             counters.duplicates += 1;
@@ -79,14 +79,14 @@ impl Receiver {
         if place >= self.early.len() {
             self.early.resize(place + 1, None);
         }
-        // A copy of its own size: it may stay for long, and must not hold the buffer that it was read into.
+        // Copy the payload, since it may be kept for long and must not pin the read buffer.
         match &mut self.early[place] {
             Some(_) => counters.duplicates += 1,
             missing => *missing = Some(Bytes::copy_from_slice(payload)),
         }
     }
 
-    /// Appends the piece that was missing, and those behind it up to the next gap.
+    /// Appends the missing segment, and those after it up to the next gap.
     fn deliver(&mut self, payload: &[u8]) {
         self.ready.extend_from_slice(payload);
         self.next = self.next.wrapping_add(1);
@@ -115,24 +115,24 @@ impl Receiver {
         self.last.take()
     }
 
-    /// The other end must hear from us, whether there is anything to acknowledge or not.
+    /// Forces a packet to be sent, even if there is nothing to acknowledge.
     pub(super) const fn tell(&mut self) {
         self.is_asked = true;
     }
 
-    /// Whether a packet must go out for the sake of the window alone: it was asked for, or so much of it is free again that the other end
-    /// could be waiting.
+    /// Whether a window update is due: it was requested, or so much of the window has reopened that the peer may be
+    /// blocked.
     pub(super) fn must_tell(&self) -> bool {
         self.is_asked || self.free().saturating_sub(self.told) >= (self.window / 2).max(1)
     }
 
-    /// The other end was told this window.
+    /// Records that this window was advertised.
     pub(super) const fn set_told(&mut self, window: u16) {
         self.told = window;
         self.is_asked = false;
     }
 
-    /// Whether there is anything to tell.
+    /// Whether an acknowledgement or a window update is pending.
     pub(super) fn has_answer(&self) -> bool {
         self.last.is_some() || !self.acks.is_empty() || self.must_tell()
     }
@@ -145,7 +145,7 @@ impl Receiver {
         self.ready.len() + self.early.iter().flatten().map(Bytes::len).sum::<usize>()
     }
 
-    /// Without the acknowledgements that are owed: whoever waits for one asks again.
+    /// Pending acknowledgements are not saved. The peer retransmits the segments that lack one.
     pub(super) fn save(&self, out: &mut Vec<u8>) {
         out.extend(self.next.to_be_bytes());
         out.extend((self.ready.len() as u32).to_be_bytes());

@@ -1,14 +1,14 @@
-//! How long the other end takes to answer, and so when to ask again.
+//! Estimates the round-trip time, and derives the retransmission timeout from it.
 
 use super::StateError;
 use crate::codec::Reader;
 
-/// Before anything was measured.
+/// The timeout before the first sample.
 const TIMEOUT_INITIAL_MS: u64 = 200;
 const TIMEOUT_MIN_MS: u64 = 100;
-/// Longest that a segment waits for its answer, however often that has not come.
+/// The maximum timeout, however many timeouts came before.
 pub(super) const TIMEOUT_MAX_MS: u64 = 60_000;
-/// Upstream peers collect acknowledgements for at least this long.
+/// Upstream peers delay acknowledgements for at least this long.
 const VARIATION_MIN_US: u64 = 10_000;
 
 /// Smoothed round-trip time and its mean deviation in microseconds, as in RFC 6298.
@@ -32,8 +32,8 @@ impl RoundTrip {
         });
     }
 
-    /// How long to wait for an answer that has not come `misses` times in a row. Grows by steps, as in kcp-go: after doubling, the pause
-    /// could be as long as the outage.
+    /// The retransmission timeout after `misses` consecutive timeouts. It grows linearly, as in kcp-go: with doubling,
+    /// the pause could be as long as the outage.
     pub(super) fn timeout_ms(&self, misses: u32) -> u64 {
         let base = self.0.map_or(TIMEOUT_INITIAL_MS, |Estimate { smoothed, deviation }| {
             ((smoothed + VARIATION_MIN_US.max(4 * deviation)) / 1000).max(TIMEOUT_MIN_MS)

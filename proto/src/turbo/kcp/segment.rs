@@ -1,4 +1,5 @@
-//! Segments as they are on the wire: a header of 24 bytes, all little-endian, and the payload. A packet is one or more of them.
+//! The wire format of KCP segments: a 24-byte little-endian header, then the payload. A packet holds one or more
+//! segments.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -7,10 +8,10 @@ use crate::limits::TURBO_PACKET_LEN_TAKEN_MAX;
 
 /// Length of a segment's header.
 pub(super) const HEADER_LEN: usize = 24;
-/// Longest payload that is taken.
+/// Longest payload that is accepted.
 pub(super) const PAYLOAD_LEN_MAX: usize = TURBO_PACKET_LEN_TAKEN_MAX - HEADER_LEN;
 
-/// What a segment is.
+/// The type of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Command {
@@ -18,9 +19,9 @@ pub(super) enum Command {
     Push = 81,
     /// Acknowledges the Push of the same number, and returns its timestamp.
     Ack = 82,
-    /// Asks for the window.
+    /// Requests the peer's window (a window probe).
     Ask = 83,
-    /// Tells the window.
+    /// Advertises the window.
     Tell = 84,
 }
 
@@ -36,17 +37,17 @@ impl Command {
     }
 }
 
-/// One segment. How many fragments of a message follow is not kept: the payloads are one stream, whatever wrote them.
+/// One segment. The header's fragment count is ignored, because all payloads form one byte stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment<'a> {
     pub(super) conversation: u32,
     pub(super) command: Command,
-    /// How many more segments the sender of this one has room for.
+    /// The sender's free receive window, in segments.
     pub(super) window: u16,
-    /// Milliseconds of the clock of whoever sent the Push.
+    /// When the Push was sent, in milliseconds on its sender's clock.
     pub(super) timestamp: u32,
     pub(super) number: u32,
-    /// The sender of this one has everything below this number.
+    /// The cumulative acknowledgement: the sender has received every segment below this number.
     pub(super) next: u32,
     pub(super) payload: &'a [u8],
 }
@@ -87,7 +88,7 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// Whether a number comes before another one. Numbers wrap, so each has half of them before it.
+/// Whether a sequence number precedes another. Numbers wrap around, so half of all numbers precede each one.
 pub(super) const fn is_before(number: u32, other: u32) -> bool {
     number.wrapping_sub(other).cast_signed() < 0
 }

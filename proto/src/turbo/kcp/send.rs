@@ -1,10 +1,9 @@
-//! What is sent: numbered, kept until it is acknowledged, and sent again when it is lost.
+//! The sending half of KCP: numbers segments, keeps them until they are acknowledged, and retransmits lost ones.
 //!
-//! Which segments are lost is decided as in QUIC rather than as in upstream KCP, which looks at all of them for each
-//! acknowledgement and sends
-//! each of them again after a time. Carriers keep their packets in order. So a segment is lost as soon as others that were sent after it have
-//! arrived, and silence alone makes only the oldest one go out again: its acknowledgement tells what became of the rest. The peer
-//! cannot tell the difference.
+//! Loss detection follows QUIC. Upstream KCP instead scans all segments for each acknowledgement, and retransmits each
+//! on its own timer. Carriers preserve the order of packets, so a segment counts as lost as soon as later transmissions
+//! are acknowledged. A timeout retransmits only the oldest segment, whose acknowledgement reveals which others were
+//! lost. The peer cannot tell the difference.
 
 use std::collections::VecDeque;
 
@@ -15,51 +14,53 @@ use super::segment::HEADER_LEN;
 use super::{Config, Counters, StateError};
 use crate::codec::Reader;
 
-/// A segment is lost when the one sent so many after it has arrived. Packets that change places by less than that cost nothing.
+/// A segment counts as lost when the one sent this many transmissions later is acknowledged. Less reordering causes no
+/// retransmission.
 const REORDERING: u64 = 2;
-/// How many segments an upstream peer takes before it has said how many.
+/// The window assumed for a peer until it advertises one, as in upstream KCP.
 const REMOTE_WINDOW_INITIAL: u16 = 32;
-/// How long to wait before a closed window is asked for, and how long at most between two questions.
+/// The delay before the first probe of a closed window, and the maximum delay between probes.
 const ASK_AFTER_MS: u64 = 500;
 const ASK_AFTER_MAX_MS: u64 = 120_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Waits in `due` to be sent, or to be sent again.
+    /// Queued in `due` for transmission or retransmission.
     Due,
     InFlight,
-    /// Keeps its place until all before it are acknowledged, without its payload.
+    /// Keeps its slot, without its payload, until all earlier segments are acknowledged.
     Acknowledged,
 }
 
 struct Sent {
     payload: Bytes,
     state: State,
-    /// The last transmission; 0 before the first.
+    /// The index of the segment's last transmission, or 0 before the first.
     transmission: u64,
     /// Whether an earlier transmission may still be acknowledged.
     is_repeated: bool,
     at_ms: u64,
 }
 
-/// Questions for a window that is closed.
+/// The schedule of probes while the peer's window is closed.
 struct Asking {
     at_ms: u64,
     pause_ms: u64,
 }
 
-/// The sending half. Holds at most as many segments, numbered or not, as its window has.
+/// The sending half. It buffers at most one window of segments, sent or unsent.
 pub(super) struct Sender {
     window: u16,
     payload_len_max: usize,
     remote_window: u16,
     unsent: BytesMut,
-    /// Number of the first of `sent`: what is before it has arrived.
+    /// The number of the first segment in `sent`. All earlier ones are acknowledged.
     first: u32,
     sent: VecDeque<Sent>,
-    /// Numbers of segments to send, in order. Those that are no longer [`State::Due`] are passed over.
+    /// The numbers of the segments to send, in order. Those that are no longer [`State::Due`] are skipped.
     due: VecDeque<u32>,
-    /// Numbers of segments in the order of their transmissions, which are counted from 1. Those with a later one are passed over.
+    /// Segment numbers in the order of their transmissions, which are counted from 1. An entry is skipped if its
+    /// segment was sent again later.
     transmissions: VecDeque<u32>,
     /// The transmission at the front of `transmissions`.
     oldest: u64,
@@ -68,10 +69,10 @@ pub(super) struct Sender {
     /// Bytes of `sent` that are not acknowledged.
     unacknowledged: usize,
     round_trip: RoundTrip,
-    /// When the segment was sent that was acknowledged last.
+    /// The send time of the most recently acknowledged segment, for an RTT sample.
     sample: Option<u64>,
     has_progress: bool,
-    /// When silence has lasted too long; set while anything is unacknowledged.
+    /// The retransmission deadline. Set while any segment is unacknowledged.
     timeout_at: Option<u64>,
     /// Timeouts since the last acknowledgement.
     misses: u32,
@@ -103,7 +104,7 @@ impl Sender {
         }
     }
 
-    /// How many bytes are taken now.
+    /// How many bytes can be queued now.
     pub(super) fn room(&self) -> usize {
         let segments = usize::from(self.window).saturating_sub(self.sent.len());
         (segments * self.payload_len_max).saturating_sub(self.unsent.len())
@@ -123,12 +124,13 @@ impl Sender {
         self.unacknowledged
     }
 
-    /// Place of a number in `sent`; beyond its end if it is not there.
+    /// The index of a segment number in `sent`. Out of bounds if the segment is not there.
     const fn place(&self, number: u32) -> usize {
         number.wrapping_sub(self.first) as usize
     }
 
-    /// The other end has this segment. Must come before [`Self::acknowledge_before`] of the same segment, which forgets it.
+    /// Handles a selective acknowledgement. Call it before [`Self::acknowledge_before`] for the same segment, which
+    /// removes that segment.
     pub(super) fn acknowledge(&mut self, number: u32, timestamp: u32) {
         let place = self.place(number);
         let Some(sent) = self.sent.get_mut(place).filter(|sent| sent.state != State::Acknowledged) else {
@@ -146,7 +148,8 @@ impl Sender {
         self.has_progress = true;
     }
 
-    /// The other end has everything before `next`, and room for `window` segments from there. Says nothing new if it comes late.
+    /// Handles a cumulative acknowledgement of everything before `next`, with a window of `window` segments from there.
+    /// An outdated one is ignored.
     pub(super) fn acknowledge_before(&mut self, next: u32, window: u16) {
         let count = self.place(next);
         if count > self.sent.len() {
@@ -163,7 +166,7 @@ impl Sender {
         self.remote_window = window;
     }
 
-    /// Draws the conclusions from the acknowledgements of a packet.
+    /// Updates the RTT and the timer, and detects losses, after the acknowledgements of one packet.
     pub(super) fn conclude(&mut self, now: u64) {
         if let Some(sent_at) = self.sample.take() {
             self.round_trip.add(now.saturating_sub(sent_at));
@@ -172,14 +175,16 @@ impl Sender {
             self.misses = 0;
             self.timeout_at = (self.unacknowledged > 0).then(|| now + self.round_trip.timeout_ms(0));
         }
-        // If nothing follows, no more can arrive than has: better send one too often than wait for the timeout.
+        // Without new data, no further acknowledgements will come. A spurious retransmission is better than waiting for
+        // the timeout.
         let reordering = if self.unsent.is_empty() { 1 } else { REORDERING };
         while self.oldest + reordering <= self.arrived && !self.transmissions.is_empty() {
             self.give_up_oldest();
         }
     }
 
-    /// Takes the oldest transmission for lost. `false` if its segment has arrived, or has been sent again since.
+    /// Declares the oldest transmission lost. Returns `false` if its segment has since been acknowledged or
+    /// retransmitted.
     fn give_up_oldest(&mut self) -> bool {
         let Some(number) = self.transmissions.pop_front() else {
             return false;
@@ -196,7 +201,7 @@ impl Sender {
         }
     }
 
-    /// All that is not acknowledged goes out again, at once and in order.
+    /// Queues all unacknowledged segments for immediate retransmission, in order.
     pub(super) fn send_all_again(&mut self) {
         self.oldest += self.transmissions.len() as u64;
         self.transmissions.clear();
@@ -212,7 +217,7 @@ impl Sender {
         self.asking = None;
     }
 
-    /// Does what is due at this time.
+    /// Handles the retransmission timer and the window probe timer.
     pub(super) fn advance(&mut self, now: u64, counters: &mut Counters) {
         if self.timeout_at.is_some_and(|at| at <= now) {
             while !self.transmissions.is_empty() && !self.give_up_oldest() {}
@@ -232,7 +237,7 @@ impl Sender {
         }
     }
 
-    /// Whether to ask for the window now.
+    /// Returns whether a window probe is due, and clears the flag.
     pub(super) const fn take_question(&mut self) -> bool {
         std::mem::replace(&mut self.must_ask, false)
     }
@@ -269,7 +274,7 @@ impl Sender {
         None
     }
 
-    /// Makes a segment of what is unsent, as far as both windows allow.
+    /// Creates the next segment from unsent bytes, if both windows allow it.
     fn number_next(&mut self) -> Option<u32> {
         if self.unsent.is_empty() || self.sent.len() >= usize::from(self.window.min(self.remote_window)) {
             return None;
@@ -287,7 +292,7 @@ impl Sender {
         self.sent.push_back(Sent { payload, state, transmission: 0, is_repeated, at_ms: 0 });
     }
 
-    /// An acknowledged segment is written as an empty one: there are no others.
+    /// An acknowledged segment is saved with an empty payload, which no other segment has.
     pub(super) fn save(&self, out: &mut Vec<u8>) {
         self.round_trip.save(out);
         out.extend(self.remote_window.to_be_bytes());
@@ -301,7 +306,7 @@ impl Sender {
         out.extend_from_slice(&self.unsent);
     }
 
-    /// Sends nothing of what was sent already before [`Self::send_all_again`].
+    /// Restored segments are not retransmitted until [`Self::send_all_again`] is called.
     pub(super) fn restore(reader: &mut Reader<'_>, config: &Config) -> Result<Self, StateError> {
         let round_trip = RoundTrip::restore(reader)?;
         let remote_window = reader.u16()?;

@@ -1,4 +1,5 @@
-//! Frames, from and to bytes: version, command, length and stream, then so many bytes. All integers are little-endian.
+//! Encodes and decodes smux frames: version, command, length and stream ID, then the payload. All integers are
+//! little-endian.
 
 use bytes::{BufMut, BytesMut};
 
@@ -6,9 +7,9 @@ use super::StreamId;
 
 /// Version, command, length, stream.
 pub(super) const HEADER_LEN: usize = 8;
-/// What an UPD says.
+/// Length of the payload of a window update (UPD).
 const UPD_LEN: usize = 8;
-/// Longest frame but those of data.
+/// Maximum length of a frame that carries no stream data.
 pub(super) const CONTROL_LEN_MAX: usize = HEADER_LEN + UPD_LEN;
 
 const SYN: u8 = 0;
@@ -41,7 +42,7 @@ impl Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// Neither 1 nor 2, or not that of the frames before.
+    /// The version is neither 1 nor 2, or differs from that of earlier frames.
     #[error("unsupported smux version {0}")]
     Version(u8),
     /// A command that this version does not have.
@@ -52,23 +53,23 @@ pub enum FrameError {
     Length {
         /// The command.
         command: u8,
-        /// How many bytes it has.
+        /// The length in the frame's header.
         len: u16,
     },
 }
 
-/// One frame; of data, only what precedes it.
+/// One frame. For a data frame, this is only the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     /// Opens a stream.
     Syn(StreamId),
     /// No more data from the sender.
     Fin(StreamId),
-    /// So many bytes of data follow.
+    /// This many bytes of data follow.
     Psh(StreamId, u16),
     /// A keepalive.
     Nop,
-    /// The sender has read `consumed` bytes in all (mod 2^32), and takes `window` more.
+    /// A window update: the sender has read `consumed` bytes in total (mod 2^32), and accepts `window` more.
     Upd { stream: StreamId, consumed: u32, window: u32 },
 }
 
@@ -91,10 +92,10 @@ impl Frame {
     }
 }
 
-/// Finds the frames in a stream of bytes. Holds at most the beginning of one, and no data.
+/// Decodes frames from a byte stream. It buffers at most one partial frame, and no stream data.
 #[derive(Clone, Debug)]
 pub(super) struct Decoder {
-    /// `None` until the first frame has said it.
+    /// `None` until the first frame determines the version.
     version: Option<Version>,
     begun: [u8; CONTROL_LEN_MAX],
     len: usize,
@@ -109,12 +110,13 @@ impl Decoder {
         self.version
     }
 
-    /// The beginning of a frame whose end is still to come.
+    /// The buffered part of an incomplete frame.
     pub(super) fn begun(&self) -> &[u8] {
         &self.begun[..self.len]
     }
 
-    /// Takes bytes off the front of `bytes` until they make a frame. The data of a [`Frame::Psh`] is the caller's to take.
+    /// Consumes bytes from `bytes` until they form a frame. The caller must consume the data that follows a
+    /// [`Frame::Psh`].
     pub(super) fn decode(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, FrameError> {
         loop {
             let wanted = if self.len < HEADER_LEN { HEADER_LEN } else { CONTROL_LEN_MAX };
@@ -132,7 +134,7 @@ impl Decoder {
         }
     }
 
-    /// What a header, and perhaps what follows it, says; `None` if more must follow.
+    /// Parses the buffered header and any payload of a window update. Returns `None` if more bytes are needed.
     fn parse(&mut self) -> Result<Option<Frame>, FrameError> {
         let [version, command, l0, l1, s0, s1, s2, s3, c0, c1, c2, c3, w0, w1, w2, w3] = self.begun;
         let spoken = Version::from_byte(version).filter(|version| self.version.is_none_or(|agreed| agreed == *version));

@@ -85,7 +85,7 @@ pub enum OpenError {
 /// Whether the peer has ever sent a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FirstFrame {
-    /// A client that has sent nothing expects nothing.
+    /// A client that has sent nothing does not expect a frame yet.
     NotAsked,
     Due(Instant),
     Seen,
@@ -97,31 +97,32 @@ pub struct Session {
     config: Config,
     is_client: bool,
     streams: BTreeMap<StreamId, Stream>,
-    /// Of the stream opened here last; the first is the next but one.
+    /// The ID of the last stream opened here. Each new ID is 2 higher.
     last_id: u32,
 
     decoder: Decoder,
-    /// Of the frame under way: whose data it is, and how much is still to come.
+    /// The stream of the data frame being received, and its remaining length.
     data: (StreamId, usize),
-    /// Sum of what waits for the readers of all streams.
+    /// Unread bytes in all streams.
     received_len: usize,
-    /// Sum of the windows that the peer was told. They fill half of the session's buffer, the other half is for streams that have no window
-    /// yet: once the session takes no input, it does not hear either what would set its own writers free, and may stand still for good.
+    /// The sum of the advertised windows. They may fill half of the session's buffer, and the other half is for streams
+    /// that have no window yet. A full session reads no input, including the window updates that its own writers need,
+    /// and could deadlock.
     promised: usize,
-    /// The last input was not taken whole.
+    /// Whether the last input was only partly consumed.
     is_full: bool,
     events: VecDeque<Event>,
 
     /// Streams with SYN or UPD to send: one entry for each.
     control: VecDeque<StreamId>,
-    /// Streams that the peer opened above the limit, to be ended at once.
+    /// Streams that the peer opened above the limit, which are closed at once.
     refused: VecDeque<StreamId>,
     is_nop_due: bool,
-    /// Streams that may send data or FIN, in turn.
+    /// The round-robin queue of streams that may send data or FIN.
     turns: VecDeque<StreamId>,
 
     first_frame: FirstFrame,
-    /// Something has come since silence was looked for.
+    /// Whether a frame has arrived since the last keepalive check.
     is_heard: bool,
     silence_at: Instant,
     nop_at: Instant,
@@ -188,7 +189,7 @@ impl Session {
         self.streams.is_empty()
     }
 
-    /// Bytes that wait for readers here, and for the peer.
+    /// Buffered bytes in all streams, both unread and unsent.
     #[must_use]
     pub fn buffered(&self) -> usize {
         self.received_len + self.streams.values().map(|stream| stream.unsent.len()).sum::<usize>()
@@ -307,7 +308,7 @@ impl Session {
             self.nop_at = now + self.config.keepalive_interval;
         }
         if self.silence_at <= now {
-            // Who takes no input cannot tell whether there is any.
+            // A full session reads no input, so it cannot tell whether the peer is silent.
             if !mem::take(&mut self.is_heard) && !self.is_full {
                 return Err(SessionError::Silent);
             }
@@ -317,9 +318,8 @@ impl Session {
         Ok(())
     }
 
-    /// Streams that were closed here and have stood still since the last time will not get rid of their data: upstream peers that
-    /// have closed
-    /// them too do not say so.
+    /// Discards the unsent data of locally closed streams that made no progress since the last check. An upstream peer
+    /// that has also closed such a stream silently stops reading it.
     fn give_up_stalled(&mut self) {
         for stream in self.streams.values_mut().filter(|stream| !stream.is_held) {
             if !mem::take(&mut stream.has_moved) {
@@ -330,7 +330,7 @@ impl Session {
     }
 }
 
-/// Gives a stream its turn, if it has use for one.
+/// Queues a stream for sending if it has data or FIN to send.
 fn schedule(turns: &mut VecDeque<StreamId>, stream: &mut Stream) {
     if stream.has_turn() && !mem::replace(&mut stream.is_scheduled, true) {
         turns.push_back(stream.id);

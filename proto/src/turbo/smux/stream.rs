@@ -1,4 +1,4 @@
-//! One stream: what waits for its reader, what waits to be sent, and how much of that its peer takes.
+//! The state of one smux stream: its receive buffer, its send buffer and both flow control windows.
 
 use std::collections::VecDeque;
 
@@ -6,10 +6,10 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::{StreamId, Version};
 
-/// What a peer may send before it has heard of a window, whatever ours is.
+/// The window that a peer assumes until it receives an update, regardless of the configured window.
 pub(super) const FIRST_WINDOW: u32 = 262_144;
 
-/// Most bytes that one stream keeps to be sent.
+/// Size limit of a stream's send buffer.
 pub(super) const UNSENT_LEN_MAX: usize = 65_536;
 
 /// Capacity that an empty buffer may keep.
@@ -20,16 +20,16 @@ const KEPT_CAPACITY: usize = 4096;
 #[error("the stream is closed for writing")]
 pub struct Finished;
 
-/// Our end of a stream.
+/// The state of a stream's sending direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Takes data.
+    /// Accepts writes.
     Open,
-    /// Takes none; FIN must wait until the peer has sent its own.
+    /// Accepts no writes. FIN is delayed until the peer has sent its own.
     Held,
-    /// Takes none; FIN follows the data.
+    /// Accepts no writes. FIN follows the queued data.
     Due,
-    /// FIN is on its way.
+    /// FIN has been sent.
     Sent,
 }
 
@@ -37,23 +37,23 @@ pub(super) enum End {
 pub(super) struct Stream {
     pub(super) id: StreamId,
     pub(super) version: Version,
-    /// The caller has not closed it.
+    /// Whether the caller has not yet closed the stream.
     pub(super) is_held: bool,
 
-    /// Waits for its reader.
+    /// Received bytes that have not been read.
     pub(super) received: VecDeque<u8>,
     /// The peer has sent FIN.
     pub(super) peer_is_done: bool,
-    /// How much was read in all, and since the peer was told last; mod 2^32 as all counters.
+    /// Bytes read in total, and since the last window update. Like all counters, these are mod 2^32.
     pub(super) read: u32,
     pub(super) read_untold: u32,
-    /// Our window, as the peer was told last; 0 before it was.
+    /// The last advertised window, or 0 before the first update.
     pub(super) window: u32,
 
-    /// Waits for the peer's window, and for room below.
+    /// Bytes that wait for the peer's window, or for space in the transport.
     pub(super) unsent: VecDeque<u8>,
     pub(super) end: End,
-    /// How much was sent in all; how much of it the peer has read, and its window, as it said last.
+    /// Bytes sent in total, and the peer's read count and window from its last update.
     pub(super) sent: u32,
     pub(super) peer_read: u32,
     pub(super) peer_window: u32,
@@ -61,16 +61,16 @@ pub(super) struct Stream {
     /// SYN and UPD wait to be sent.
     pub(super) is_syn_due: bool,
     pub(super) is_upd_due: bool,
-    /// It waits for its turn to send.
+    /// Whether the stream is in the session's send queue.
     pub(super) is_scheduled: bool,
-    /// Something was sent since somebody looked for streams that stand still.
+    /// Whether data was sent since the last check for stalled streams.
     pub(super) has_moved: bool,
 
-    /// The caller has not been told yet that the peer opened it, or that it can be read or written.
+    /// The pending events: opened by the peer, readable and writable.
     pub(super) is_new: bool,
     pub(super) is_readable: bool,
     pub(super) is_writable: bool,
-    /// The last write was not taken whole.
+    /// Whether the last write was only partly accepted.
     pub(super) is_writer_waiting: bool,
 }
 
@@ -101,7 +101,7 @@ impl Stream {
         }
     }
 
-    /// How much more of the peer's data it takes.
+    /// How many more bytes the stream can receive.
     pub(super) fn room(&self, stream_buffer: u32) -> usize {
         match self.version {
             Version::V1 => usize::MAX,
@@ -109,7 +109,7 @@ impl Stream {
         }
     }
 
-    /// Gives the reader what is there; `None` if it must wait, 0 at the end.
+    /// Reads buffered data. Returns `None` if the reader must wait, and 0 at the end of the stream.
     pub(super) fn read(&mut self, into: &mut [u8]) -> Option<usize> {
         let len = into.len().min(self.received.len());
         if len == 0 {
@@ -119,12 +119,12 @@ impl Stream {
         shrink(&mut self.received);
         self.read = self.read.wrapping_add(len as u32);
         self.read_untold = self.read_untold.wrapping_add(len as u32);
-        // So the first read is worth telling, and each half of a window.
+        // A window update follows the first read, and then each half of a window.
         self.is_upd_due |= self.version == Version::V2 && !self.peer_is_done && self.read_untold >= self.window / 2;
         Some(len)
     }
 
-    /// Takes as much as it keeps.
+    /// Queues as many bytes as fit in the send buffer.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<usize, Finished> {
         if self.end != End::Open {
             return Err(Finished);
@@ -135,7 +135,7 @@ impl Stream {
         Ok(len)
     }
 
-    /// Ends our direction; with `at_once` even if the peer has not ended its own.
+    /// Closes the sending direction. With `at_once`, FIN does not wait for the peer's FIN.
     pub(super) fn finish(&mut self, at_once: bool) {
         self.end = match self.end {
             End::Open | End::Held if at_once || self.peer_is_done => End::Due,
@@ -152,8 +152,7 @@ impl Stream {
         }
     }
 
-    /// The peer says how much it has read, and how much it takes. If it claims to have read what was never sent, nothing that makes sense can
-    /// be sent to it.
+    /// Applies a window update. If the peer claims to have read bytes that were never sent, sending is abandoned.
     pub(super) fn update(&mut self, peer_read: u32, peer_window: u32) {
         if self.sent.wrapping_sub(peer_read) > i32::MAX as u32 {
             self.give_up();
@@ -163,7 +162,7 @@ impl Stream {
         }
     }
 
-    /// Drops what was not sent.
+    /// Discards the unsent data and closes the sending direction.
     pub(super) fn give_up(&mut self) {
         self.unsent = VecDeque::new();
         self.finish(true);
@@ -178,7 +177,7 @@ impl Stream {
         self.unsent.len().min(window)
     }
 
-    /// Whether its turn would bring anything: data, or FIN behind all data.
+    /// Whether the stream has something to send: data, or FIN after all data.
     pub(super) fn has_turn(&self) -> bool {
         self.sendable() > 0 || (self.end == End::Due && self.unsent.is_empty())
     }
@@ -192,8 +191,8 @@ impl Stream {
     }
 }
 
-/// Gives memory back, so that what is held stays in proportion to what waits. A buffer that was cut has to halve again before it is cut
-/// once more, so this costs little per byte.
+/// Shrinks a buffer in proportion to its contents. They must halve before it shrinks again, so the cost per byte is
+/// small.
 fn shrink(buffer: &mut VecDeque<u8>) {
     if buffer.capacity() > KEPT_CAPACITY && buffer.len() < buffer.capacity() / 4 {
         buffer.shrink_to(KEPT_CAPACITY.max(2 * buffer.len()));

@@ -1,4 +1,5 @@
-//! A session as bytes, to go on in another process. Timers begin anew there, and its configuration is that of the process.
+//! Serialises a session so that another process can resume it. That process restarts the timers and applies its own
+//! configuration.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -11,7 +12,7 @@ use crate::turbo::smux::frame::Decoder;
 use crate::turbo::smux::stream::{End, Stream, UNSENT_LEN_MAX};
 use crate::turbo::smux::{Config, StreamId, Version};
 
-/// First byte; another one for every change of what follows.
+/// The format version in the first byte. It must change whenever the layout does.
 const FORMAT: u8 = 1;
 
 const CLIENT: u8 = 0x01;
@@ -150,7 +151,7 @@ fn read_stream(reader: &mut Reader<'_>, version: Version) -> Result<Stream, Save
         unsent: VecDeque::from(take_bytes(reader)?.to_vec()),
         ..Stream::new(id, version)
     };
-    // What was closed here only waits until its data and FIN are sent.
+    // A locally closed stream exists only until its data and FIN are sent.
     let is_sound = stream.is_held || (stream.end == End::Due && stream.received.is_empty() && stream.window == 0);
     if is_sound && stream.unsent.len() <= UNSENT_LEN_MAX { Ok(stream) } else { Err(SavedError::Damaged) }
 }
@@ -159,7 +160,7 @@ const fn bit(bit: u8, is_set: bool) -> u8 {
     if is_set { bit } else { 0 }
 }
 
-/// Both parts of a buffer as one, behind their length.
+/// Appends both halves of a ring buffer as one length-prefixed field.
 fn put_bytes(out: &mut Vec<u8>, parts: [&[u8]; 2]) {
     out.put_u32((parts[0].len() + parts[1].len()) as u32);
     parts.iter().for_each(|part| out.put_slice(part));

@@ -1,4 +1,4 @@
-//! Bytes from the peer, and to it.
+//! The session's input and output: handles the peer's frames, and generates the frames to send.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -11,10 +11,10 @@ use crate::turbo::smux::frame::{CONTROL_LEN_MAX, Frame, HEADER_LEN};
 use crate::turbo::smux::stream::{End, Stream};
 use crate::turbo::smux::{StreamId, Version};
 
-/// Most data of one frame, so that streams take turns; as upstream peers have it.
+/// Maximum data in one frame, so that streams take turns. Upstream peers use the same value.
 const DATA_LEN_MAX: usize = 32_768;
 
-/// What a stream's peer may always send ahead of its reader, unless the configuration says less.
+/// The smallest window advertised for a stream, unless the configured one is smaller.
 const WINDOW_MIN: u32 = 16_384;
 
 impl Session {
@@ -42,7 +42,7 @@ impl Session {
         Ok(bytes.len() - rest.len())
     }
 
-    /// Takes what belongs to the frame under way.
+    /// Consumes the payload of the current data frame.
     fn take_data(&mut self, bytes: &[u8]) -> usize {
         let (id, left) = self.data;
         let mut len = bytes.len().min(left);
@@ -140,7 +140,7 @@ impl Session {
                 return Some(Frame::Syn(id));
             }
             if mem::take(&mut stream.is_upd_due) {
-                // Half of what the others leave.
+                // Offer half of the space that the other streams' windows leave.
                 self.promised -= stream.window as usize;
                 let free = (self.config.session_buffer / 2).saturating_sub(self.promised);
                 let window = u32::try_from(free / 2).unwrap_or(u32::MAX).max(WINDOW_MIN).min(self.config.stream_buffer);
