@@ -1,6 +1,6 @@
-//! Certificate authorities this program makes: the operators' CA, and the TLS CA of a fleet on one machine.
+//! The certificate authorities that this program creates: the operator CA, and the TLS CA of a fleet on one machine.
 //!
-//! Not the fleet CA: that one is derived from the mesh key, inside the nodes.
+//! The fleet CA is not one of them. The nodes derive it from the mesh key.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,7 +17,7 @@ use time::{Duration, OffsetDateTime};
 use super::text;
 use super::values::Role;
 
-/// How far back certificates are valid, for machines whose clock is behind.
+/// How far certificates are backdated, for machines whose clock is behind.
 const BACKDATED: Duration = Duration::hours(48);
 
 /// A certificate and its private key, as PEM.
@@ -34,7 +34,7 @@ impl std::fmt::Debug for Issued {
     }
 }
 
-/// A CA that can issue.
+/// A CA with its private key, which can issue certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
@@ -46,10 +46,10 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes a CA with a fresh ECDSA P-256 key.
+    /// Creates a CA with a new ECDSA P-256 key.
     ///
     /// # Errors
-    /// If the certificate cannot be made.
+    /// If the certificate cannot be created.
     pub fn new(common_name: &str, days: u32) -> anyhow::Result<(Self, Issued)> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = valid_for(CertificateParams::default(), days);
@@ -64,7 +64,7 @@ impl Authority {
     /// Reads a CA back from its two files.
     ///
     /// # Errors
-    /// Naming the file that is missing or no PEM of the right kind.
+    /// If a file is missing or is not the expected kind of PEM. The error names the file.
     pub fn load(certificate: &Path, key: &Path) -> anyhow::Result<Self> {
         let der = read_certificate(certificate)?;
         let key_der = read_private_key(key)?;
@@ -74,10 +74,10 @@ impl Authority {
         Ok(Self { issuer })
     }
 
-    /// Issues a certificate for an operator: common name `name`, Organization the role, for TLS clients only.
+    /// Issues a TLS client certificate for an operator. The common name is `name`, and the Organization is the role.
     ///
     /// # Errors
-    /// If the certificate cannot be made.
+    /// If the certificate cannot be created.
     pub fn issue_operator(&self, name: &str, role: Role, days: u32) -> anyhow::Result<Issued> {
         let mut params = valid_for(CertificateParams::default(), days);
         params.distinguished_name.push(DnType::CommonName, name);
@@ -89,7 +89,7 @@ impl Authority {
     /// Issues a certificate for a TLS server with these DNS names and addresses.
     ///
     /// # Errors
-    /// If a name is no DNS name or the certificate cannot be made.
+    /// If a name is not a valid DNS name, or the certificate cannot be created.
     pub fn issue_server(&self, names: &[&str], addresses: &[IpAddr], days: u32) -> anyhow::Result<Issued> {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
         let common_name = names.first().cloned().unwrap_or_default();
@@ -131,7 +131,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
 /// Reads the first certificate of a PEM file.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file cannot be read or has no certificate. The error names the file.
 pub fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> {
     Ok(text::read_pem(file, "a certificate")?.swap_remove(0))
 }
@@ -139,7 +139,7 @@ pub fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> 
 /// Reads the private key of a PEM file.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file cannot be read or has no unencrypted private key. The error names the file.
 pub fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     Ok(text::read_pem(file, "an unencrypted private key")?.swap_remove(0))
 }
@@ -147,7 +147,7 @@ pub fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 /// Writes a new file that only its owner may read.
 ///
 /// # Errors
-/// Naming the file; also if it exists, since overwriting a key loses it.
+/// If the file cannot be written, or already exists, since overwriting a key would lose it.
 pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
     write_new(file, text, 0o600)
 }
@@ -155,7 +155,7 @@ pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
 /// Writes a new file that everybody may read.
 ///
 /// # Errors
-/// Naming the file; also if it exists.
+/// If the file cannot be written, or already exists.
 pub fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
     write_new(file, text, 0o644)
 }

@@ -1,4 +1,4 @@
-//! How a command ends when it does not succeed: one sentence for the operator and the exit code it stands for.
+//! The error type of commands: a message for the operator, and an exit code.
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -10,33 +10,33 @@ use super::reported::Reported;
 /// Why a command did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// It was tried and failed (exit code 1).
+    /// The operation was attempted and failed (exit code 1).
     #[error("{}", with_causes(.0.as_ref()))]
     Failed(anyhow::Error),
-    /// What was typed or configured makes no sense (exit code 2).
+    /// The arguments or the configuration are invalid (exit code 2).
     #[error("{0}")]
     Usage(String),
     /// The node, key or file asked for does not exist (exit code 3).
     #[error("{0}")]
     NotFound(String),
-    /// What was waited for has not come in time (exit code 3).
+    /// A wait has timed out (exit code 3).
     #[error("{0}")]
     Late(String),
     /// No node answered (exit code 4).
     #[error("{0}")]
     Unreachable(String),
-    /// An end that the command's own page describes.
+    /// A failure whose exit code is specific to the command, and documented with it.
     #[error("{text}")]
     Other {
         /// The exit code.
         code: u8,
-        /// The sentence.
+        /// The message.
         text: String,
     },
 }
 
 impl Failure {
-    /// The number the process exits with.
+    /// The process's exit code.
     #[must_use]
     pub const fn code(&self) -> u8 {
         match self {
@@ -76,7 +76,7 @@ pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'stat
 }
 
 impl Failure {
-    /// The node asked passed over what it does not know, and changed nothing.
+    /// The error for a node of an older release that ignored a field it does not know, and so changed nothing.
     #[must_use]
     pub fn older_release() -> Self {
         Self::Failed(anyhow::anyhow!(
@@ -84,7 +84,7 @@ impl Failure {
         ))
     }
 
-    /// A command that only prints succeeds when its reader has had enough. The result of this method never counts as that.
+    /// Makes a broken pipe count as a failure. Otherwise a command succeeds if the reader of its output has exited.
     pub(crate) fn even_if_output_is_closed(self) -> Self {
         if matches!(self, Self::Failed(_)) { Self::Failed(anyhow::anyhow!(self.to_string())) } else { self }
     }
@@ -107,11 +107,11 @@ impl Failure {
         matches!(self, Self::Failed(error) if error.is::<Unauthorised>())
     }
 
-    /// The connection to a node ended before the answer: the node ended, or refuses our certificate, which it does after the
-    /// handshake of TLS 1.3 is over for us.
+    /// The error for a connection that closed before the answer. Either the node exited, or it refused the client
+    /// certificate, which in TLS 1.3 happens after the client has finished its handshake.
     #[must_use]
     pub fn broken_connection(error: &(dyn Error + 'static)) -> Self {
-        // Its alert is lost where the node's end was reset before we read it, so say what it may be.
+        // The node's TLS alert is lost if the connection is reset first, so mention the likely cause.
         let hint = "with --endpoint, this also happens if the node refuses the certificate";
         Self::Unreachable(format!("connection lost ({hint}): {}", innermost(error)))
     }
@@ -120,7 +120,7 @@ impl Failure {
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message().to_owned();
-        // Only a status made on this side has a source: the node never answered.
+        // Only a status that was created locally has a source, so the node never answered.
         if let Some(source) = status.source()
             && !innermost(source).is::<tonic::TimeoutExpired>()
         {

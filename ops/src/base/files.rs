@@ -8,18 +8,18 @@ use causeway_secret_file::atomic_file::{self, Mode};
 
 use super::platform;
 
-/// Makes a directory (and its parents) that only its owner may enter.
+/// Creates a directory, and its parents, that only its owner may enter.
 ///
 /// # Errors
-/// Naming the directory.
+/// If the directory cannot be created. The error names it.
 pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
     platform::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
 }
 
-/// Replaces a file in one step: readers see the old text or the new, also after a kill at any point.
+/// Replaces a file atomically: readers see either the old or the new text, even if this process is killed.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file cannot be written. The error names it.
 pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     atomic_file::replace(path, text.as_bytes(), Mode::Masked(mode)).with_context(|| format!("failed to write {}", path.display()))
 }
@@ -30,18 +30,18 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     atomic_file::replace(path, content, Mode::Masked(0o600))
 }
 
-/// Removes a file; a missing one is fine.
+/// Removes a file, if it exists.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file cannot be removed. The error names it.
 pub fn remove_file(path: &Path) -> anyhow::Result<()> {
     check_removed(path, fs::remove_file(path))
 }
 
-/// Removes a directory with all in it; a missing one is fine.
+/// Removes a directory and its contents, if it exists.
 ///
 /// # Errors
-/// Naming the directory.
+/// If the directory cannot be removed. The error names it.
 pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
     check_removed(path, fs::remove_dir_all(path))
 }
@@ -70,7 +70,7 @@ impl FileLock {
     /// Waits for the lock.
     ///
     /// # Errors
-    /// Naming the file.
+    /// If the file cannot be opened or locked. The error names it.
     pub fn wait(path: &Path) -> anyhow::Result<Self> {
         let file = Self::open(path)?;
         loop {
@@ -81,10 +81,10 @@ impl FileLock {
         }
     }
 
-    /// Takes the lock if nobody has it.
+    /// Takes the lock without waiting.
     ///
     /// # Errors
-    /// Naming the file, also if it is taken.
+    /// If another process holds the lock, or the file cannot be opened. The error names the file.
     pub fn try_now(path: &Path) -> anyhow::Result<Self> {
         let file = Self::open(path)?;
         match file.try_lock() {

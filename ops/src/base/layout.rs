@@ -1,4 +1,4 @@
-//! Where the files of a fleet on this machine are, and how they are written.
+//! The directory layout of a fleet that runs on this machine.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -34,7 +34,7 @@ impl FleetDir {
         self.0.join("mesh.key")
     }
 
-    /// The mesh key that takes its place, while it is being changed.
+    /// The next mesh key, during a rotation.
     #[must_use]
     pub fn next_mesh_key(&self) -> PathBuf {
         self.0.join("mesh.key.next")
@@ -86,19 +86,20 @@ impl FleetDir {
         self.0.join("lock")
     }
 
-    /// Locked exclusively by whoever runs the fleet, for as long as it shall live.
+    /// The leash: the process that runs the fleet holds an exclusive lock on this file, and the nodes exit when it is
+    /// released.
     #[must_use]
     pub fn leash(&self) -> PathBuf {
         self.0.join("leash")
     }
 
-    /// What `causeway dev` was asked for.
+    /// The options with which `causeway dev` was started.
     #[must_use]
     pub fn dev_state(&self) -> PathBuf {
         self.0.join("dev.json")
     }
 
-    /// The fleet's own files, all that is not in a node's directory.
+    /// The files of the fleet that are not in a node's directory.
     #[must_use]
     pub fn own_files(&self) -> Vec<PathBuf> {
         vec![
@@ -120,7 +121,7 @@ impl FleetDir {
     /// The node called `name`.
     ///
     /// # Errors
-    /// If the name is none a node may have, and so no safe file name.
+    /// If `name` is not a valid node name, and so not a safe file name.
     pub fn node(&self, name: &str) -> anyhow::Result<NodeDir> {
         check_node_name(name)?;
         Ok(NodeDir { name: name.to_owned(), path: self.0.join(name) })
@@ -150,7 +151,7 @@ impl FleetDir {
     }
 }
 
-/// `a-10` comes after `a-9`.
+/// A sort key that puts `a-10` after `a-9`.
 fn natural_order(name: &str) -> (&str, u64, &str) {
     let (stem, ordinal) = name.rsplit_once('-').unwrap_or((name, ""));
     (stem, ordinal.parse().unwrap_or(0), name)
@@ -159,7 +160,7 @@ fn natural_order(name: &str) -> (&str, u64, &str) {
 /// Checks a node's name: a DNS label that starts with a letter.
 ///
 /// # Errors
-/// Saying what would be right.
+/// If the name is invalid. The error describes the expected form.
 pub fn check_node_name(name: &str) -> anyhow::Result<()> {
     let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let good = (1..=63).contains(&name.len())
@@ -195,7 +196,7 @@ impl NodeDir {
         &self.path
     }
 
-    /// What the node is told, before it becomes a configuration.
+    /// The node's specification, from which its configuration is generated.
     #[must_use]
     pub fn spec(&self) -> PathBuf {
         self.path.join("node.json")
@@ -219,25 +220,25 @@ impl NodeDir {
         self.path.join("key.pem")
     }
 
-    /// What `causewayd` writes once it serves.
+    /// The ready file, which `causewayd` writes once it serves.
     #[must_use]
     pub fn ready(&self) -> PathBuf {
         self.path.join("ready.json")
     }
 
-    /// Which process is the node.
+    /// The identity of the node's process.
     #[must_use]
     pub fn process(&self) -> PathBuf {
         self.path.join("process.json")
     }
 
-    /// Which process restarts the node when it crashes (`causeway local` only).
+    /// The identity of the supervisor that restarts the node after a crash (`causeway local` only).
     #[must_use]
     pub fn supervisor(&self) -> PathBuf {
         self.path.join("supervisor.json")
     }
 
-    /// Exists while the node is meant not to run.
+    /// A marker that exists while the node is stopped on purpose.
     #[must_use]
     pub fn stopped(&self) -> PathBuf {
         self.path.join("stopped")
@@ -249,7 +250,7 @@ impl NodeDir {
         self.path.join("bin")
     }
 
-    /// Which node of its name it is, unless it is the first.
+    /// The node's generation number (`--rebirth`). The first generation has no such file.
     #[must_use]
     pub fn rebirth(&self) -> PathBuf {
         self.path.join("rebirth")
@@ -276,7 +277,7 @@ impl NodeDir {
     /// Refuses directories too deep for a Unix socket.
     ///
     /// # Errors
-    /// Naming the directory and its limit.
+    /// If the path is too long. The error names the directory and the limit.
     pub fn check_socket_len(&self) -> anyhow::Result<()> {
         let len = self.socket().as_os_str().len();
         if len > SOCKET_PATH_LEN_MAX {

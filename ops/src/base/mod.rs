@@ -1,4 +1,4 @@
-//! What every feature uses: errors, output, files, signals and certificates.
+//! Utilities that all commands share: errors, output, files, signals and certificates.
 
 pub mod ca;
 pub mod failure;

@@ -22,7 +22,7 @@ pub enum Format {
     Jsonl,
 }
 
-/// Where results go, and how.
+/// Prints results to a writer, in the chosen format.
 pub struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
@@ -101,17 +101,17 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Tells people something beside the result, on standard error.
+/// Prints a note for the user on standard error.
 pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr(), "causeway: {}", printable(text)));
 }
 
-/// Tells people what has changed, once.
+/// Prints progress notes, and skips a note that repeats the previous one.
 #[derive(Default)]
 pub(crate) struct News(String);
 
 impl News {
-    /// Returns whether it is new.
+    /// Prints `news` if it differs from the previous note. Returns whether it did.
     pub(crate) fn tell(&mut self, news: String) -> bool {
         let is_new = self.0 != news;
         if is_new {

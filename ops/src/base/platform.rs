@@ -35,7 +35,7 @@ mod unix {
 
     /// The permissions with these bits, as far as the umask allows, and never with set-user-ID or the like.
     pub(crate) fn permissions(mode: u32) -> Option<Permissions> {
-        // It can be read only by setting it.
+        // The umask can be read only by setting it.
         static UMASK: LazyLock<Mode> = LazyLock::new(|| {
             let mask = umask(Mode::RWXG | Mode::RWXO);
             umask(mask);
@@ -58,7 +58,7 @@ mod unix {
         std::os::unix::fs::fchown(file, Some(dir.uid()), Some(dir.gid()))
     }
 
-    /// What differs after any change of a file, even if its modification time was put back.
+    /// A value that changes with any change of a file, even if its modification time was reset.
     pub(crate) fn change_marker(metadata: &Metadata) -> (u64, i64, i64) {
         (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
     }

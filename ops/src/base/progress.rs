@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::Instant;
 
-/// Says what happens, each line with the seconds since the beginning.
+/// Prints progress lines, each with the seconds elapsed since the start.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
     command: &'static str,
@@ -11,13 +11,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins now; `command` leads every line.
+    /// Starts the clock. Every line is prefixed with `command`.
     #[must_use]
     pub fn start(command: &'static str) -> Self {
         Self { command, started: Instant::now() }
     }
 
-    /// Prints a line. Nobody reading it is no reason to fail.
+    /// Prints a line, and ignores write errors.
     pub fn say(&self, text: &str) {
         let seconds = self.started.elapsed().as_secs_f32();
         drop(writeln!(io::stderr().lock(), "{}: {seconds:6.2} s  {text}", self.command));

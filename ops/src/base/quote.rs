@@ -6,7 +6,7 @@ use causeway_proto::text::{is_unprintable, printable_json};
 use toml_edit::visit_mut::{VisitMut, visit_value_mut};
 use toml_edit::{DocumentMut, Value};
 
-/// One word for a POSIX shell.
+/// Quotes `text` as one word for a POSIX shell.
 pub(crate) fn shell(text: &str) -> String {
     let plain = |text| shlex::try_quote(text).unwrap_or_default();
     let (mut word, mut start) = (String::new(), 0);

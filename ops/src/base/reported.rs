@@ -1,4 +1,4 @@
-//! Causes that arrive only as text. They become a type here, so that no other code reads an error's text.
+//! Classifies errors that arrive only as text, so that no other code has to match on an error's message.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reported {
@@ -36,7 +36,8 @@ pub(crate) enum SshFailure {
     NoGreeting,
     LoginRefused,
     OtherHostKey,
-    /// Includes what says nothing about the destination: no local route, no DNS record, a broken jump host or configuration.
+    /// Any other failure, including those that say nothing about the destination: no local route, no DNS record, or a broken
+    /// jump host or configuration.
     Other,
 }
 

@@ -11,7 +11,7 @@ const LOGGED_DIGITS: usize = 7;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShortKey {
     digits: String,
-    /// As logs and spans show it, if it was typed so. That is two bits more than `digits`.
+    /// The key as logs and spans show it, if it was typed in that form. It determines two more bits than `digits`.
     logged: Option<String>,
 }
 

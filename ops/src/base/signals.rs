@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 
 use super::failure::Failure;
 
-/// The same on every Unix.
+/// This signal number is the same on every Unix.
 const SIGHUP: i32 = 1;
 
 /// Why the process is asked to stop.
@@ -103,7 +103,7 @@ fn is_in_set(field: &str, signal: i32) -> Option<bool> {
     Some(set & (1 << (signal - 1)) != 0)
 }
 
-/// The signals of a command whose exit code says that data has arrived.
+/// Tracks stop signals for a command whose exit code must show whether all data has arrived.
 #[derive(Clone)]
 pub(crate) struct Signals {
     /// Set in the handler itself, before the runtime learns of the signal.
@@ -136,7 +136,8 @@ impl Signals {
             || self.first.clone().now_or_never().is_some()
     }
 
-    /// The only source of success for `connect`, `send` and `receive`: the end was `confirmed`, and no signal is pending.
+    /// Decides the result of `connect`, `send` and `receive`. They succeed only if the end of the data was `confirmed`
+    /// and no signal is pending.
     pub(crate) fn conclude<T>(&self, confirmed: Result<T, Failure>) -> Result<T, Failure> {
         match confirmed {
             Ok(_) if self.is_pending() => Err(Failure::Failed(anyhow::anyhow!("interrupted, although all data had arrived"))),

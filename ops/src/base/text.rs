@@ -1,4 +1,4 @@
-//! Text files that people wrote, read whatever their editor saved them as.
+//! Reads text files that people have edited, in whichever encoding their editor saved them.
 
 use std::io::{self};
 use std::path::Path;
@@ -21,7 +21,7 @@ const STATEMENT_TOKENS_MAX: usize = 1_000;
 /// Reads a text file of at most 1 MiB.
 ///
 /// # Errors
-/// What the system says, or how to save the file. Does not name it.
+/// An I/O error, or advice on how to save the file in a supported encoding. The error does not name the file.
 pub fn read(file: &Path) -> io::Result<String> {
     read_at_most(file, input::SMALL)
 }
@@ -49,7 +49,8 @@ fn text_of(bytes: &[u8]) -> io::Result<String> {
 
 /// The first statements of `text`, which are valid TOML if all of `text` is.
 ///
-/// The parser takes over 15 times the size of its input before it reports any error, so a large file of another kind must fail on this.
+/// The parser allocates over 15 times the size of its input before it reports an error. Parsing this prefix first makes a large
+/// file of another kind fail early.
 pub(crate) fn toml_head(text: &str) -> &str {
     let (mut end, mut tokens, mut is_key) = (0, 0, false);
     // How many brackets are open, after the `=` of a statement.
@@ -82,10 +83,10 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// Reads all that a PEM file holds of one kind; `what` says what is wanted.
+/// Reads all items of one kind from a PEM file. `what` describes that kind in errors.
 ///
 /// # Errors
-/// Naming the file and what is wanted.
+/// If the file cannot be read or has no such item. The error names the file and `what`.
 pub fn read_pem<T: PemObject>(file: &Path, what: &str) -> anyhow::Result<Vec<T>> {
     let bytes = input::read(file, WITH_POLICY_LEN_MAX).map(pem).with_context(|| file.display().to_string())?;
     let found: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();

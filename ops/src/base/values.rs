@@ -30,12 +30,12 @@ impl FromStr for KeyArg {
     }
 }
 
-/// A key of any space as typed: as a [`KeyArg`], or the digest of a tx3 target or the name of a session, which say the space, too.
+/// A key of any key space as typed: a [`KeyArg`], a tx3 target's digest, or a session name. The last two also imply the space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AnyKeyArg {
     /// Its bytes.
     pub key: KeyArg,
-    /// Whose it is, if the text says so.
+    /// The key space, if the text implies one.
     pub space: Option<KeySpace>,
 }
 

@@ -1,4 +1,4 @@
-//! HTTP to the APIs of control planes, which get credentials.
+//! An HTTP client for the APIs of control servers, to which it sends credentials.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::net::lookup_host;
 use super::failure::Failure;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// As in Go.
+/// The limit on redirects, as in Go's HTTP client.
 const FETCH_REQUESTS_MAX: usize = 10;
 
 /// Parses the URL of an API. Plain HTTP is accepted only on this machine.

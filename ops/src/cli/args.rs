@@ -136,7 +136,7 @@ fn documentation() -> clap::Command {
 
 /// Prints the requested help, or a usage error with its control characters escaped, and exits.
 fn end(error: &clap::Error) -> ! {
-    // Without colours: what was typed may hold some as well.
+    // Render without colours, because the user's input may contain escape sequences too.
     let said = error.render().to_string();
     if let Cow::Owned(escaped) = printable(&said) {
         drop(io::stderr().write_all(escaped.as_bytes()));
@@ -411,7 +411,7 @@ mod tests {
         definition().debug_assert();
     }
 
-    /// The help of a command and of all below it.
+    /// The help of a command and of all its subcommands.
     fn help_of(command: &mut clap::Command) -> String {
         let own = command.render_long_help().to_string();
         command.get_subcommands_mut().fold(own, |help, command| help + &help_of(command))
@@ -429,7 +429,7 @@ mod tests {
                 fields.insert(format!("{section}.{field}"));
             }
         }
-        // Headscale's.
+        // These fields belong to Headscale's configuration.
         fields.extend(["derp.auto_update_enabled", "derp.paths", "derp.urls"].map(str::to_owned));
         let sections: Vec<&str> = fields.iter().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");

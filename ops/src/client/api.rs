@@ -1,4 +1,4 @@
-//! A client of the operator API. For an operator who has a certificate it signs what changes the fleet, so that any node may be asked.
+//! The operator API client. If the operator has a certificate, it signs changes to the fleet, so that any node can forward them.
 //! Every change that needs the leader goes through [`Operator::write`].
 
 use std::ops::{Deref, DerefMut};
@@ -45,7 +45,7 @@ use crate::base::{ca, text};
 /// The largest response that is accepted. It must hold the DERP map of a large fleet.
 pub(crate) const ANSWER_LEN_MAX: usize = 16 << 20;
 
-/// How keys sign, whatever kind they are.
+/// The signature schemes to offer. They cover every supported kind of key.
 const SCHEMES: [SignatureScheme; 5] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ECDSA_NISTP384_SHA384,
@@ -56,7 +56,7 @@ const SCHEMES: [SignatureScheme; 5] = [
 
 pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
-/// The client. What it does not sign are the calls of [`OperatorClient`].
+/// A client of the operator API. Calls that need no signature are those of the underlying [`OperatorClient`].
 #[derive(Clone)]
 pub(crate) struct Operator {
     client: OperatorClient<Channel>,
@@ -65,7 +65,7 @@ pub(crate) struct Operator {
     identity: Option<Arc<CertifiedKey>>,
     /// Certificate and key files that are read only if the fleet requires signatures.
     if_required: Option<(PathBuf, PathBuf)>,
-    /// How long a change that was not applied is repeated.
+    /// How long to retry a change that was not applied.
     retry_for: Duration,
 }
 
@@ -89,10 +89,10 @@ impl DerefMut for Operator {
     }
 }
 
-/// An operator's certificate, with those that lead to his CA, and its key.
+/// Loads an operator's certificate chain and private key.
 ///
 /// # Errors
-/// Naming the flag and the file.
+/// If a file is unreadable or invalid. The error names the flag and the file.
 pub fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let chain = text::read_pem(cert, "a certificate").context("--cert")?;
     let key_der = ca::read_private_key(key).context("--key")?;
@@ -119,8 +119,8 @@ impl Operator {
         Self { retry_for, ..self }
     }
 
-    /// Sends a change, and repeats it while the node says that it was not applied. `send` signs each attempt, because a
-    /// signature counts only once.
+    /// Sends a change, and retries while the node reports that it was not applied. `send` signs each attempt, because a
+    /// signature is single-use.
     async fn write<R: Clone, T, F>(&mut self, request: R, send: impl Fn(Self, R) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
@@ -137,10 +137,10 @@ impl Operator {
         .await
     }
 
-    /// As the API has it, signed. A running node is refused unless `even_if_alive` is set.
+    /// Calls `EvictNode` with a signature. A running node is refused unless `even_if_alive` is set.
     ///
     /// # Errors
-    /// What the node says.
+    /// The status that the node returns.
     pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
         self.write(request, |mut this, request| async move {
             let signed = this.sign(Wish::EvictNode(request.clone())).await?;
@@ -149,10 +149,10 @@ impl Operator {
         .await
     }
 
-    /// As the API has it, signed unless it is a dry run.
+    /// Calls `SetDerpMapSettings`, with a signature unless it is a dry run.
     ///
     /// # Errors
-    /// What the node says.
+    /// The status that the node returns.
     pub(crate) async fn set_derp_map_settings(
         &mut self,
         request: v1::SetDerpMapSettingsRequest,
@@ -164,10 +164,10 @@ impl Operator {
         .await
     }
 
-    /// As the API has it, signed where it changes a fleet.
+    /// Calls `InitCluster`, with a signature if the request changes an existing fleet.
     ///
     /// # Errors
-    /// What the node says.
+    /// The status that the node returns.
     pub(crate) async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
         self.write(request, |mut this, request| async move {
             let changes = request.change_access || request.change_voters;
@@ -177,10 +177,10 @@ impl Operator {
         .await
     }
 
-    /// As the API has it, signed.
+    /// Calls `DrainNode` with a signature.
     ///
     /// # Errors
-    /// What the node says.
+    /// The status that the node returns.
     pub(crate) async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
         self.write(request, |mut this, request| async move {
             let signed = this.sign(Wish::DrainNode(request.clone())).await?;
@@ -229,10 +229,10 @@ impl Operator {
         Ok((status, Health { view_of: node.unwrap_or_default().name, ..health }))
     }
 
-    /// As the API has it, signed where it changes them.
+    /// Calls `ChangeTx3Certificates`, with a signature if the request changes the certificates.
     ///
     /// # Errors
-    /// What the node says.
+    /// The status that the node returns.
     pub(crate) async fn change_tx3_certificates(
         &mut self,
         request: v1::ChangeTx3CertificatesRequest,

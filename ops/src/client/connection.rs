@@ -1,4 +1,5 @@
-//! Reaching a node's operator API: where (flags, environment, configuration file) and how (Unix socket or mutual TLS).
+//! Connects to a node's operator API, over a Unix socket or mutual TLS. The target comes from flags, the environment or
+//! the configuration file.
 
 use std::ffi::OsString;
 use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, PermissionDenied};
@@ -29,19 +30,19 @@ use crate::base::{ca, text};
 
 /// Where a node's packages put its operator socket.
 pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
-/// How long an answer may take unless told otherwise.
+/// The default timeout of a call.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to answer a question that is then repeated.
+/// The timeout of a call that the caller retries.
 pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Over SSH, the first call of a connection also waits for a session and a process on the server.
 const SSH_SESSION_TIME: Duration = Duration::from_secs(8);
-/// How long a connection may take to come up.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a monitored connection may be silent during a call before it is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the answer to that ping may take.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
+/// The TLS server name. Node certificates have no DNS name, so only their chain to the fleet CA is verified.
 pub(crate) const SERVER_NAME: &str = "node.causeway.internal";
 
 /// Options that every command accepts. A flag overrides the environment, which overrides the configuration file.
@@ -92,7 +93,7 @@ pub(crate) enum Target {
     },
 }
 
-/// Everything flags, environment and configuration file decide.
+/// The settings that result from flags, environment variables and the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// The node to connect to, or an error for the commands that need one.
@@ -132,21 +133,21 @@ struct FileSettings {
 }
 
 impl Settings {
-    /// The file in which somebody keeps his `what`: the one that he names by `flag`, else `name` beside the configuration.
+    /// The path of the user's `what`: the one `named` with `flag`, or else `name` in the configuration directory.
     ///
     /// # Errors
-    /// [`Failure::Usage`] if he names none and has no home.
+    /// [`Failure::Usage`] if no path is given and there is no home directory.
     pub(crate) fn own_file(&self, named: Option<&Path>, name: &str, what: &str, flag: &str) -> Result<PathBuf, Failure> {
         let file = named.map(Path::to_owned).or_else(|| Some(self.config_dir.as_ref()?.join(name)));
         file.ok_or_else(|| Failure::Usage(format!("no home directory in which to store your {what}: specify a file with {flag}")))
     }
 
-    /// Decides by flag, else environment variable, else configuration file, else default.
+    /// Resolves each setting from its flag, environment variable, the configuration file or its default, in that order.
     ///
-    /// Where to connect is decided as a whole: a socket or endpoint named by one source hides both of the sources after it.
+    /// The target is resolved as a whole: a socket or endpoint from one source overrides both in all later sources.
     ///
     /// # Errors
-    /// [`Failure::Usage`] naming the flag, variable or file and what would be right.
+    /// [`Failure::Usage`], which names the flag, variable or file and the expected value.
     pub(crate) fn resolve(global: &Global, environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, Failure> {
         let file = read_file(environment)?;
         let from_environment = variable_text(environment, "CAUSEWAY_TIMEOUT").map_err(Failure::Usage)?;
@@ -165,7 +166,7 @@ impl Settings {
         let relay = variable_text(environment, "CAUSEWAY_RELAY").map_err(Failure::Usage)?;
         Ok(Self {
             target,
-            // Of the flags only: those of a file may be for another fleet than that of the socket.
+            // Only flags count here, because the credentials in the file may be for another fleet than the socket's.
             signing: global.cert.clone().zip(global.key.clone()),
             timeout,
             limit: global.timeout,
@@ -349,7 +350,8 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
     }
 }
 
-/// The node's refusal often arrives only as a broken connection. Its clock decides, so this is not an error.
+/// Warns if the certificate has expired, because the node's refusal often arrives only as a broken connection. It is
+/// not an error, since the node's clock decides.
 fn warn_if_expired(identity: &CertifiedKey, file: &Path) {
     static WARNING: Once = Once::new();
     let Some(Ok((_, certificate))) = identity.cert.first().map(|der| x509_parser::parse_x509_certificate(der)) else { return };
@@ -376,7 +378,8 @@ fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<TcpStream>> 
     std::future::ready(Err(std::io::Error::other("nodes run only on Linux: connect to one with --endpoint")))
 }
 
-/// They may be meant for another fleet than the one behind a socket, so they sign there only if an unsigned change would be refused.
+/// The credentials in the environment. They may be for another fleet than the socket's, so they are used there only if an
+/// unsigned change would be refused.
 fn credentials_from_environment() -> Option<(PathBuf, PathBuf)> {
     let path = |variable| variable_path(&|name| std::env::var_os(name), variable);
     path("CAUSEWAY_CERT").zip(path("CAUSEWAY_KEY"))
@@ -422,7 +425,7 @@ impl ServerCertVerifier for FleetVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The name is looked at last, after chain, time and key usage: nothing else is forgiven here.
+            // The name is checked last, after the chain, validity and key usage, so ignoring this error skips no other check.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
@@ -453,7 +456,7 @@ impl ServerCertVerifier for FleetVerifier {
     }
 }
 
-/// A node to ask.
+/// A node to query.
 #[derive(Debug, Clone)]
 pub struct Asked {
     /// Its name.

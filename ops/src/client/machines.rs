@@ -20,7 +20,7 @@ use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
 /// The most candidates that an error lists.
 const CANDIDATES_MAX: usize = 20;
 
-/// What the fleet knows a DERP client by. Any field may be empty.
+/// The names by which the fleet knows a DERP client. Any field may be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Identity {
     pub(crate) name: String,

@@ -81,7 +81,7 @@ impl FleetClient {
         Ok(fleet)
     }
 
-    /// Of each call.
+    /// The timeout of each call.
     pub(crate) fn timeout(&self) -> Duration {
         self.0.timeout
     }
@@ -101,7 +101,7 @@ impl FleetClient {
         self.call(|operator| async move { refusals(&operator, request.clone()).await }).await
     }
 
-    /// In JSON.
+    /// The fleet's DERP map as JSON.
     pub(crate) async fn derp_map(&self) -> Result<String, Failure> {
         self.call(|mut operator| async move { Ok(operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner().json) })
             .await

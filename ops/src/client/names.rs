@@ -5,12 +5,12 @@ use causeway_rpc::wire::v1;
 
 use crate::base::failure::Failure;
 
-/// 16 hex digits; empty for "none".
+/// A node ID as 16 hex digits, or empty for 0.
 pub(crate) fn node_id_text(id: u64) -> String {
     if id == 0 { String::new() } else { causeway_proto::id::NodeId(id).to_string() }
 }
 
-/// `nodekey:` and 64 hex digits, or plain hex for what is no key.
+/// `nodekey:` and 64 hex digits, or plain hex if the bytes are not a key.
 pub(crate) fn key_text(key: &[u8]) -> String {
     <[u8; 32]>::try_from(key).map_or_else(
         |_| data_encoding::HEXLOWER.encode(key),

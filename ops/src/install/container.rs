@@ -15,7 +15,7 @@ use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
 use crate::base::output::note;
 
-/// That of a node which replaces a derper.
+/// The region ID of a node that replaces a derper.
 pub(super) const REGION_ID: u64 = 900;
 
 pub(crate) type Variables = BTreeMap<String, String>;

@@ -1,4 +1,4 @@
-//! Asks `causewayd` about a configuration, because only it knows all keys.
+//! Runs `causewayd` to check or parse a configuration, because only it knows all keys.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Looks at a plan of Terraform before it is applied, and tells what of it would hurt a fleet that serves. Pure: text in, reasons out.
+//! Checks a Terraform plan before it is applied, and reports the changes that would disrupt a running fleet. It does no I/O.
 
 mod plan;
 mod rules;
@@ -29,14 +29,14 @@ pub enum Rule {
 /// Why a plan is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reason {
-    /// What allows it.
+    /// The rule that the plan breaks, which `--allow` can waive.
     pub rule: Rule,
-    /// A sentence.
+    /// The explanation.
     pub text: String,
 }
 
 impl Plan {
-    /// All that speaks against the plan.
+    /// All reasons to refuse the plan.
     #[must_use]
     pub fn reasons(&self) -> Vec<Reason> {
         let rules = [

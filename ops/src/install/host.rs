@@ -40,7 +40,7 @@ pub(crate) struct Host {
     pub(crate) socket: PathBuf,
 }
 
-/// What keeps the node running.
+/// The mechanism that keeps the node running.
 pub(crate) enum Runner {
     /// The machine's service.
     System(Service),
@@ -142,7 +142,7 @@ impl Host {
         .await
     }
 
-    /// Waits for the node's turn in its fleet, and moves its clients away if they have somewhere to go.
+    /// Waits for the maintenance lease, and drains the node if its clients have another one to go to.
     async fn prepare_restart(&self, deadline: Instant) -> anyhow::Result<()> {
         let mut operator = connect(&self.socket).await?;
         let status = operator.node_status().await.map_err(Failure::from)?;

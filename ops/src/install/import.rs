@@ -26,7 +26,7 @@ pub(crate) fn install(imported: &Imported, out: &Path, causewayd: PathBuf) -> Re
     }
     let Err(error) = plan.apply() else { return Ok(config) };
     if is_new_dir {
-        // It stays if it has other files by now.
+        // This fails harmlessly if the directory has other files by now.
         drop(std::fs::remove_dir(out));
     }
     Err(if error.is::<Rejected>() { Failure::Usage(error.to_string()) } else { error.into() })

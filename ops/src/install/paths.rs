@@ -6,17 +6,17 @@ pub const PROGRAM: &str = "/usr/bin/causewayd";
 pub const CONFIG: &str = "/etc/causeway/causewayd.toml";
 /// The fleet's mesh key.
 pub const MESH_KEY: &str = "/etc/causeway/mesh.key";
-/// What a machine of a cloud has in its place, until it is enrolled.
+/// The nonce that a cloud machine has instead of the mesh key, until it is enrolled.
 pub const NONCE: &str = "/etc/causeway/nonce";
-/// Mesh ports of the others.
+/// The mesh addresses of the other nodes.
 pub const SEEDS: &str = "/etc/causeway/seeds.json";
 /// The IDs of the nodes that `causeway machine` has created in this fleet.
 pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
-/// Whose Terraform manages this server, and the routes to the other servers of that fleet.
+/// The Terraform configuration that manages this server, and the routes to the other servers of its fleet.
 pub(super) const INVENTORY: &str = "/etc/causeway/inventory.json";
 /// The digest of the release that Terraform has installed, and that of its programs.
 pub(super) const RELEASE_RECORD: &str = "/etc/causeway/release.sha256";
-/// Whom the policy admits that Terraform has applied last.
+/// The clients that Terraform's last applied policy admits.
 pub(super) const DECLARED_ACCESS: &str = "/etc/causeway/declared-access.json";
 /// Where a node keeps the mesh key that it was enrolled with.
 pub(super) const ENROLLED_MESH_KEY: &str = "/var/lib/causeway/mesh.key";
@@ -30,5 +30,5 @@ pub(super) const KEY_HISTORY: &str = "/etc/causeway/key-history";
 pub(super) const SSH_KEYS: &str = "/etc/causeway/ssh-keys";
 /// The settings of links. Not below /etc/causeway, which a node on this machine can read.
 pub(super) const LINK_SETTINGS: &str = "/etc/causeway-link";
-/// Its data.
+/// The node's data directory.
 pub const DATA: &str = "/var/lib/causeway";

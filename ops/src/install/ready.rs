@@ -1,4 +1,5 @@
-//! What running processes tell others in files: a node's ready file (written by `causewayd`) and the fleet's (written here).
+//! Ready files, in which running processes publish their addresses. `causewayd` writes that of a node, and this program that
+//! of a fleet.
 
 use std::path::{Path, PathBuf};
 
@@ -8,16 +9,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Version of both formats. Within it fields are only added, which [`parse`] skips where it does not know them.
+/// The version of both formats. Within a version, fields are only added, and [`parse`] ignores unknown ones.
 pub const VERSION: u32 = 1;
 
 /// The name of the tx3 relay among the listeners.
 const TX3: &str = "tx3";
 
-/// Reads what another program of the fleet wrote to `path`, of this release or of another.
+/// Parses the text of the file `path`, which a program of any release may have written.
 ///
 /// # Errors
-/// Naming the file: it is none, or of a format that does not fit.
+/// If the content is invalid or has an incompatible version. The error names the file.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> anyhow::Result<T> {
     let not_understood = |error| anyhow::anyhow!("{}: invalid content: {error}", path.display());
     let mut value: Value = serde_json::from_str(text).map_err(not_understood)?;
@@ -32,7 +33,7 @@ pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> anyhow::Result<T> 
     serde_json::from_value(value).map_err(not_understood)
 }
 
-/// What decides whether a format can be read: 1 of `1`, `1.2` and `"1.2"`.
+/// The major version, which decides whether a format can be read. It is 1 for `1`, `1.2` and `"1.2"`.
 fn major(version: &Value) -> Option<u64> {
     let text = version.as_str().map_or_else(|| version.to_string(), str::to_owned);
     text.split('.').next()?.parse().ok()
@@ -59,7 +60,8 @@ pub struct NodeReady {
 }
 
 impl NodeReady {
-    /// Whether all its doors have the address that clients type: that of tx3 comes with the fleet, a moment after the node serves.
+    /// Whether every listener has its client-facing address. The tx3 address depends on the fleet, so it appears shortly after
+    /// the node serves.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.listeners.by_name.get(TX3).is_none_or(|address| address.is_empty() || address.starts_with("tx3"))
@@ -68,7 +70,7 @@ impl NodeReady {
     /// Reads a node's ready file; `None` while there is none.
     ///
     /// # Errors
-    /// If the file is there and of another format.
+    /// If the file exists but has another format.
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         let text = match input::read_string(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -88,11 +90,11 @@ pub struct FleetReady {
     pub derpmap_url: String,
     /// CA of the nodes' TLS certificates.
     pub ca_file: PathBuf,
-    /// Whether clients must skip certificate checks; never, here.
+    /// Whether clients must skip certificate checks. Always false.
     pub insecure: bool,
     /// The secret the nodes share.
     pub mesh_key_file: PathBuf,
-    /// The key of stock derpers that may mesh; empty unless asked for.
+    /// The mesh key for upstream derpers. Empty unless one was requested.
     pub derp_mesh_key_file: PathBuf,
     /// Operator socket of the first node.
     pub operator_socket: PathBuf,
@@ -114,13 +116,13 @@ pub struct FleetNode {
     /// Where it listens.
     #[serde(flatten)]
     pub listeners: v1::Listeners,
-    /// The address of its tx3 relay, `tx3-rst://HOST:PORT/DIGEST`; not there where that is off.
+    /// The address of its tx3 relay, `tx3-rst://HOST:PORT/DIGEST`. Omitted if tx3 is disabled.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tx3: String,
-    /// Its Turbo Tunnel port, `HOST:PORT`; not there where that is off.
+    /// Its Turbo Tunnel port, `HOST:PORT`. Omitted if Turbo Tunnel is disabled.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub turbotunnel: String,
-    /// Its quicpipe relay, `HOST:PORT` of UDP; not there where that is off.
+    /// The UDP `HOST:PORT` of its quicpipe relay. Omitted if quicpipe is disabled.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub quicpipe: String,
     /// 64 hex digits; fresh at each start.
@@ -134,7 +136,7 @@ pub struct FleetNode {
 }
 
 impl FleetNode {
-    /// Joins what a node says with where its files are.
+    /// Combines a node's ready file with the paths of its directory.
     #[must_use]
     pub fn new(ready: NodeReady, dir: &crate::base::layout::NodeDir, region: &str, region_id: u64) -> Self {
         let listener = |name: &str| ready.listeners.by_name.get(name).cloned().unwrap_or_default();
@@ -160,7 +162,7 @@ impl FleetNode {
 mod tests {
     use super::*;
 
-    /// Of the first release, which had no `listeners`, and with a field that is not known yet.
+    /// A ready file of the first release, which had no `listeners`, plus an unknown field.
     const NODE: &str = r#"{"version":1,"name":"a-1","node_id":"0123456789abcdef","pid":7,"epoch":1,"derp":"127.0.0.1:1","plain_http":"",
         "stun":"127.0.0.1:2","mesh":"127.0.0.1:3","operator":"","operator_socket":"/f/a-1/operator.sock",
         "metrics":"http://127.0.0.1:4/metrics","derp_public_key":"ab","later":"ignored"}"#;
@@ -222,7 +224,7 @@ mod tests {
             std::fs::write(&path, NODE.replace("\"version\":1", &format!("\"version\":{minor}"))).expect("written");
             assert_eq!(NodeReady::read(&path).expect("a later minor version").expect("there").version, VERSION);
         }
-        // Its version is named whatever else has changed with it.
+        // The error names the version, whatever else has changed in the format.
         for incompatible in [NODE.replace("\"version\":1", "\"version\":2"), "{\"version\":\"2.0\",\"derp\":[]}".to_owned()] {
             std::fs::write(&path, incompatible).expect("written");
             let refused = NodeReady::read(&path).expect_err("another version").to_string();

@@ -1,4 +1,4 @@
-//! Looks at a fleet without changing it.
+//! Commands that inspect a fleet without changing it.
 
 pub(crate) mod advice;
 pub(crate) mod diagnosis;

@@ -52,19 +52,19 @@ impl Space {
 /// One key and all claims on it, preferred first.
 #[derive(Debug, Clone, Serialize)]
 pub struct Entry {
-    /// `nodekey:` and 64 hex digits for a DERP client, `session:` and as many for a session, the digits only for others.
+    /// The key as text: 64 hex digits, prefixed with `nodekey:` for a DERP client or `session:` for a session.
     pub key: String,
-    /// All claims, in the asked node's order of preference.
+    /// All claims, in the connected node's order of preference.
     pub claims: Vec<Claim>,
-    /// Whose key it is, as `--space` takes it.
+    /// The key space, as `--space` takes it.
     pub space: &'static str,
 }
 
 impl Entry {
-    /// Asks a node who holds `key` of `space`.
+    /// Asks a node for the claims on `key` in `space`.
     ///
     /// # Errors
-    /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
+    /// [`Failure::NotFound`] if there are none. See [`Failure`] for the others.
     pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
         let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
         Self::new(operator.get_presence(request).await?.into_inner(), space)
@@ -120,19 +120,19 @@ pub struct Claim {
     pub node_id: String,
     /// Code of its region.
     pub region: String,
-    /// Whether the client called this its home.
+    /// Whether the client has marked this connection as its home.
     pub home: bool,
     /// derp, tx3, turbo or quicpipe.
     pub kind: &'static str,
-    /// When it was minted, microseconds since the Unix epoch.
+    /// When the claim was made, in microseconds since the Unix epoch.
     pub clock_us: u64,
-    /// Start of the node it belongs to.
+    /// The epoch of the node's process that made the claim.
     pub epoch: u64,
-    /// Whether it counts.
+    /// Whether the claim is valid.
     pub valid: bool,
-    /// Whether packets go there.
+    /// Whether packets are routed to this claim.
     pub preferred: bool,
-    /// What decided its place.
+    /// The reasons for its position in the order of preference.
     pub why: String,
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn number(space: Space) -> i32 {
     space.into()
 }
 
-/// Checks that the node spoke of the space it was asked for: older releases always speak of DERP clients.
+/// Checks that the answer is for the requested key space. Older releases always answer for DERP clients.
 pub(crate) fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
     if told == number(asked) {
         return Ok(());

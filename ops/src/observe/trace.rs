@@ -9,7 +9,7 @@ use crate::base::values::KeyArg;
 use crate::client::api::Operator;
 use crate::client::names::{Names, key_text, node_id_text};
 
-/// The way of a packet, as `causeway trace` prints it.
+/// The route of a packet, as `causeway trace` prints it.
 #[derive(Debug, Clone, Serialize)]
 pub struct Trace {
     /// Key of the sender.
@@ -20,13 +20,13 @@ pub struct Trace {
     pub delivered: bool,
     /// The nodes it would pass.
     pub hops: Vec<Hop>,
-    /// The node that could not be asked, if the way beyond the hops is not known.
+    /// The node that could not be queried, if the route beyond the hops is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unanswered: Option<Unanswered>,
 }
 
 impl Trace {
-    /// Asks a node which way a packet would take.
+    /// Asks a node which route a packet would take.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -97,7 +97,7 @@ impl Trace {
     }
 }
 
-/// A node on the way that could not be asked.
+/// A node on the route that could not be queried.
 #[derive(Debug, Clone, Serialize)]
 pub struct Unanswered {
     /// Its name.
@@ -108,7 +108,7 @@ pub struct Unanswered {
     pub why: String,
 }
 
-/// One node on the way.
+/// One node on the route.
 #[derive(Debug, Clone, Serialize)]
 pub struct Hop {
     /// Its name.
@@ -119,12 +119,12 @@ pub struct Hop {
     pub role: String,
     /// deliver, forward or drop.
     pub action: String,
-    /// Name of the next node, with forward.
+    /// The name of the next node, if the action is `forward`.
     pub next: String,
-    /// Name of the node that shall deliver.
+    /// The name of the node that is to deliver the packet.
     pub target: String,
-    /// One sentence.
+    /// The reason for the action, in one sentence.
     pub why: String,
-    /// With drop.
+    /// The reason for the drop, if the action is `drop`.
     pub drop_reason: String,
 }

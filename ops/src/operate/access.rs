@@ -1,4 +1,4 @@
-//! Who may join and operate a fleet.
+//! Changes who may join and operate a fleet.
 
 use causeway_rpc::wire::v1;
 use clap::ValueEnum;
@@ -17,7 +17,7 @@ pub enum JoinPolicy {
     Closed,
 }
 
-/// A request that says who may join, by number and by word.
+/// A request that sets the join policy, both as an enum and as the text that older releases read.
 pub(crate) fn joining(join: Option<JoinPolicy>) -> v1::InitClusterRequest {
     let joining = join.map_or(v1::JoinPolicy::Unspecified, Into::into);
     v1::InitClusterRequest { join_policy: joining.word(), joining: joining.into(), ..Default::default() }

@@ -34,7 +34,8 @@ use crate::operate::members::is_closed;
 use crate::publish::settings::MapSettings;
 pub(crate) use sealed::Selection;
 
-/// Of the file. Without the mesh key it has version 2, and without sealed items 1, so that older releases read it.
+/// The file format's version. A backup without the mesh key has version 2, and one without sealed items version 1, so
+/// that older releases can read it.
 const VERSION: u32 = 3;
 /// Comments, which older releases ignore. A file with the first but not the last is truncated.
 const FIRST_LINE: &str = "# Start of the backup.";
@@ -55,20 +56,20 @@ const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so 
 #[serde(deny_unknown_fields)]
 pub(crate) struct Backup {
     version: u32,
-    /// Of the fleet that it is from.
+    /// The ID of the fleet that was backed up.
     #[serde(default)]
     pub(crate) fleet_id: String,
     join: JoinPolicy,
-    /// Certificate, PEM; left out: none.
+    /// The operator CA's certificate as PEM, if there is one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     operator_ca: String,
-    /// Whether changes need an operator's signature. Who restores it needs one, too.
+    /// Whether changes need an operator's signature. Restoring such a backup needs one too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     signed_changes: bool,
-    /// What the backup should have had, and lacks.
+    /// The items that are missing from this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
-    /// Encrypted with a passphrase.
+    /// The mesh keys, encrypted with a passphrase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mesh_keys: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -31,7 +31,7 @@ pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeReco
     let started = Instant::now();
     poll(TURN_INTERVAL, async || {
         let status = operator.dependents(NodeId(node.node_id)).await?;
-        // A drained node has none, and one before 0.4.0 does not say.
+        // A drained node has no dependents, and a node before 0.4.0 does not report them.
         let v1::Dependents { clients, links, .. } = status.dependents.unwrap_or_default();
         if patience.is_unattended && !status.undone.is_empty() {
             note(&format!("{name} has just tried to move its clients; wait a minute before you run the command again"));

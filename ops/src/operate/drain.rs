@@ -1,4 +1,4 @@
-//! Starting a drain and following it to its end, for every command that takes a node out of service.
+//! Starts a drain and follows it to completion, for every command that takes a node out of service.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::base::quote;
 use crate::base::reported::Reported;
 use crate::client::api::Operator;
 
-/// Between questions how far the node is.
+/// Interval between queries of a drain's progress.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// Between tries while it is not its turn.
+/// Interval between attempts to get the maintenance lease.
 pub(crate) const TURN_INTERVAL: Duration = Duration::from_secs(2);
-/// A successor that is not there by then does not come. Whoever waits for it gives up before the fleet does, or an apply that cannot make machines
-/// would take one after the other away.
+/// A successor that has not appeared within this time is not coming. A waiting command gives up before the fleet does. Otherwise
+/// an apply that cannot create machines would remove one node after another.
 const SUCCESSOR_OVERDUE: Duration = v1::Lease::SUCCESSOR_MAX.saturating_sub(Duration::from_secs(60));
 
 pub(super) const FORCE_HINT: &str = "to cut them off instead, run `causeway node leave` with --force";

@@ -1,4 +1,4 @@
-//! `causeway node enrol`: hands the mesh key to a machine that proves to know its nonce (`enrolment.md`).
+//! `causeway node enrol`: hands the mesh key to a machine that proves that it knows its nonce (`enrolment.md`).
 
 use std::ffi::OsStr;
 use std::io;
@@ -24,12 +24,12 @@ use crate::base::values::parse_duration;
 const OTHER_INCARNATION: u8 = 2;
 const UNPROVEN: u8 = 4;
 
-/// Between attempts at a machine that is not up yet.
+/// Interval between attempts while the machine is not up yet.
 const RETRY: Duration = Duration::from_millis(500);
-/// One attempt: the machine gives an exchange as long.
+/// The timeout of one attempt, which equals the machine's timeout for an exchange.
 const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 
-/// Where the mesh key may stand instead of in a file, for Terraform's ephemeral values.
+/// The variable that can hold the mesh key instead of a file, for Terraform's ephemeral values.
 const MESH_KEY_VARIABLE: &str = "CAUSEWAY_MESH_KEY";
 
 /// Options of `causeway node enrol`.
@@ -59,26 +59,26 @@ pub(crate) struct EnrolArgs {
 struct Enrolled<'a> {
     name: &'a str,
     incarnation: String,
-    /// It had the mesh key before.
+    /// Whether the machine was already enrolled.
     already: bool,
 }
 
-/// What both sides must know.
+/// The secrets of an enrolment.
 pub(crate) struct Secrets {
     pub(crate) nonce: Nonce,
     pub(crate) key: MeshKey,
     pub(crate) next: Option<MeshKey>,
 }
 
-/// What an attempt came to.
+/// The outcome of one attempt.
 enum Outcome {
-    /// The machine has the mesh key from now on.
+    /// The machine has just received the mesh key.
     Now,
-    /// It had it before, as this incarnation.
+    /// The machine was already enrolled, as this incarnation.
     Since(Incarnation),
-    /// A proof was wrong.
+    /// A proof of the nonce was wrong.
     Unproven,
-    /// It may be otherwise soon.
+    /// The attempt failed for this reason, and may succeed later.
     NotYet(String),
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: &EnrolArgs, output: &mut Output<'_>) -> Result<(),
     })?)
 }
 
-/// Enrols the machine whose mesh port is at `place`; returns whether it was so before.
+/// Enrols the machine whose mesh port is at `place`. Returns whether it was already enrolled.
 pub(crate) async fn enrol(name: &str, place: &str, secrets: &Secrets, wait: Duration) -> Result<bool, Failure> {
     let wanted = secrets.nonce.incarnation();
     let end = |code, text| Err(Failure::Other { code, text });

@@ -1,4 +1,4 @@
-//! Forms a fleet through a node's operator socket and waits until every node says that it is well.
+//! Forms a fleet through a node's operator socket, and waits until every node reports that it is healthy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{Asked, QUESTION_TIMEOUT, Target, open};
 use crate::observe::health::Summary;
 
-/// How often the nodes are asked.
+/// Interval between queries of the nodes.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How to form a fleet.
@@ -23,9 +23,9 @@ pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Init {
     /// Names of the voters.
     pub voters: Vec<String>,
-    /// Waits until so many nodes are seen.
+    /// The number of nodes to wait for before forming the fleet.
     pub nodes: usize,
-    /// Certificate of the operators' CA, DER; empty: none yet.
+    /// The operator CA's certificate as DER, or empty if there is none yet.
     pub operator_ca_der: Vec<u8>,
     /// How long it may take.
     pub wait: Duration,
@@ -34,7 +34,7 @@ pub struct Init {
 /// Forms the fleet, open to new nodes. An existing fleet keeps its join policy.
 ///
 /// # Errors
-/// What the node said, or that it does not answer.
+/// If the node refuses, or does not answer.
 pub(crate) async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitClusterResponse> {
     let mut operator = open(&Target::Socket(socket), init.wait + QUESTION_TIMEOUT).await?;
     let request = v1::InitClusterRequest {
@@ -51,10 +51,10 @@ pub(crate) async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::Init
     Ok(response.into_inner())
 }
 
-/// Asks again and again until nothing is wrong.
+/// Polls the nodes until the fleet is healthy.
 ///
 /// # Errors
-/// With everything that is still wrong when `wait` is over.
+/// If the fleet is not healthy within `wait`. The error lists the remaining problems.
 pub(crate) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Result<v1::ClusterStatus> {
     let summary = Summary::poll(wait, ASK_INTERVAL, || async { Ok(Summary::of_all(nodes).await) }).await?;
     if !summary.is_healthy() || nodes.is_empty() {
@@ -63,17 +63,17 @@ pub(crate) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Res
     Ok(summary.cluster)
 }
 
-/// What setting the DERP map's settings changed.
+/// The effect of new DERP map settings.
 #[derive(Debug, Clone, Serialize)]
 pub struct MapEdited {
-    /// Ids of the regions whose entries are others now.
+    /// The IDs of the regions whose entries have changed.
     pub regions: Vec<u64>,
 }
 
-/// Sets how the fleet makes its DERP map, through whichever node passes it on to the leader.
+/// Sets the fleet's DERP map settings, through any node that forwards them to the leader.
 ///
 /// # Errors
-/// The settings are refused, or nobody took them within `wait`.
+/// If the settings are refused, or no node accepted them within `wait`.
 pub(crate) async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: Duration) -> anyhow::Result<MapEdited> {
     let deadline = Instant::now() + wait;
     poll_send(ASK_INTERVAL, || async {
@@ -100,7 +100,7 @@ async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<
     Ok(MapEdited { regions: [made.edited_regions, made.added_regions, made.retired_regions].concat() })
 }
 
-/// The fleet CA's certificate as a node gives it, PEM.
+/// Fetches the fleet CA's certificate from a node, as PEM.
 ///
 /// # Errors
 /// If the node has none: it is standalone.

@@ -31,7 +31,7 @@ use crate::client::names::{Names, node_id_text};
 /// one whose outcome is unknown.
 const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
-/// With `1`, nobody needs to leave: the whole fleet goes.
+/// If this variable is `1`, the whole fleet is being destroyed, so no node needs to leave gracefully.
 const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
 
 /// Options of a drain.
@@ -123,17 +123,17 @@ pub(crate) fn warn_if_alone(drained: &v1::NodeRecord, names: &Names) {
     }
 }
 
-/// How a node came to be out of its fleet.
+/// The outcome of a request to leave the fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Left {
-    /// It left now.
+    /// The node has just left.
     Now,
-    /// It is empty, and the fleet removes it once it has ended.
+    /// The node is drained, and the fleet removes it once it has stopped.
     Emptied,
-    /// It had left before.
+    /// The node had already left.
     Already,
-    /// No fleet answers, or all of it goes.
+    /// No fleet answers, or the whole fleet is being destroyed.
     NoFleet,
 }
 
@@ -148,12 +148,12 @@ impl fmt::Display for Left {
     }
 }
 
-/// Whether the whole fleet is being taken down, so that nobody needs to leave in good order.
+/// Whether the whole fleet is being destroyed, so that no node needs to leave gracefully.
 pub(crate) fn is_teardown() -> bool {
     std::env::var_os(TEARDOWN_VARIABLE).is_some_and(|value| value == "1")
 }
 
-/// Returns when the node behind `socket` may be ended for good.
+/// Returns once the node behind `socket` may be stopped permanently.
 pub(crate) async fn go(name: &str, socket: PathBuf, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
     let (successor, unreachable) = (how.successor, Some(Unreachable::Continue));
     let then = LeaveArgs { ends: !successor, successor, id: None, unreachable, after: how.after };
@@ -161,12 +161,12 @@ pub(crate) async fn go(name: &str, socket: PathBuf, how: &GoArgs, settings: &Set
     leave(name, DrainArgs::default(), &then, &settings).await.map(drop)
 }
 
-/// Lets a node leave the fleet, and returns when it has left.
+/// Makes a node leave the fleet, and returns when it has left.
 pub(crate) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, settings: &Settings) -> Result<Left, Failure> {
     if is_teardown() {
         return Ok(Left::NoFleet);
     }
-    // For each answer it would be too long.
+    // `--timeout` limits the whole operation, and would be too long for a single call.
     let each = Settings { timeout: settings.timeout.min(DEFAULT_TIMEOUT), ..settings.clone() };
     let how = DrainArgs { wait: how.wait.max(settings.limit.unwrap_or_default()), ..how };
     let leaving = async {
@@ -197,7 +197,7 @@ async fn lacks_quorum(settings: &Settings) -> bool {
     operator.cluster_status().await.is_ok_and(|fleet| !fleet.quorum)
 }
 
-/// `answered` becomes the time of the last answer.
+/// Runs one attempt to leave, and sets `answered` to the time of the fleet's last answer.
 async fn try_to_leave(
     node: &str,
     how: &DrainArgs,
@@ -324,7 +324,7 @@ async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
     operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
 }
 
-/// Returns when the node may end without taking the fleet's majority with it.
+/// Waits until the node can stop without the fleet losing quorum.
 async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait: Duration) -> Result<(), Failure> {
     let deadline = Instant::now() + wait;
     let needed =
@@ -338,7 +338,7 @@ async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait
     .await
 }
 
-/// Whether the others need this node to decide anything. The last one that may vote is needed by nobody.
+/// Whether the other nodes need this one for a quorum. The last eligible voter is never needed.
 fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
     let others = || {
         let all = fleet.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
@@ -355,7 +355,7 @@ fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
 /// Warns unless another node has the final usage records of a node that is leaving.
 pub(crate) async fn warn_unless_handed_over(operator: &Operator, node: &v1::NodeRecord) {
     let listed = async { receive(operator.networks()?.list_ledgers(ListLedgersRequest {}).await).await };
-    // A node before 0.3.0 cannot tell.
+    // A node before 0.3.0 cannot report this.
     let Ok(Report { holdings, .. }) = listed.await else { return };
     let copies = holdings.iter().filter(|held| held.node_id != node.node_id).flat_map(|held| held.copies.values());
     let newest = copies.filter(|ledger| ledger.node_ids.contains(&node.node_id)).max_by_key(|ledger| ledger.version);

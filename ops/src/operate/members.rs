@@ -1,4 +1,4 @@
-//! Brings a formed fleet in line with the nodes there are on this machine: those that were removed leave it, and the voters are as wanted.
+//! Aligns an existing fleet with the declared nodes: evicts the nodes that were removed, and sets the voters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,12 +21,12 @@ pub use crate::released::operator::change_voters;
 /// A node may count as reachable for this long after it has stopped.
 pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(8);
 
-/// What a formed fleet on this machine should be.
+/// The desired members and voters of a fleet.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
-    /// Ids of the nodes there are.
+    /// The IDs of the nodes that exist.
     pub present: BTreeSet<NodeId>,
-    /// Ids of those that shall vote.
+    /// The IDs of the nodes that should vote.
     pub voters: BTreeSet<NodeId>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
     )
 }
 
-/// A node that votes: it can be asked for everything.
+/// Finds a voter, which accepts every kind of change.
 ///
 /// # Errors
 /// If a node does not answer, or none votes.
@@ -100,10 +100,10 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     )))
 }
 
-/// Forms a fleet of these nodes, or brings the one there is in line with them, and waits until it is healthy.
+/// Forms a fleet from these nodes, or aligns the existing fleet with them, and waits until it is healthy.
 ///
 /// # Errors
-/// What is in the way when the time is over.
+/// If that has not succeeded in time. The error names the obstacle.
 pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let deadline = Instant::now() + request.wait;
     reconcile(nodes, members, Evictable::All, request).await?;
@@ -142,7 +142,7 @@ async fn with_roster(
         change(Evictable::Listed(&roster)).await?;
     } else {
         change(Evictable::Removed(&store.removals().names())).await?;
-        // Only now, so that a rerun after a failure still evicts what an earlier release has created.
+        // Save the roster last, so that a rerun after a failure still evicts the nodes that an earlier release has created.
         store.save(&Roster(members.present.clone())).await?;
     }
     Ok(store.removals().clear()?)
@@ -167,10 +167,10 @@ async fn update_members(nodes: &[Asked], members: &Members, evictable: Evictable
     members.settle_with(nodes, evictable, wait).await
 }
 
-/// Lets these nodes vote, and no others.
+/// Makes exactly these nodes the voters.
 ///
 /// # Errors
-/// What keeps one of them from voting.
+/// If one of them cannot become a voter.
 pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
     let names = voters.iter().map(NodeId::to_string).collect();
     let request = v1::InitClusterRequest { voters: names, change_voters: true, ..Default::default() };
@@ -178,15 +178,15 @@ pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId
     if voting.into_iter().map(NodeId).collect::<BTreeSet<_>>() == *voters {
         return Ok(());
     }
-    // It reports the voters there are.
+    // An older release ignores the request, and reports the current voters.
     Err(Failure::older_release())
 }
 
 impl Members {
-    /// Changes the fleet until it is so, through whichever node passes it on to the leader.
+    /// Changes the fleet until it has these members and voters, through any node that forwards the changes to the leader.
     ///
     /// # Errors
-    /// Everything that was in the way when `wait` was over.
+    /// If that has not succeeded within `wait`. The error lists all obstacles.
     pub async fn settle(&self, nodes: &[Asked], wait: Duration) -> anyhow::Result<()> {
         self.settle_with(nodes, Evictable::All, wait).await
     }

@@ -1,4 +1,4 @@
-//! The mesh key in the hands of whoever applies, and its change in a running fleet (`docs/operations/rotation.md`).
+//! Reads the mesh key on the operator's machine, and follows its rotation in a running fleet (`docs/operations/rotation.md`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::base::failure::Failure;
 use crate::base::{quote, text};
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 
-/// Between looks how far a change is.
+/// Interval between checks of a rotation's progress.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the fleet's mesh key.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file is unreadable or invalid. The error names it.
 pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
     let text = match text::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -28,10 +28,10 @@ pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
     MeshKey::from_typed(&text).with_context(|| format!("{}: invalid mesh key", file.display()))
 }
 
-/// Waits until these nodes, which have been given a next key, say that all nodes use it.
+/// Waits until these nodes, which have been given a next key, report that all nodes use it.
 ///
 /// # Errors
-/// What is in the way at the deadline.
+/// If the deadline passes first. The error names the obstacle.
 pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> anyhow::Result<()> {
     loop {
         let mut why = Vec::new();

@@ -128,7 +128,7 @@ impl Document {
         toml.to_string()
     }
 
-    /// The text, with each file that is no secret referred to by its plain name.
+    /// The text, with each file that is not a secret referred to by its plain name.
     pub(crate) fn with_local_files(mut self) -> String {
         for_each_network(&mut self.toml, |_, table| {
             for (key, ..) in FILE_KEYS.into_iter().filter(|(.., is_secret)| !is_secret) {

@@ -1,4 +1,4 @@
-//! A release, and how its programs get into a folder: of this machine, or of another.
+//! Describes a release, and installs its programs into a directory on this or a remote machine.
 
 use std::fs::File;
 use std::path::Path;
@@ -18,16 +18,17 @@ pub(crate) const INSTALL: &str = include_str!("install-release.sh");
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
-    /// As `causewayd --version` says it; what follows a `+` may be left out.
+    /// The version as `causewayd --version` prints it. The part after a `+` is optional.
     pub version: String,
-    /// An archive with both programs or a Debian package: a file of the machine that calls, or an https URL, from which each machine gets it.
+    /// An archive with both programs, or a Debian package. It is either a file on the calling machine, or an https URL that each
+    /// machine downloads.
     pub source: String,
     /// Its SHA-256, in hex.
     pub sha256: String,
 }
 
 impl Release {
-    /// The command that puts its programs into `folder`, and what that reads.
+    /// The command that installs the programs into `folder`, and the file for its standard input.
     ///
     /// # Errors
     /// [`Failure::NotFound`] if its file cannot be read.
@@ -48,7 +49,7 @@ impl Release {
     /// Puts its programs into a folder of this machine.
     ///
     /// # Errors
-    /// If it is no release, or another one than its digest says.
+    /// If the source is not a release, or does not match its digest.
     pub async fn unpack(&self, folder: &Path) -> anyhow::Result<()> {
         let folder = folder.to_string_lossy();
         let (command, input) = self.installation(&folder)?;

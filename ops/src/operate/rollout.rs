@@ -1,7 +1,7 @@
-//! `causeway rollout`: another release on every node, one after the other.
+//! `causeway rollout`: installs a release on every node, one at a time.
 //!
-//! What is done is seen in the fleet itself: each node says which release it runs, and its lease says why it is away. So a rollout that was
-//! killed goes on where it stopped.
+//! All progress is read from the fleet: each node reports its release, and its lease says why it is out of service. An
+//! interrupted rollout therefore continues where it stopped.
 
 mod downgrade;
 mod gate;
@@ -36,7 +36,7 @@ use crate::client::names::Names;
 
 /// Stands for a node's name in the command.
 const PLACE: &str = "{node}";
-/// Between looks at the fleet.
+/// Interval between checks of the fleet.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 /// A lease ends once its node has served for 5 s.
 const LEASE_END_WAIT: Duration = Duration::from_secs(10);
 
-/// What the fleet reports of a node in its first seconds needs no remedy, and is not shown.
+/// Findings about a node in its first seconds are expected, and are not shown.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// Options of `local rollout` and `machine rollout`.
@@ -101,7 +101,7 @@ pub(crate) struct RolloutArgs {
 #[derive(Serialize)]
 struct Rolled {
     to: String,
-    /// In the order in which they got it.
+    /// The upgraded nodes, in order.
     replaced: Vec<String>,
 }
 
@@ -180,7 +180,7 @@ pub(crate) async fn run_with(
     })?)
 }
 
-/// A rollout to `nodes`, by the command of this program that `upgrade` and a node's name make.
+/// Runs a rollout on `nodes`. Each is upgraded by running this program with the arguments `upgrade` and the node's name.
 pub(crate) async fn run_own(
     nodes: &[Asked],
     upgrade: &[&str],
@@ -206,7 +206,7 @@ struct AtWork<F> {
     replaced: Vec<String>,
     /// Some node has been seen with a higher version than the target.
     is_rollback: bool,
-    /// As of the time before the first node was replaced.
+    /// The unrelated faults that existed before the first node was replaced.
     unrelated: gate::Unrelated,
 }
 
@@ -228,7 +228,8 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         Ok(())
     }
 
-    /// With a short `--watch`, the last lease is still held, and a failure of its node would pass for maintenance.
+    /// Waits until the last node's lease has ended. With a short `--watch`, the last lease is still held, and a failure
+    /// of its node would pass for maintenance.
     async fn await_end_of_lease(&mut self) {
         let deadline = Instant::now() + LEASE_END_WAIT;
         while Instant::now() < deadline
@@ -282,7 +283,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
     /// The node that an earlier rollout, to any version, has left drained.
     async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
         for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
-            // Whoever does not answer, or cannot be drained, was not.
+            // A node that does not answer, or does not support drains, is not drained.
             let Ok(told) = self.operator.drain_status(&node.id).await else { continue };
             if told.stage() != v1::DrainStage::Serving && told.reason().is_rollout() {
                 return Some(Next { is_away: true, ..node });
@@ -330,7 +331,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         let deadline = began + self.args.wait + self.args.watch;
         let mut restored_since = None;
         poll(LOOK_INTERVAL, async || {
-            // The node asked may be the one that restarts.
+            // The connected node may be the one that restarts.
             let status = self.status().await.map_err(|failure| failure.to_string());
             match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
                 Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {

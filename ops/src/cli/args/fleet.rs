@@ -194,7 +194,7 @@ pub(crate) enum PresenceCommand {
     Get {
         /// A machine name, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel
         /// session name.
-        // An id of its own: `key` is the global flag.
+        // The argument needs its own ID, because `key` is a global flag.
         #[arg(id = "client_key", value_name = "NAME|KEY", allow_hyphen_values = true)]
         key: ClientArg,
         /// Read the state committed in Raft (a quorum round trip) instead of the node's local view.

@@ -25,7 +25,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Other commands", &["completion", "version"]),
 ];
 
-/// The commands that `causeway -h` describes. It only names the others, in so many columns.
+/// The commands that `causeway -h` describes. It lists only the names of the others, in `NAME_COLUMNS` columns.
 const COMMON: &[&str] = &["demo", "init", "link", "join", "status", "presence", "ui", "doctor", "upgrade"];
 const NAME_COLUMNS: usize = 7;
 

@@ -1,4 +1,5 @@
-//! Puts in the `--` that is forgotten between our options and a derper's flags, of which `-hostname` would be taken for `-h`.
+//! Inserts a forgotten `--` between the options of `import derper` and derper's flags. Without it, `-hostname` would be
+//! parsed as `-h`.
 
 use std::ffi::OsString;
 
@@ -8,7 +9,7 @@ use super::Cli;
 use crate::install::derper::command_line::is_derper;
 use crate::install::derper::flags::known_flags;
 
-/// The command line with `--` before the first word that is a derper's, if the command is `import derper` and there is none.
+/// Inserts `--` before the first derper flag, if the command is `import derper` and has no `--` yet.
 pub(super) fn separate(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(command) = arguments.windows(2).position(|words| words[0] == "import" && words[1] == "derper") else {
         return arguments;
@@ -33,7 +34,7 @@ pub(super) fn separate(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// How many words an option of ours takes, its value included.
+/// How many words one of this program's options takes, including its value.
 fn length_of_option(ours: &Command, word: &str) -> Option<usize> {
     let (name, has_value) = word.split_once('=').map_or((word, false), |(name, _)| (name, true));
     let argument = ours.get_arguments().find(|argument| match name.strip_prefix("--") {

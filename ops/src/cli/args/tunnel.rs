@@ -64,7 +64,7 @@ pub(crate) enum FleetTunnelCommand {
 
 const LIFETIME_MAX: Duration = Duration::from_hours(36_500 * 24);
 
-/// `None`: for ever.
+/// The lifetime of an invitation. `None` means that it never expires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lifetime(pub(crate) Option<Duration>);
 

@@ -102,7 +102,7 @@ impl Rerun<'_> {
     }
 }
 
-/// The words of a recorded command line that say whom it admits.
+/// The words of a recorded command line that configure admission.
 fn admission_in(line: &str) -> Vec<&str> {
     let words: Vec<&str> = line.split(' ').skip(ADMISSION_AT).collect();
     match words[..] {

@@ -1,4 +1,4 @@
-//! `causeway cluster`: forming a fleet, and how it is.
+//! `causeway cluster`: forms a fleet, changes its settings and shows its status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use crate::observe::health::{State, Summary};
 use crate::operate::access::{change_access, joining};
 use crate::operate::{backup, formation, members};
 
-/// How often `cluster status --wait` asks.
+/// The polling interval of `cluster status --wait`.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
@@ -54,7 +54,7 @@ struct Voters {
     voters: Vec<String>,
 }
 
-/// Who is away for maintenance, or about to go.
+/// A node's maintenance lease.
 #[derive(Serialize)]
 struct Lease {
     name: String,
@@ -87,7 +87,7 @@ struct Status {
     healthy: bool,
     problems: Vec<String>,
     warnings: Vec<String>,
-    /// Unlike `healthy`, it tells planned maintenance from a failure.
+    /// Unlike `healthy`, this distinguishes planned maintenance from a failure.
     state: State,
     /// The problems and warnings with their codes. Empty if the node runs an older release.
     findings: Vec<monitor::Finding>,
@@ -104,7 +104,7 @@ struct Status {
     join_policy: String,
     changes: Changes,
     clients: u64,
-    /// What there is of other doors.
+    /// The number of claimed keys of each protocol other than DERP.
     held: BTreeMap<String, u64>,
     maintenance: Vec<Lease>,
     feature_level: u32,
@@ -204,7 +204,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                 operator_ca_der: operators_ca(operator_ca)?,
                 expected_nodes: expect,
                 feature_level,
-                // The node gives up a little before the call does, so that its reason arrives.
+                // The node times out shortly before the call does, so that its reason reaches the client.
                 wait_ms: whole_ms(settings.timeout.mul_f32(0.9)),
                 ..joining(join)
             };
@@ -268,19 +268,19 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
     }
 }
 
-/// Which changes a fleet takes.
+/// Which changes a fleet accepts.
 const fn changes(signed: bool) -> Changes {
     if signed { Changes::Signed } else { Changes::Any }
 }
 
-/// The certificate in a file, DER; empty without one.
+/// The certificate in `file` as DER, or empty if no file is given.
 fn operators_ca(file: Option<PathBuf>) -> Result<bytes::Bytes, Failure> {
     let Some(file) = file else { return Ok(bytes::Bytes::new()) };
     let der = ca::read_certificate(&file).map_err(|error| Failure::Usage(format!("--operator-ca {error:#}")))?;
     Ok(bytes::Bytes::copy_from_slice(&der))
 }
 
-/// It looks healthy until the day that it matters, so it is said when it is decided.
+/// Warns about a single voter when it is chosen, because such a fleet looks healthy until that voter fails.
 fn warn_of_one_voter(voters: &[String]) {
     if let [only] = voters {
         note(&format!(

@@ -15,7 +15,7 @@ use crate::install::container::{Variables, check_access, configuration};
 use crate::install::host::programs::causewayd;
 use crate::install::setup::container::Container;
 
-/// derper has none of these, except `--version`, which means the same.
+/// The options that are passed to `causewayd`. derper has none of these, except `--version`, which means the same.
 const NODE_OPTIONS: [&str; 7] = ["--set", "--check", "--print-config", "--ready-file", "--leash", "--help", "--version"];
 
 /// Replaces `container -- [causeway] COMMAND` with that command. Any other command line stays as it is.

@@ -1,4 +1,4 @@
-//! `causeway demo`: a fleet, a tour of it, and nothing left behind.
+//! `causeway demo`: starts a fleet, runs a guided tour, and cleans up.
 
 use crate::base::failure::Failure;
 use crate::base::output::Output;
@@ -11,7 +11,7 @@ use crate::sandbox::options::DemoArgs;
 
 /// Runs `causeway demo`.
 pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    // Before anything is made: a signal from here on ends in taking everything down.
+    // Install the handlers before anything is created, so that a signal always leads to a full cleanup.
     let stop = interrupted()?;
     let ports = ProxyPorts::bind(node_names()).await?;
     let mut fleet = DemoFleet::new(args, &ports.overrides(), Progress::start("causeway demo"))?;
@@ -23,7 +23,7 @@ pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), 
         })
         .await;
     let down = fleet.down().await;
-    // Interrupting the demo is how it ends.
+    // An interrupt is the normal way to end the demo.
     shown.unwrap_or(Ok(()))?;
     Ok(down?)
 }

@@ -1,4 +1,4 @@
-//! `causeway derpmap`: the fleet's DERP map, how it is made, and a judgement of any map.
+//! `causeway derpmap`: shows the fleet's DERP map, changes its settings, and lints any map.
 
 use std::io;
 use std::path::Path;
@@ -24,7 +24,7 @@ use crate::publish::{settings, sync};
 /// Stands for standard input.
 const STDIN: &str = "-";
 
-/// Does what was typed.
+/// Runs `causeway derpmap ...`.
 pub(crate) async fn run(command: DerpmapCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
         DerpmapCommand::Show { yaml } => show(yaml, settings, output).await,
@@ -138,7 +138,7 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     Ok(output.one(&applied, || applied.text())?)
 }
 
-/// What was found in a map.
+/// The linter's findings for a map.
 #[derive(Debug, Serialize)]
 struct Checked<'a> {
     source: &'a str,

@@ -1,4 +1,4 @@
-//! `causeway dev`: a fleet in the foreground, and acting on one node of it from another process.
+//! `causeway dev`: runs a fleet in the foreground, or acts on one of its nodes from another process.
 
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ pub(crate) async fn run(args: DevArgs, output: &mut Output<'_>) -> Result<(), Fa
 }
 
 async fn run_fleet(args: &DevRunArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    // Before anything is made: a signal from here on ends in taking everything down.
+    // Install the handlers before anything is created, so that a signal always leads to a full cleanup.
     let stop = interrupted()?;
     let progress = Progress::start("causeway dev");
     let mut fleet = DevFleet::lay_out_nodes(args, node_specs(args)?, progress)?;

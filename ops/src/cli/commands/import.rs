@@ -1,4 +1,4 @@
-//! `causeway import`: a node's configuration from what ran before.
+//! `causeway import`: converts a derper's flags to a node configuration.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::install::derper::{Fate, Flags, Note, Options, convert};
 use crate::install::host::programs::causewayd;
 use crate::install::import;
 
-/// Where the files would lie that `--check` speaks of.
+/// The default directory in the paths that `--check` prints.
 const OUT_DEFAULT: &str = "/etc/causeway";
 
 #[derive(Serialize)]
@@ -21,16 +21,16 @@ struct Report<'a> {
     /// Empty with `--check`.
     config_file: String,
     config: &'a str,
-    /// With `--check`: where they would be.
+    /// The secret files. With `--check`, the paths that they would have.
     secret_files: Vec<String>,
     notes: &'a [Note],
 }
 
-/// Imports.
+/// Runs `causeway import ...`.
 ///
 /// # Errors
-/// [`Failure::Usage`] for flags that contradict themselves or that no node does, or if `causewayd` rejects the result; otherwise if
-/// a file cannot be written. Nothing is left behind then.
+/// [`Failure::Usage`] if the flags are contradictory or unsupported, or `causewayd` rejects the result. Another failure if a file
+/// cannot be written. No files are left behind after an error.
 pub(crate) fn run(command: ImportCommand, output: &mut Output<'_>) -> Result<(), Failure> {
     let ImportCommand::Derper(args) = command;
     let flags = Flags::parse(&args.flags).map_err(Failure::Usage)?;
@@ -39,7 +39,7 @@ pub(crate) fn run(command: ImportCommand, output: &mut Output<'_>) -> Result<(),
     let out = args.out.clone().unwrap_or_else(|| OUT_DEFAULT.into());
     let imported = into(&out)?;
     let config_file = if args.check {
-        // What is looked at lies in a directory that goes away; what is printed speaks of the one where it would lie.
+        // Validate the files in a temporary directory, but print the paths that they would really have.
         let temporary = tempfile::tempdir().context("failed to create a temporary directory")?;
         import::install(&into(temporary.path())?, temporary.path(), causewayd()?)?;
         String::new()

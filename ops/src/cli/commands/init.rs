@@ -24,7 +24,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
     let node = options(args.host(), &args.node);
     let is_in_stack = container.is_some() && args.node.link_token_file.is_some();
     let request = Request { node, admission: admission(args), wait: args.node.wait, is_in_stack };
-    // As a dry run, so that this mistake creates no directory.
+    // Open as a dry run, so that this mistake creates no directory.
     if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(
             "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),

@@ -1,4 +1,4 @@
-//! `causeway mesh-key` and `causeway operator-ca`: files made on this machine, no node involved.
+//! `causeway mesh-key` and `causeway operator-ca`, which create local files and contact no node.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ struct Written<'a> {
     key_file: &'a Path,
 }
 
-/// Makes a mesh key.
+/// Generates a mesh key.
 ///
 /// # Errors
 /// If the file exists or cannot be written.
@@ -33,7 +33,7 @@ pub(crate) fn mesh_key(command: MeshKeyCommand, output: &mut Output<'_>) -> Resu
     })?)
 }
 
-/// Makes the operators' CA, or a certificate under it.
+/// Creates the operator CA, or issues a certificate from it.
 ///
 /// # Errors
 /// If a file exists, is missing, or cannot be written.

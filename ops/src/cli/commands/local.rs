@@ -20,7 +20,7 @@ use crate::operate::leave::{self, GoArgs};
 use crate::operate::{formation, mesh_key, rollout};
 use crate::publish::settings::MapSettings;
 
-/// How often `local status --wait` looks.
+/// The polling interval of `local status --wait`.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `causeway local ...`.

@@ -1,4 +1,4 @@
-//! `causeway machine`: nodes on machines that are reached by SSH, as Terraform's targets for machines and clouds want them.
+//! `causeway machine`: manages nodes on machines that are reached over SSH, for Terraform's server and cloud targets.
 
 #[cfg(target_os = "linux")]
 mod here;
@@ -29,7 +29,7 @@ use crate::operate::roster::Removals;
 use crate::operate::{members, rollout};
 use crate::publish::settings::MapSettings;
 
-/// Between looks whether the fleet is healthy.
+/// Interval between checks of the fleet's health.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs `causeway machine ...`.

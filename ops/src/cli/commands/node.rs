@@ -39,7 +39,7 @@ pub(super) struct NodeView {
     heard: bool,
     fenced: bool,
     claims: u64,
-    /// 0: not told.
+    /// 0 if the node has not advertised a level.
     pub(super) feature_level: u32,
     /// Empty if the node asked runs a release before 0.3.0.
     verdict: String,
@@ -106,7 +106,7 @@ impl NodeView {
     }
 }
 
-/// The feature levels that nodes know, each with its nodes: `2 is supported by a-1, a-2; 1 is supported by b-1`.
+/// The feature levels that nodes support, each with its nodes: `2 is supported by a-1, a-2; 1 is supported by b-1`.
 pub(super) fn known_levels(nodes: &[NodeView]) -> String {
     let mut by_level: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for node in nodes {
@@ -139,7 +139,7 @@ pub(super) fn node_table(nodes: &[NodeView]) -> Table {
     })
 }
 
-/// The node asked, as it describes itself.
+/// The connected node, as it describes itself.
 #[derive(Serialize)]
 struct OwnView {
     #[serde(flatten)]
@@ -237,7 +237,7 @@ fn link_error(error: &str) -> String {
 #[derive(Serialize)]
 struct Left {
     name: String,
-    /// It was gone before.
+    /// Whether the node had already left.
     already: bool,
     how: leave::Left,
 }
@@ -248,17 +248,17 @@ struct Evicted {
     node_id: String,
 }
 
-/// What became of a node's configuration.
+/// The result of reloading a node's configuration.
 #[derive(Serialize)]
 struct ReloadView {
     name: String,
     node_id: String,
-    /// Fields that were taken up.
+    /// The fields whose new values were applied.
     changed: Vec<String>,
     /// Those of them that have no effect, because the fleet's policy sets them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     overridden: Vec<String>,
-    /// Why nothing was taken up.
+    /// Why the configuration was rejected.
     problems: Vec<ProblemView>,
     file: String,
     /// Fingerprints; empty if there is no such key, or the node runs a release before 0.3.0.
@@ -320,7 +320,7 @@ impl ReloadView {
     }
 }
 
-/// Runs `causeway node leave`. It may be that no node answers.
+/// Runs `causeway node leave`, which must also handle the case that no node answers.
 pub(crate) async fn leave(
     node: String,
     how: DrainArgs,
@@ -390,7 +390,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             }
             // An operator who saw no question is refused if the node still runs. A script is refused only if clients depend on it.
             let even_if_alive = if must_ask { summary.heard } else { !is_last };
-            // As it was typed, for the leader knows best whom that means.
+            // Send the name as it was typed, because the leader is best placed to resolve it.
             let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, ..Default::default() };
             let evicted = Evicted { name, node_id: node_id_text(operator.evict_node(asked).await?.get_ref().node_id) };
             Ok(output.one(&evicted, || format!("{} ({}) is evicted\n", evicted.name, evicted.node_id))?)
@@ -420,7 +420,7 @@ fn has_no_substitute(node: &v1::NodeSummary, all: &[v1::NodeSummary]) -> bool {
         all.iter().filter(|other| *other != node && is_relay(other)).partition(|other| region(other) == region(node));
     let others = if near.is_empty() { far } else { near };
     let works = |node: &v1::NodeSummary| node.availability_in_any_release().works();
-    // A node that is not heard may still run.
+    // An unreachable node may still be running.
     is_relay(node) && (works(node) || !node.heard) && !others.is_empty() && !others.into_iter().any(works)
 }
 

@@ -1,4 +1,4 @@
-//! `causeway presence`: who holds which key.
+//! `causeway presence`: shows which nodes claim which keys.
 
 mod watch;
 
@@ -176,7 +176,7 @@ async fn list(
         HashMap::new()
     };
     let nodes = if asked.region_id == 0 { Vec::new() } else { Names::fetch(operator).await?.0 };
-    // One more than is shown tells whether there are more.
+    // Request one entry more than is shown, to find out whether there are more.
     let one_more = if is_filtered || asked.limit == 0 { 0 } else { asked.limit.saturating_add(1) };
     let mut stream =
         operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?.into_inner().chunks(BATCH_LEN);
@@ -197,7 +197,7 @@ async fn list(
             shown += 1;
             let identity = identities.remove(&entry.key).unwrap_or_default();
             let entry = NamedEntry { entry: Entry::new(entry, space)?, identity, last_seen: None };
-            // Lines go out as they come, so that a million keys need no memory here; the other formats need the whole list.
+            // Stream JSON lines, so that a million keys need no memory here. The other formats need the whole list.
             if output.format() == Format::Jsonl {
                 output.event(&entry, String::new)?;
             } else {

@@ -16,7 +16,7 @@ pub(super) struct Named<'a> {
     pub(super) node: &'a str,
 }
 
-/// Tells that all nodes have the mesh key that was asked for.
+/// Reports that all nodes have the requested mesh key.
 pub(super) fn tell_mesh_key(changed: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     let said = if changed { "every node has the new mesh key" } else { "every node already has this mesh key" };
     Ok(output.one(&serde_json::json!({ "changed": changed }), || said.to_owned())?)

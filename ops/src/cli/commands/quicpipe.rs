@@ -1,4 +1,4 @@
-//! `causeway quicpipe`: who is reached by QUIC through the relays, and who may be.
+//! `causeway quicpipe`: lists the peers of the QUIC relay, shows its counters, and issues tokens.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use crate::base::output::{Output, Table, count, timestamp};
 use crate::cli::args::{QuicpipeCommand, TokenArgs, XdpCommand};
 use crate::client::connection::Settings;
 
-/// A peer, where it registered last.
+/// A peer and its latest registration.
 #[derive(Debug, Serialize)]
 struct Peer {
     registration: String,
@@ -21,12 +21,12 @@ struct Peer {
     place: Place,
 }
 
-/// The same, with what its node knows.
+/// A peer, with the details that its node knows.
 #[derive(Debug, Serialize)]
 struct Details {
     #[serde(flatten)]
     peer: Peer,
-    /// Known to the node where it is, and empty at others.
+    /// The peer's address. Empty unless the connected node is the one where it is registered.
     address: String,
     subject: String,
 }
@@ -40,7 +40,7 @@ struct Stats {
 
 #[derive(Debug, Serialize)]
 struct XdpStatus {
-    /// In words.
+    /// A description of the XDP state.
     state: String,
     ways: u64,
     counts: BTreeMap<String, u64>,
@@ -49,14 +49,14 @@ struct XdpStatus {
 #[derive(Debug, Serialize)]
 struct Token {
     token: String,
-    /// What `quicpipe.token_keys` needs.
+    /// The value for `quicpipe.token_keys`.
     public_key: String,
 }
 
-/// Does it.
+/// Runs `causeway quicpipe ...`.
 ///
 /// # Errors
-/// [`Failure::NotFound`] if there is no such peer, or no relay at the node asked.
+/// [`Failure::NotFound`] if there is no such peer, or the connected node has no quicpipe relay.
 pub(crate) async fn run(command: QuicpipeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
         QuicpipeCommand::Ls => list(settings, output).await,
@@ -76,7 +76,7 @@ async fn list(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failur
     })?)
 }
 
-/// Claims are on 32 bytes: the name, and zeros.
+/// The registration ID in a claim's key, which pads it with zeros to 32 bytes.
 fn name(key: &[u8]) -> Option<String> {
     key.first_chunk().map(|bytes| RegistrationId::from_bytes(*bytes).to_string())
 }
@@ -89,7 +89,7 @@ async fn get(registration: RegistrationId, settings: &Settings, output: &mut Out
     let request = v1::GetQuicpipeStatusRequest { registration: registration.as_bytes().to_vec().into() };
     let here = match settings.open().await?.get_quicpipe_status(request).await {
         Ok(status) => status.into_inner().peer.unwrap_or_default(),
-        // The node asked has no relay, or is of an older release.
+        // The connected node has no quicpipe relay, or runs an older release.
         Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => v1::QuicpipePeer::default(),
         Err(status) => return Err(status.into()),
     };

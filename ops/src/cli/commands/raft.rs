@@ -38,7 +38,7 @@ struct Member {
 
 impl Status {
     fn new(status: v1::RaftStatus, names: &Names) -> Self {
-        // Only the leader knows how far the others are.
+        // Only the leader knows the other members' progress.
         let told = status.leader_told;
         let members = status.members.into_iter().map(|member| Member {
             node_id: node_id_text(member.node_id),

@@ -1,4 +1,4 @@
-//! Whom the doors have claimed: where each registered last.
+//! Looks up where tx3 targets, Turbo Tunnel sessions and quicpipe peers are registered, from their presence claims.
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
@@ -8,7 +8,7 @@ use crate::base::failure::Failure;
 use crate::base::output::timestamp;
 use crate::client::connection::Settings;
 
-/// Where somebody is registered.
+/// The node at which a key is registered.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Place {
     pub(super) node: String,
@@ -18,12 +18,13 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The table row of whatever is registered here as `name`.
+    /// The table row for the key called `name`.
     pub(super) fn row(&self, name: &str) -> [String; 4] {
         [name.to_owned(), self.node.clone(), self.region.clone(), timestamp(self.registered_us)]
     }
 
-    /// `None`: its node is not heard any more, or is of an older release, which speaks of DERP clients whatever it is asked for.
+    /// `None` if the key has no valid claim, or the entry comes from an older release, which lists DERP clients for every key
+    /// space.
     fn new(entry: &v1::PresenceEntry, space: v1::KeySpace) -> Option<Self> {
         let registered_us = |claim: &v1::PresenceClaim| claim.rank.map_or(0, |rank| rank.clock_us);
         let claims = entry.claims.iter().filter(|claim| claim.valid && entry.space() == space);
@@ -33,7 +34,7 @@ impl Place {
     }
 }
 
-/// All keys of a space that are claimed, and where.
+/// All claimed keys of a space, each with its node.
 pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<(Bytes, Place)>, Failure> {
     let request = v1::ListPresenceRequest { space: space.into(), ..v1::ListPresenceRequest::default() };
     let mut entries = settings.open().await?.list_presence(request).await?.into_inner();
@@ -44,7 +45,7 @@ pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<
     Ok(registered)
 }
 
-/// Where one of them is.
+/// The node at which one key is registered.
 pub(super) async fn one(settings: &Settings, space: v1::KeySpace, key: Vec<u8>) -> Result<Option<Place>, Failure> {
     let request = v1::GetPresenceRequest { key: key.into(), space: space.into(), consistent: false };
     match settings.open().await?.get_presence(request).await {

@@ -45,7 +45,7 @@ struct View {
     relays: Vec<Relay>,
     links: Vec<MapLink>,
     findings: Vec<Cause>,
-    /// The step at which `init` or `join` is on this machine.
+    /// The current step of an unfinished `init` or `join` on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfinished: Option<String>,
 }

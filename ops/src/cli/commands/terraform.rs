@@ -26,7 +26,7 @@ struct Verdict {
 /// Runs `causeway terraform ...`.
 ///
 /// # Errors
-/// [`Failure::Usage`] if the file is no plan; exit code 6 if the plan is refused.
+/// [`Failure::Usage`] if the file is not a plan; exit code 6 if the plan is refused.
 pub(crate) fn run(command: TerraformCommand, output: &mut Output<'_>) -> Result<(), Failure> {
     let TerraformCommand::Guard { file, allow } = command;
     let read = text::read_file_or_stdin(&file, PLAN_LEN_MAX);

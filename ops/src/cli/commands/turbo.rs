@@ -1,4 +1,4 @@
-//! `causeway turbo`: byte streams through networks that cut connections.
+//! `causeway turbo`: byte streams that survive dropped connections.
 
 use std::path::PathBuf;
 
@@ -31,10 +31,10 @@ fn table(sessions: &[Known]) -> Table {
     Table::of(["SESSION", "NODE", "REGION", "SINCE (UTC)"], sessions, |known| known.place.row(&known.session))
 }
 
-/// Does it.
+/// Runs `causeway turbo ...`.
 ///
 /// # Errors
-/// As the command that was given.
+/// The failure of the subcommand.
 pub(crate) async fn run(command: TurboCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
         TurboCommand::Connect(args) => connect(args, settings).await,

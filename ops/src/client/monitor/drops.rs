@@ -1,4 +1,4 @@
-//! Why nodes drop packets, in words.
+//! Describes the reasons for which nodes drop packets.
 
 /// Explains a reason of `causeway_packets_dropped_total`.
 pub(crate) fn drop_cause(reason: &str) -> &'static str {

@@ -1,4 +1,5 @@
-//! A derper's command line as people paste it: from a unit file, a compose file, a script or a shell's history, in words or in one piece.
+//! Extracts a derper's command line from pasted text: a unit file, a Compose file, a script or a shell history. The input may be
+//! separate words or a single string.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,10 +7,10 @@ use std::path::Path;
 use super::image;
 use super::mappings::Mappings;
 
-/// What stands before the command in a unit file.
+/// The key that precedes the command in a unit file.
 const UNIT_KEY: &str = "ExecStart=";
 
-/// The same in files of containers.
+/// The keys that precede the command in a Compose file, a Kubernetes manifest or a Dockerfile.
 const CONTAINER_KEYS: [&str; 5] = ["entrypoint:", "command:", "args:", "ENTRYPOINT ", "CMD "];
 
 /// Options of `docker run` that take no value; all others do.
@@ -20,20 +21,20 @@ const CONTAINER_SWITCHES: [&str; 9] =
 const EXPANSION_MAX: usize = 1 << 20;
 const NESTING_MAX: usize = 16;
 
-/// What a paste tells.
+/// The flags and variables found in pasted text.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Pasted {
     /// The words after the program's name.
     pub flags: Vec<String>,
-    /// Variables that were set beside it.
+    /// The environment variables that the text sets.
     pub variables: BTreeMap<String, String>,
 }
 
 impl Pasted {
-    /// Finds the flags, in words as a shell hands them on or in one text.
+    /// Finds the flags, either in words that a shell has split or in a single string.
     ///
     /// # Errors
-    /// A container's image sets the flags, and only it knows how.
+    /// If the text runs a container whose image sets the flags, so that they cannot be determined.
     pub fn read(pasted: &[String]) -> Result<Self, String> {
         Reader::read(pasted, BTreeMap::new()).map(|Reader { flags, variables, .. }| Self { flags, variables })
     }
@@ -79,7 +80,7 @@ impl Reader {
         let text = text.replace(is_typographic_quote, "\"").replace("\\\r\n", " ").replace("\\\n", " ");
         let whole = text.trim();
         if whole.lines().count() == 1 && after_key(whole).is_none() {
-            // Behind the prompt of a shell, and up to what the shell does with it.
+            // Skip a shell prompt, and stop at the first shell operator or redirection.
             let words = split(whole.trim_start_matches(['#', '$', ' ']));
             return words.into_iter().take_while(|word| !is_shells(word)).collect();
         }
@@ -91,7 +92,7 @@ impl Reader {
             let (bare, indent) = (line.trim(), line.len() - line.trim_start().len());
             if let Some(rest) = after_key(bare) {
                 if bare.starts_with(UNIT_KEY) {
-                    // The last one counts.
+                    // The last `ExecStart` wins.
                     words.clear();
                 }
                 words.extend(split(rest));
@@ -122,7 +123,8 @@ impl Reader {
         words
     }
 
-    /// Takes up a line that sets variables, if it is one: `NAME=VALUE`, and as unit files, scripts and compose files have it.
+    /// Records the variables that a line sets, as `NAME=VALUE` or in the syntax of unit files, scripts or Compose files.
+    /// Returns whether it is such a line.
     fn set(&mut self, line: &str) -> bool {
         if let Some((name, value)) =
             line.split_once(": ").filter(|(name, _)| is_variable(name) && !name.contains(char::is_lowercase))
@@ -139,7 +141,7 @@ impl Reader {
         is_set
     }
 
-    /// Leaves out `docker run` with its options and the image.
+    /// Removes `docker run`, its options and the image from `words`.
     fn leave_out_container(&mut self, words: &mut Vec<String>) -> Result<(), String> {
         let runs = |two: &[String]| matches!(base_name(&two[0]), "docker" | "podman" | "nerdctl") && two[1] == "run";
         let Some(run) = words.windows(2).position(runs) else { return Ok(()) };
@@ -162,7 +164,7 @@ impl Reader {
                 _ => {}
             }
         }
-        // The image.
+        // Remove the image name.
         words.drain(..words.len().min(1));
         if words.is_empty() && !image::is_configured(&self.variables) {
             return Err(
@@ -174,7 +176,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Leaves out the program, and what starts it: `sudo -u derper`, `env NAME=VALUE`, `sh -c`. The last program counts that is no flag's value.
+    /// Removes the program and its wrappers, such as `sudo -u derper`, `env NAME=VALUE` or `sh -c`. The program is the last
+    /// candidate that is not a flag's value.
     fn leave_out_program(&mut self, words: &mut Vec<String>) {
         let inner =
             words.iter().map(|word| split(word)).find(|inner| inner.len() > 1 && inner.iter().any(|word| is_derper(word)));
@@ -187,7 +190,7 @@ impl Reader {
         }
     }
 
-    /// A word with the values of variables that are known; one that is a variable alone may stand for several words.
+    /// Expands the known variables in a word. A word that is only a variable may expand to several words.
     fn filled_in(&self, word: &str, room: &mut usize) -> Result<Vec<String>, String> {
         let filled = self.expand(word, &[], room)?;
         Ok(if word.strip_prefix('$').is_some_and(|name| self.variables.contains_key(name)) {
@@ -216,36 +219,36 @@ impl Reader {
     }
 }
 
-/// Whether a word is the program, with a path or without.
+/// Whether a word names derper, with or without a path.
 #[must_use]
 pub fn is_derper(word: &str) -> bool {
     let name = base_name(word);
     name == "derper" || word.contains('/') && name.starts_with("derper")
 }
 
-/// The name of a program, without its path and the marks of unit files.
+/// The name of a program, without its path and systemd's `ExecStart` prefixes.
 fn base_name(word: &str) -> &str {
     let program = word.strip_prefix(UNIT_KEY).map_or(word, without_marks);
     Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// A program without what unit files put before it.
+/// Strips systemd's `ExecStart` prefixes, such as `-` and `@`.
 fn without_marks(program: &str) -> &str {
     program.trim_start_matches(['-', '@', ':', '+', '!', '|'])
 }
 
-/// The command that stands behind a key in a line.
+/// The command that follows a known key in a line.
 fn after_key(line: &str) -> Option<&str> {
     let line = line.strip_prefix("- ").unwrap_or(line);
     if let Some(rest) = line.strip_prefix(UNIT_KEY) {
         return Some(without_marks(rest.trim()));
     }
     let rest = CONTAINER_KEYS.into_iter().find_map(|key| line.strip_prefix(key))?;
-    // YAML's marks for a text that follows.
+    // These are YAML's block scalar indicators: the text is on the following lines.
     Some(rest.trim()).map(|rest| if matches!(rest, ">" | ">-" | "|" | "|-") { "" } else { rest })
 }
 
-/// The words of a shell, or the entries of a list in brackets.
+/// Splits text into shell words, or into the entries of a list in brackets.
 fn split(text: &str) -> Vec<String> {
     let list = text.strip_prefix('[').and_then(|list| list.strip_suffix(']'));
     if let Some(list) = list {
@@ -258,7 +261,7 @@ fn shell_words(text: &str) -> Vec<String> {
     shlex::split(text).unwrap_or_else(|| text.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Whether a word is for the shell: it ends the command or sends its output elsewhere.
+/// Whether a word is a shell operator that ends the command or redirects its output.
 fn is_shells(word: &str) -> bool {
     matches!(word, "&" | "&&" | "|" | "||" | ";") || word.trim_start_matches(['1', '2', '&']).starts_with(['>', '<'])
 }
@@ -271,7 +274,7 @@ fn is_variable(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// Word processors and web pages make these of plain ones.
+/// Whether `c` is a typographic quote, which word processors and web pages substitute for a plain one.
 const fn is_typographic_quote(c: char) -> bool {
     matches!(c, '\u{2018}'..='\u{201f}')
 }

@@ -1,4 +1,4 @@
-//! From a derper's command line, files and variables to a node's configuration.
+//! Converts a derper's command line, files and environment variables to a node's configuration.
 
 mod doors;
 mod keys;
@@ -18,7 +18,7 @@ use crate::base::{quote, text};
 use crate::install::config::Config;
 use crate::install::config::key::{self, Key};
 
-/// What a derper does not say of itself.
+/// The settings that a derper's flags do not provide.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The node's name; `None`: the host name.
@@ -29,18 +29,18 @@ pub struct Options {
     pub region_code: String,
     /// Where the node keeps its state.
     pub data_dir: PathBuf,
-    /// Where the secrets will lie.
+    /// The directory for the secret files.
     pub out: PathBuf,
 }
 
-/// What a derper's way of running becomes.
+/// The result of a conversion.
 #[derive(Debug)]
 pub struct Imported {
     /// The configuration.
     pub config: String,
     /// Files for the node's owner only.
     pub secrets: Vec<Secret>,
-    /// What became of each flag and variable.
+    /// How each flag and variable was converted.
     pub notes: Vec<Note>,
 }
 
@@ -48,7 +48,7 @@ pub struct Imported {
 pub struct Secret {
     /// Its name inside [`Options::out`].
     pub file_name: &'static str,
-    /// What it holds.
+    /// The file's contents.
     pub text: String,
 }
 
@@ -58,13 +58,13 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// What became of a flag or variable.
+/// How a flag or variable was converted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fate {
-    /// A field of the configuration says the same.
+    /// The configuration has an equivalent setting.
     Kept,
-    /// The node does something else; the text says what, and what to do.
+    /// The node behaves differently. The note explains how, and what to do.
     Differs,
 }
 
@@ -73,22 +73,22 @@ pub enum Fate {
 pub struct Note {
     /// A flag with its dash, or a variable.
     pub subject: String,
-    /// What became of it.
+    /// How it was converted.
     pub fate: Fate,
     /// The field, or the reason and what to do.
     pub text: String,
 }
 
-/// The environment, as far as it is asked for.
+/// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Largest file worth reading.
+/// Maximum size of a file that a flag names.
 const FILE_LEN_MAX: usize = 64 * 1024;
 
-/// Converts. Reads the files that the flags name.
+/// Converts derper's flags, and reads the files that they name.
 ///
 /// # Errors
-/// What derper itself would refuse, what contradicts itself, and what no node does; each names the flag and what to do.
+/// If derper would reject the flags, or they are contradictory or unsupported. The message names the flag and the remedy.
 pub fn convert(flags: &Flags, environment: Environment<'_>, options: &Options) -> Result<Imported, String> {
     try_convert(flags, environment, options).map_err(|error| error.message)
 }
@@ -147,7 +147,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// What cannot be done at all.
+    /// Fails on flags that a node cannot support at all.
     fn refuse(&self) -> Result<(), String> {
         for (name, why) in [
             ("version", "only prints derper's version: remove it"),
@@ -189,7 +189,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Reports what a container has that no flag accounts for.
+    /// Reports the container settings that no flag accounts for.
     fn container(&mut self) -> Result<(), String> {
         for (subject, text) in self.flags.mappings.untranslated() {
             self.differs(subject, text);
@@ -264,7 +264,7 @@ impl Work<'_> {
     }
 }
 
-/// A node's name for a host: its first labels, as far as they fit.
+/// Derives a node name from a host name: as many leading labels as fit.
 fn node_name(host: &str) -> String {
     const LEN_MAX: usize = 63;
     let good = |c: char| if c.is_ascii_alphanumeric() || c == '.' { c.to_ascii_lowercase() } else { '-' };
@@ -283,7 +283,7 @@ fn text_of(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Reads a small file; `subject` is who names it.
+/// Reads a small file. `subject` is the flag or variable that names it.
 fn read(path: &Path, subject: &str) -> Result<String, ConvertError> {
     text::read_at_most(path, FILE_LEN_MAX).with_context(|| text_of(path)).map_err(|error| ConvertError::of_file(subject, &error))
 }

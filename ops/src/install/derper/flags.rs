@@ -1,4 +1,4 @@
-//! The command line of a stock derper: every flag with its default, parsed as Go's flag package does.
+//! The command line of an upstream derper: every flag with its default, parsed as Go's flag package does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ pub(crate) use super::known::known_flags;
 pub use super::known::{FLAGS, Flag, Kind, VARIABLES};
 use super::mappings::Mappings;
 
-/// A command line.
+/// A parsed derper command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Flags {
     given: BTreeMap<&'static str, String>,
@@ -24,7 +24,7 @@ impl Flags {
     /// Parses a command line, with or without the program's name: `-flag`, `--flag`, `-flag=value`, `-flag value`; the last one wins.
     ///
     /// # Errors
-    /// A sentence naming the argument that derper would refuse.
+    /// A message that names the argument that derper would reject.
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
         Self::parse_with(arguments, BTreeMap::new())
     }
@@ -69,7 +69,7 @@ impl Flags {
         Ok(Self { given, variables, mappings, is_from_image, is_in_container: false })
     }
 
-    /// A variable that was set beside the command line.
+    /// An environment variable that accompanies the command line.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.variables.get(name).map(String::as_str)
@@ -81,7 +81,7 @@ impl Flags {
         self.given.get(name).map(String::as_str)
     }
 
-    /// The value in force.
+    /// The effective value: the given one, or else the default.
     ///
     /// # Panics
     /// There is no such flag.
@@ -91,13 +91,13 @@ impl Flags {
         self.given(name).unwrap_or_else(default)
     }
 
-    /// Whether a flag that is true or false is true.
+    /// The value of a boolean flag.
     #[must_use]
     pub fn is_on(&self, name: &str) -> bool {
         parse_bool(self.text(name)).unwrap_or(false)
     }
 
-    /// The names of those given, in order.
+    /// The names of the given flags, sorted.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.given.keys().copied()
     }
@@ -135,7 +135,7 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A whole number as Go's flags take it: `0x` and its like in front, `_` between digits.
+/// Parses an integer as Go's flag package does, with base prefixes such as `0x`, and `_` between digits.
 #[must_use]
 pub fn parse_int(text: &str) -> Option<i64> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text.strip_prefix('+').unwrap_or(text)), |digits| ("-", digits));
@@ -160,7 +160,7 @@ pub fn parse_float(text: &str) -> Option<f64> {
     text.parse().ok()
 }
 
-/// A time as Go writes it: numbers with units (`1h2m3.5s`), or `0`.
+/// Parses a Go duration: numbers with units (`1h2m3.5s`), or `0`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
@@ -228,7 +228,7 @@ mod tests {
         }
     }
 
-    /// The rows of a table of the page for people: what is mapped, and to what.
+    /// The rows of a table in the documentation: each flag or variable, and what it maps to.
     fn rows<'a>(page: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
         let table = page.split(heading).nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the page has the table");
         table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).collect()

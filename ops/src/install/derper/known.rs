@@ -1,6 +1,6 @@
 //! The flags and environment variables that derper has.
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// `-flag` alone is true.
@@ -20,7 +20,7 @@ pub enum Kind {
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
-    /// What it takes.
+    /// The type of its value.
     pub kind: Kind,
     /// Its value if it is not given; empty also where the default depends on the machine.
     pub default: &'static str,

@@ -1,7 +1,7 @@
-//! Reads how a stock derper is run, and says how a node does the same (`docs/operations/from-derper.md`).
+//! Converts the setup of an upstream derper to a node's configuration (`docs/operations/from-derper.md`).
 //!
-//! [`flags`] knows its command line, [`convert`] turns it and the files and variables it names into a configuration, and says of each
-//! what became of it. Nothing here writes a file.
+//! [`flags`] parses derper's command line. [`convert`] turns it, with the files and variables that it names, into a
+//! configuration, and reports how each flag was converted. Nothing here writes a file.
 
 pub mod command_line;
 pub mod convert;

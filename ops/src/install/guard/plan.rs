@@ -1,23 +1,23 @@
-//! What `terraform show -json PLAN` says, as far as a fleet is concerned.
+//! Parses the parts of `terraform show -json PLAN` that concern a fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Machines of clouds.
+/// The resource types of cloud machines.
 const MACHINE_TYPES: [&str; 3] = ["aws_instance", "digitalocean_droplet", "hcloud_server"];
-/// Machines of modules that need the built-in provider only: `terraform_data` of these names.
+/// The names of the `terraform_data` resources that represent machines in modules which use only the built-in provider.
 const MACHINE_NAMES: [&str; 2] = ["machine", "process"];
-/// `terraform_data` of these names let their node leave when they go.
+/// The names of the `terraform_data` resources that make their node leave gracefully when they are destroyed.
 const HOOK_NAMES: [&str; 2] = ["machine", "member"];
-/// What a region module calls the module of one node.
+/// The part of a resource address with which a region module calls the module of one node.
 const NODE_CALL: &str = ".module.node[\"";
 
 /// Far more than a fleet has. The rules walk the plan once for each region and each removed node.
 const NODES_MAX: usize = 1024;
 
-/// A plan.
+/// A Terraform plan.
 #[derive(Debug, Deserialize)]
 pub struct Plan {
     #[serde(default)]
@@ -28,7 +28,7 @@ pub struct Plan {
     variables: BTreeMap<String, Variable>,
     #[serde(default)]
     configuration: Value,
-    /// Every plan has them, and nothing else that Terraform prints.
+    /// Only a plan has this field, which distinguishes it from Terraform's other JSON output.
     #[serde(rename = "planned_values")]
     _planned_values: Value,
 }
@@ -39,7 +39,7 @@ struct Variable {
     value: Value,
 }
 
-/// What becomes of a resource.
+/// The planned change of one resource.
 #[derive(Debug, Deserialize)]
 pub(super) struct ResourceChange {
     pub(super) address: String,
@@ -52,7 +52,7 @@ pub(super) struct ResourceChange {
     pub(super) change: Change,
 }
 
-/// From what to what.
+/// The actions on a resource, with its values before and after.
 #[derive(Debug, Deserialize)]
 pub(super) struct Change {
     #[serde(default)]
@@ -63,16 +63,16 @@ pub(super) struct Change {
     pub(super) after: Value,
 }
 
-/// Why a file is no plan.
+/// Why a file is not a plan.
 #[derive(Debug, thiserror::Error)]
 pub enum NoPlan {
-    /// Not one JSON value.
+    /// The file is not valid JSON.
     #[error("invalid JSON: {0}; create a plan with `terraform plan -out=PLAN`, and print it with `terraform show -json PLAN`")]
     Json(serde_json::Error),
-    /// That of `terraform show -json` without a plan.
+    /// The file is a Terraform state, from `terraform show -json` without a plan file.
     #[error("this is a Terraform state, not a plan: pass the plan file to `terraform show -json PLAN`")]
     State,
-    /// Anything else.
+    /// The file is some other JSON.
     #[error("not a plan as printed by `terraform show -json PLAN`: {0}")]
     Other(serde_json::Error),
 }
@@ -81,7 +81,7 @@ impl Plan {
     /// Reads a plan.
     ///
     /// # Errors
-    /// [`NoPlan`] says what it is instead.
+    /// [`NoPlan`] if the text is not a plan.
     pub fn read(text: &str) -> Result<Self, NoPlan> {
         let value: Value = serde_json::from_str(text).map_err(NoPlan::Json)?;
         let is_state = value.get("values").is_some() && value.get("planned_values").is_none();
@@ -101,7 +101,7 @@ impl Plan {
     /// Gives each node on an existing server a machine. Since 0.6.0 no resource stands for it, and only `converge` lists it.
     fn add_existing_servers(&mut self) {
         let Some([before, after]) = self.converged().map(|fleets| fleets.map(|fleet| fleet["nodes"].clone())) else { return };
-        // The resource that an earlier release had for a node goes, but the node stays.
+        // The plan destroys the resource that an earlier release had for a node, but the node itself stays.
         let stays = |resource: &ResourceChange| resource.node().is_some_and(|node| !after[node]["server"].is_null());
         self.resource_changes.retain(|resource| !(resource.is_machine() && stays(resource)));
         for (node, was) in before.as_object().into_iter().flatten().filter(|(_, was)| !was["server"].is_null()) {
@@ -121,23 +121,23 @@ impl Plan {
         }
     }
 
-    /// Machines of nodes, changed or not.
+    /// The machine of every node, whether it changes or not.
     pub(super) fn machines(&self) -> impl Iterator<Item = (&str, &ResourceChange)> {
         let machines = self.resource_changes.iter().filter(|resource| resource.is_machine());
         machines.filter_map(|machine| Some((machine.node()?, machine)))
     }
 
-    /// Nodes whose machine is taken away, be it for another one.
+    /// The nodes whose machine is destroyed or replaced.
     pub(super) fn lost(&self) -> BTreeMap<&str, &ResourceChange> {
         self.machines().filter(|(_, machine)| machine.change.deletes()).collect()
     }
 
-    /// Nodes whose machine is taken away for another one.
+    /// The nodes whose machine is replaced.
     pub(super) fn replaced(&self) -> BTreeMap<&str, &ResourceChange> {
         self.machines().filter(|(_, machine)| machine.change.deletes() && machine.change.creates()).collect()
     }
 
-    /// Whether a node leaves in good order when its machine goes: it waits for its turn there.
+    /// Whether a node leaves gracefully when its machine is destroyed, which includes waiting for the maintenance lease.
     pub(super) fn leaves(&self, node: &str) -> bool {
         let is_hook = |resource: &ResourceChange| resource.kind == "terraform_data" && HOOK_NAMES.contains(&&*resource.name);
         self.resource_changes
@@ -145,24 +145,24 @@ impl Plan {
             .any(|resource| is_hook(resource) && resource.node() == Some(node) && resource.change.deletes())
     }
 
-    /// How many things Terraform must do at once: each node that waits for its turn holds a worker, and the usual ten do the work.
+    /// The `-parallelism` that Terraform needs: one worker for each node that waits for the lease, plus the default of ten.
     #[must_use]
     pub fn parallelism(&self) -> usize {
         self.lost().len() + 10
     }
 
-    /// A variable of the root; null if it has none of that name.
+    /// A variable of the root module, or null if it does not exist.
     pub(super) fn variable(&self, name: &str) -> &Value {
         self.variables.get(name).map_or(&Value::Null, |variable| &variable.value)
     }
 
-    /// What the configuration says of a module, such as `module.region["fra"].module.node["fra-1"]`.
+    /// The configuration of a module, such as `module.region["fra"].module.node["fra-1"]`.
     pub(super) fn module(&self, address: &str) -> &Value {
         let (mut module, mut rest) = (&self.configuration["root_module"], address);
         while let Some((_, name)) = rest.split_once("module.") {
             let end = name.find(['.', '[']).unwrap_or(name.len());
             module = &module["module_calls"][&name[..end]]["module"];
-            // A key may hold anything, dots as well.
+            // A key may contain any character, including dots.
             rest = name[end..].strip_prefix('[').map_or(&name[end..], |key| key.split_once("\"]").map_or("", |(_, rest)| rest));
         }
         module
@@ -181,9 +181,10 @@ impl Plan {
         created.filter(move |(_, machine)| !in_cloud_only || MACHINE_TYPES.contains(&&*machine.kind)).map(|(node, _)| node)
     }
 
-    /// Nodes that vote: those that did when the fleet was formed or changed last, and those that shall.
+    /// The current and the planned voters.
     pub(super) fn voters(&self) -> BTreeSet<String> {
-        // `operate` forms the fleet anew, as far as Terraform knows, when the list of voters changes: the only list there.
+        // The `operate` module replaces its `initialise` resource when the voters change. They are the only list in that
+        // resource.
         let formed =
             self.resource_changes.iter().filter(|resource| resource.kind == "terraform_data" && resource.name == "initialise");
         let triggers = formed.filter_map(|resource| resource.change.before["triggers_replace"].as_array()).flatten();
@@ -194,7 +195,7 @@ impl Plan {
         let before = before.chain(nodes.filter(|(_, node)| node["voter"] == true).map(|(name, _)| name.clone()));
         let regions = self.variable("regions").as_object().into_iter().flatten();
         let wished = regions.flat_map(|(code, region)| {
-            // No fleet has more voters than that; a number may be anything.
+            // Cap the untrusted number at the maximum number of voters.
             let voters = region["voters"].as_u64().unwrap_or_default().min(5);
             (1..=voters).map(move |ordinal| format!("{code}-{ordinal}"))
         });
@@ -207,7 +208,7 @@ impl ResourceChange {
         MACHINE_TYPES.contains(&&*self.kind) || (self.kind == "terraform_data" && MACHINE_NAMES.contains(&&*self.name))
     }
 
-    /// The node that it is of.
+    /// The node to which this resource belongs.
     pub(super) fn node(&self) -> Option<&str> {
         let (_, node) = self.module_address.split_once(NODE_CALL)?;
         node.split_once("\"]").map(|(node, _)| node)
@@ -229,7 +230,7 @@ impl Change {
         self.has("create")
     }
 
-    /// Whether something that exists becomes something else.
+    /// Whether an existing resource is updated, replaced or destroyed.
     pub(super) fn alters(&self) -> bool {
         self.deletes() || self.has("update")
     }

@@ -1,4 +1,4 @@
-//! The rules, each a function of the plan that tells what breaks it.
+//! The guard's rules. Each is a function that lists the violations in a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +20,10 @@ const ADDRESS_TYPES: [&str; 6] = [
 /// Keys and certificates that Terraform itself may keep.
 const AUTHORITY_TYPES: [&str; 3] = ["tls_locally_signed_cert", "tls_private_key", "tls_self_signed_cert"];
 
-/// The fleet's CA, wherever it is told.
+/// The name of the field that holds the fleet's CA, in any resource.
 const CA_FIELD: &str = "ca_pem";
 
-/// How deep a value is looked into.
+/// Maximum depth to which nested values are searched.
 const DEPTH_MAX: usize = 16;
 
 pub(super) fn voters(plan: &Plan) -> Vec<String> {
@@ -73,7 +73,7 @@ fn numbers_declared(fleet: &Value) -> impl Iterator<Item = (String, u64)> {
     })
 }
 
-/// The numbers of the regions in the DERP map that the root puts out, as it was.
+/// The region IDs in the DERP map that the root module output before this plan.
 fn numbers_served(plan: &Plan) -> BTreeMap<String, u64> {
     let maps = plan.output_changes.values().filter_map(|output| match &output.before {
         Value::String(text) if text.contains("\"Regions\"") => serde_json::from_str(text).ok(),
@@ -128,7 +128,8 @@ pub(super) fn rolling(plan: &Plan) -> Vec<String> {
     reasons
 }
 
-/// What changes among the resources that a machine refers to: in the module of its node, and what that is given of its region.
+/// The changing resources that a machine refers to: those in its node's module, and those that the region passes to that
+/// module.
 fn altered_below<'a>(plan: &'a Plan, machine: &ResourceChange) -> Vec<&'a str> {
     let [node, region] = machine.modules();
     let module = plan.module(node);
@@ -142,7 +143,8 @@ fn altered_below<'a>(plan: &'a Plan, machine: &ResourceChange) -> Vec<&'a str> {
     let is_altered = |resource: &&ResourceChange| {
         let place = format!("{}.{}", resource.kind, resource.name);
         let [module, of_a_node] = resource.modules();
-        // Terraform does not tell the regions of one call apart: what is made for a new one counts for the machines of all.
+        // Terraform's configuration does not distinguish the regions of one module call, so a resource of a new region
+        // affects the machines of all.
         let of_any_region = of_a_node.is_empty() && module.split('[').next() == region.split('[').next();
         resource.change.alters() && module == node && own_references.contains(&*place)
             || (resource.change.alters() || resource.change.creates()) && of_any_region && of_region.contains(&*place)
@@ -182,7 +184,8 @@ pub(super) fn regions(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-/// A new machine has the new mesh key alone, and its fleet gets that when all machines are there.
+/// Refuses a new machine during a mesh key rotation. It would have only the new key, which the fleet gets after all
+/// machines exist.
 pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
     let is_key = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "mesh_key";
     let changes = plan.resource_changes.iter().filter(is_key).any(|key| key.change.deletes() && key.change.creates());
@@ -225,7 +228,7 @@ pub(super) fn authorities(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-/// Whether two values name two CAs somewhere at the same place.
+/// Whether two values have different CAs at the same path.
 fn changes_ca(before: &Value, after: &Value) -> bool {
     let mut pairs = vec![(before, after, 0)];
     while let Some((before, after, depth)) = pairs.pop() {
@@ -240,7 +243,7 @@ fn changes_ca(before: &Value, after: &Value) -> bool {
     false
 }
 
-/// What is not known yet, or was not there, is no change.
+/// Whether a value changes. One that is unknown or absent on either side does not count.
 fn is_other(before: &Value, after: &Value) -> bool {
     !before.is_null() && !after.is_null() && before != after
 }

@@ -20,9 +20,9 @@ pub(crate) struct Detached {
     pub(crate) ready_file: PathBuf,
     /// Holds the node's [`Identity`].
     pub(crate) process_file: PathBuf,
-    /// Holds that of its supervisor.
+    /// Holds the supervisor's identity.
     pub(crate) supervisor_file: PathBuf,
-    /// The supervisor's lock, which is the node's leash.
+    /// The supervisor's lock. It is also the node's leash: the node exits when it is released.
     pub(crate) lock: PathBuf,
 }
 
@@ -81,7 +81,7 @@ impl Detached {
                 .await
                 .with_context(|| format!("failed to stop the supervisor of node {}", self.name))?;
         }
-        // It outlives a supervisor that was killed, until it notices that its leash is free.
+        // The node outlives a killed supervisor until it notices that the lock is released.
         if let Some(process) = Identity::read(&self.process_file) {
             process.stop(STOP_GRACE).await.with_context(|| format!("failed to stop node {}", self.name))?;
         }

@@ -1,5 +1,5 @@
-//! The leash: a file locked exclusively by whoever runs a fleet. When its holder ends, however it ends, the kernel frees the lock,
-//! and every process that waits for it ends too.
+//! The leash: a file that the process running a fleet locks exclusively. When that process exits, for any reason, the kernel
+//! releases the lock, and every process that watches the file exits too.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::files::FileLock;
 
-/// Takes the leash: as long as the returned lock lives, so does the fleet.
+/// Locks the leash. The fleet runs for as long as the returned lock is held.
 ///
 /// # Errors
 /// If another process holds it.
@@ -18,15 +18,15 @@ pub fn hold(path: &Path) -> anyhow::Result<FileLock> {
     FileLock::try_now(path)
 }
 
-/// Whether nobody holds the leash now. A missing file counts as free.
+/// Whether no process holds the leash. A missing file counts as free.
 #[must_use]
 pub fn is_free(path: &Path) -> bool {
     input::open(path, input::SMALL).map_or(true, |file| rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared).is_ok())
 }
 
-/// Cancels the returned token once nobody holds `path` exclusively any more. A missing file counts as free.
+/// Returns a token that is cancelled once no process holds `path` exclusively. A missing file counts as free.
 ///
-/// The wait is a thread of its own, because the kernel call blocks; it ends with the process.
+/// The wait runs on its own thread, because `flock` blocks. The thread ends with the process.
 ///
 /// # Errors
 /// If the file cannot be opened for another reason, or the thread cannot start.
@@ -43,7 +43,7 @@ pub fn watch(path: &Path) -> anyhow::Result<CancellationToken> {
     std::thread::Builder::new()
         .name("leash".to_owned())
         .spawn(move || {
-            // Any other error means that the lock can never be had: ending is the safe side.
+            // After an error the lock can never be acquired, so cancelling is the safe choice.
             let _result = rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockShared));
             cancel.cancel();
         })

@@ -1,7 +1,8 @@
-//! Processes known by more than a number: pids are reused, so a process is its pid, its start time and the machine's boot.
+//! Identifies, signals and stops processes. PIDs are reused, so a process is identified by its PID, its start time and the
+//! boot ID.
 //!
-//! Signals and waiting go through a pid descriptor, opened before the identity is checked: what is signalled is what was checked.
-//! Where the kernel offers none, the pid is used right after the check.
+//! Signals and waits use a pidfd that is opened before the identity is checked, so the checked process is the one that is
+//! signalled. Without pidfd support, the PID is used right after the check.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -23,19 +24,19 @@ use crate::base::files::write_atomically;
 
 /// How often another process, or a file that it writes, is checked.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a process that was asked to end may take before it is killed.
+/// How long a process may take to exit after SIGTERM before it is killed.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end a killed process.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// Which process something is; stays wrong for ever once that process has ended.
+/// Identifies one process. Once that process has exited, no other process matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its number.
+    /// The process ID.
     pub pid: u32,
     /// When it started, in clock ticks since the machine's boot (`/proc/PID/stat`, field 22).
     pub start_time: u64,
-    /// The machine's boot.
+    /// The kernel's boot ID.
     pub boot_id: String,
 }
 
@@ -58,7 +59,7 @@ fn boot_id() -> io::Result<String> {
 }
 
 impl Identity {
-    /// The process that has number `pid` now.
+    /// The identity of the process that currently has `pid`.
     ///
     /// # Errors
     /// If there is none.
@@ -75,7 +76,7 @@ impl Identity {
         Self::of(std::process::id())
     }
 
-    /// Reads an identity file; `None` if there is none, or none that can be understood (a write cut short by a crash).
+    /// Reads an identity file. `None` if it is missing or invalid, for example after a crash during the write.
     #[must_use]
     pub fn read(path: &Path) -> Option<Self> {
         serde_json::from_str(&input::read_string(path).ok()?).ok()
@@ -84,12 +85,12 @@ impl Identity {
     /// Writes an identity file.
     ///
     /// # Errors
-    /// Naming the file.
+    /// If the file cannot be written. The error names it.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         write_atomically(path, &serde_json::to_string(self)?, 0o600)
     }
 
-    /// Whether this very process runs. A zombie is dead.
+    /// Whether this exact process is running. A zombie counts as dead.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.state().is_some_and(|state| !matches!(state, 'Z' | 'X'))
@@ -110,7 +111,7 @@ impl Identity {
         Pid::from_raw(i32::try_from(self.pid).ok()?)
     }
 
-    /// Sends a signal; returns whether the process was there to get it.
+    /// Sends a signal. Returns whether the process still existed.
     #[must_use]
     pub fn signal(&self, signal: Signal) -> bool {
         self.signal_by(self.open(), signal)
@@ -122,7 +123,7 @@ impl Identity {
         self.is_alive() && (by_descriptor() || by_pid())
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has exited.
     ///
     /// # Cancel safety
     /// Safe: nothing is consumed.
@@ -131,7 +132,7 @@ impl Identity {
     }
 
     async fn ended_by(&self, descriptor: Option<OwnedFd>) {
-        // A pid descriptor becomes readable when its process ends, parent or not.
+        // A pidfd becomes readable when its process exits, even if that is not a child of this one.
         #[expect(deprecated, reason = "its successor is unsafe for types that may swap their descriptor; an OwnedFd cannot")]
         let descriptor = descriptor.and_then(|descriptor| AsyncFd::with_interest(descriptor, Interest::READABLE).ok());
         match descriptor.filter(|_| self.state().is_some()) {
@@ -144,7 +145,7 @@ impl Identity {
         }
     }
 
-    /// Asks the process to end (SIGTERM), kills it if it takes longer than `grace`; returns how it went.
+    /// Sends SIGTERM, and kills the process if it has not exited after `grace`.
     ///
     /// # Errors
     /// If it is still there after being killed, which only the kernel can cause.
@@ -159,7 +160,7 @@ impl Identity {
         Ok(Stopped::Killed)
     }
 
-    /// Kills the process (SIGKILL) and waits for its end; returns whether it was there.
+    /// Sends SIGKILL and waits for the process to exit. Returns whether it was running.
     ///
     /// # Errors
     /// If it is still there afterwards, which only the kernel can cause.
@@ -172,18 +173,18 @@ impl Identity {
     }
 }
 
-/// How a process ended that was stopped.
+/// The outcome of stopping a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
-    /// It did not run.
+    /// It was not running.
     WasGone,
-    /// It ended by itself when asked.
+    /// It exited gracefully.
     Orderly,
     /// It took too long and was killed.
     Killed,
 }
 
-/// Prepares a command that keeps nothing of its caller's: no input, output appended to `log`.
+/// Builds a command that is detached from the caller's terminal: it has no input, and appends its output to `log`.
 ///
 /// # Errors
 /// If the log cannot be opened.
@@ -199,15 +200,15 @@ pub fn detached(program: &Path, log: &Path) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Starts a command in the background and records which process it is.
+/// Starts a command in the background, and writes its identity to `record`.
 ///
 /// # Errors
 /// If the program cannot be started, or the file not written.
 pub fn launch(mut command: Command, record: &Path) -> anyhow::Result<Identity> {
     let program = command.get_program().to_owned();
-    // A group of its own: Ctrl-C in a terminal reaches only this program, which then ends the nodes in good order.
+    // Use a separate process group, so that Ctrl-C reaches only this program, which then stops the nodes gracefully.
     command.process_group(0);
-    // Tokio reaps the child whenever it ends, although nobody waits for it here.
+    // Tokio reaps the child when it exits, even though it is not awaited here.
     let child = tokio::process::Command::from(command).spawn().with_context(|| format!("failed to run {}", program.display()))?;
     let pid = child.id().context("the node exited before its pid was known")?;
     let identity = Identity::of(pid)?;
@@ -237,7 +238,7 @@ mod tests {
         let before_reboot = Identity { boot_id: "other".to_owned(), ..identity.clone() };
         assert!(!before_reboot.is_alive());
 
-        // Nobody has waited for the child yet, so it stays a zombie.
+        // The child has not been reaped yet, so it stays a zombie.
         assert_eq!(identity.stop(STOP_GRACE).await.expect("stopped"), Stopped::Orderly);
         assert!(!identity.is_alive());
         assert_eq!(identity.stop(STOP_GRACE).await.expect("gone"), Stopped::WasGone);
@@ -250,7 +251,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let log = dir.path().join("log");
         let mut command = detached(Path::new("sh"), &log).expect("command");
-        // The loop's own short children are in the same shell's hands: only the shell is signalled.
+        // Only the shell is signalled. Its short-lived children exit by themselves.
         let mut child = command.args(["-c", "trap '' TERM; echo armed; while :; do sleep 0.05; done"]).spawn().expect("sh");
         let identity = Identity::of(child.id()).expect("alive");
         while fs::read_to_string(&log).expect("log") != "armed\n" {

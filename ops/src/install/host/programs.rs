@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// Names another `causewayd` than the one beside this program.
+/// The environment variable that overrides the `causewayd` beside this program.
 pub const CAUSEWAYD_VARIABLE: &str = "CAUSEWAYD";
 
 /// The `causewayd` that `$CAUSEWAYD` names, if it names one.
@@ -23,7 +23,7 @@ pub fn named_causewayd() -> anyhow::Result<Option<PathBuf>> {
 /// Finds the `causewayd` to run: `$CAUSEWAYD`, else the one beside this program.
 ///
 /// # Errors
-/// Naming the places looked at.
+/// If the program is not found. The error lists the paths that were tried.
 pub fn causewayd() -> anyhow::Result<PathBuf> {
     if let Some(named) = named_causewayd()? {
         return Ok(named);
@@ -40,7 +40,8 @@ pub fn causewayd() -> anyhow::Result<PathBuf> {
     bail!("causewayd not found next to {}: build it (cargo build), or set {CAUSEWAYD_VARIABLE} to its path", own.display())
 }
 
-/// Finds the `causeway` program, to run parts of it as processes of their own: this one, or the one a test was built with.
+/// Finds the `causeway` program, to run subcommands as separate processes. It is this executable or, in a test, the one
+/// built with it.
 ///
 /// # Errors
 /// If this program's own path is unknown.

@@ -1,4 +1,5 @@
-//! What keeps the node of this machine running: systemd, or a supervisor of our own where there is none, such as in a container.
+//! Runs this machine's node as a service: under systemd or, where there is none (as in a container), under a built-in
+//! supervisor.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -14,7 +15,7 @@ use crate::install::paths::{CONFIG, DATA, PROGRAM};
 
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../../systemd/causeway.service");
-/// What a package installs besides its unit, and where it goes without a package.
+/// The files that a package installs besides its unit, with their paths for an installation without a package.
 const SYSTEM_FILES: [(&str, &str); 4] = [
     ("/etc/systemd/system/causeway-ownership.service", include_str!("../../../systemd/causeway-ownership.service")),
     (OWN_ACCOUNT, include_str!("../../../systemd/causeway.sysusers")),
@@ -23,7 +24,7 @@ const SYSTEM_FILES: [(&str, &str); 4] = [
 ];
 const TUNE: &str = include_str!("../../../systemd/tune");
 const WRITABLE_PATHS: &str = include_str!("../../../systemd/writable-paths");
-/// What that script may write.
+/// The drop-in that lists additional paths that the service may write.
 const WRITABLE_PATHS_DROP_IN: &str = "/etc/systemd/system/causeway.service.d/writable-paths.conf";
 /// Where a package has its unit.
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/causeway.service";
@@ -36,12 +37,12 @@ const LOG: &str = "/var/log/causeway.log";
 /// How much of the log an error shows.
 const LOG_LINES: &str = "12";
 
-/// Who starts the node, and starts it again.
+/// The service manager that starts and restarts the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     /// The unit `causeway.service`.
     Systemd,
-    /// `causeway machine here supervise`, which does not outlive the machine's next start.
+    /// `causeway machine here supervise`, which does not survive a reboot.
     Supervisor,
 }
 
@@ -57,7 +58,7 @@ pub(crate) async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result
     Ok(())
 }
 
-/// The node, where there is no systemd.
+/// The node's files on a machine without systemd.
 fn detached() -> Detached {
     let run = Path::new(RUN);
     Detached {
@@ -73,7 +74,7 @@ fn detached() -> Detached {
 }
 
 impl Service {
-    /// That of this machine.
+    /// The service manager of this machine.
     #[must_use]
     pub fn here() -> Self {
         if Path::new("/run/systemd/system").is_dir() { Self::Systemd } else { Self::Supervisor }
@@ -90,10 +91,10 @@ impl Service {
         }
     }
 
-    /// Starts the node, anew if it runs.
+    /// Starts the node, or restarts it if it is running.
     ///
     /// # Errors
-    /// What is in the way.
+    /// If the service cannot be installed or started.
     pub async fn restart(self) -> anyhow::Result<()> {
         if self == Self::Systemd {
             if !Path::new(PACKAGED_UNIT).exists() {
@@ -121,10 +122,10 @@ impl Service {
         Ok(())
     }
 
-    /// Ends the node in good order; one that does not run is fine.
+    /// Stops the node gracefully, if it is running.
     ///
     /// # Errors
-    /// If it cannot be ended.
+    /// If the node cannot be stopped.
     pub async fn stop(self) -> anyhow::Result<()> {
         match self {
             Self::Systemd if self.runs().await => succeed("systemctl", &["stop", NAME]).await,
@@ -133,7 +134,7 @@ impl Service {
         }
     }
 
-    /// The end of what the node said.
+    /// The last lines of the node's log.
     pub async fn last_words(self) -> String {
         let said = match self {
             Self::Systemd => run("journalctl", &["-u", NAME, "-n", LOG_LINES, "--no-pager", "-o", "cat"]).await,
@@ -142,10 +143,10 @@ impl Service {
         said.map_or_else(|error| format!("{error:#}"), |said| String::from_utf8_lossy(&said.stdout).into_owned())
     }
 
-    /// Removes what [`Self::restart`] made, after the node has ended.
+    /// Removes the files that [`Self::restart`] created. The node must have stopped.
     ///
     /// # Errors
-    /// Naming the file.
+    /// If a file cannot be removed. The error names it.
     pub async fn remove(self) -> anyhow::Result<()> {
         if self == Self::Systemd && Path::new(OWN_UNIT).exists() {
             succeed("systemctl", &["disable", "--quiet", NAME]).await?;
@@ -160,7 +161,7 @@ impl Service {
     }
 }
 
-/// Keeps the node running; what [`Service::restart`] leaves behind where there is no systemd.
+/// Keeps the node running. [`Service::restart`] starts this in the background on a machine without systemd.
 ///
 /// # Errors
 /// See [`super::supervisor::supervise`].

@@ -1,4 +1,4 @@
-//! A supervisor's own work: keeps a node running until it is asked to end, or its own leash is free.
+//! The supervisor's main loop: keeps a node running until a signal arrives or the supervisor's own leash is released.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,48 +16,48 @@ use super::process::{Identity, POLL_INTERVAL, STOP_GRACE};
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
 /// Longest pause before a crashed node is started again.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A node that ran this long has not crashed at once: the pause begins anew.
+/// The backoff is reset after a node has run for this long.
 const STEADY_RUN: Duration = Duration::from_secs(60);
-/// A supervisor needs its node's time to stop, and a little for itself.
+/// How long a supervisor may take to stop: the node's grace period, plus a margin.
 pub const SUPERVISOR_GRACE: Duration = Duration::from_secs(15);
 
-/// What a supervisor is known by.
+/// The node and files of one supervisor.
 #[derive(Debug, Clone, Copy)]
 pub struct Post<'a> {
     /// The node's name.
     pub node: &'a str,
-    /// Held as long as it runs: one supervisor a node, and the node's leash.
+    /// The lock that the supervisor holds while it runs. It ensures one supervisor per node, and serves as the node's leash.
     pub lock: &'a Path,
-    /// Says which process it is.
+    /// The file to which the supervisor writes its process identity.
     pub identity: &'a Path,
-    /// Ends it when nobody holds this.
+    /// The supervisor exits when no process holds a lock on this file.
     pub leash: Option<&'a Path>,
 }
 
-/// Starts a node again whenever it ends. One that ends before it ever served is not started again: its configuration is wrong, and whoever
-/// started the supervisor reports it.
+/// Restarts a node whenever it exits. A node that exits before it has ever served is not restarted: its configuration is wrong,
+/// which the command that started the supervisor reports.
 ///
 /// # Errors
-/// If another supervisor has this node, or the node ended before it ever served.
+/// If another supervisor runs this node, or the node exited before it ever served.
 pub async fn supervise(
     post: Post<'_>,
     mut start: impl FnMut() -> anyhow::Result<Identity>,
     has_served: impl Fn(&Identity) -> bool,
 ) -> anyhow::Result<()> {
-    // A session of its own: neither the terminal nor Terraform's process group reaches it. Refused only to a group leader,
-    // which this process is when typed into a shell.
+    // Start a new session, out of reach of the terminal and of Terraform's process group. This fails only for a group
+    // leader, as when the command is typed into a shell.
     let _result = rustix::process::setsid();
     let name = post.node;
     let _held = leash::hold(post.lock).with_context(|| format!("node {name} already has a supervisor"))?;
     Identity::own()?.write(post.identity)?;
-    // The tasks wait for signals as long as the process lives: there is nothing to join them with.
+    // These tasks wait for signals for the life of the process, so they are never joined.
     let ending = ending(post.leash, &TaskTracker::new())?;
     let mut backoff = Backoff::new(RESTART_PAUSE, RESTART_PAUSE_MAX);
     let mut served = false;
     loop {
         let started = tokio::time::Instant::now();
         let process = start()?;
-        // While it runs: a node that ends in good order takes its ready file with it.
+        // Check while the node runs, because it removes its ready file when it exits gracefully.
         let watching = async {
             while !served {
                 served = has_served(&process);

@@ -21,7 +21,7 @@ use crate::publish::headscale::manager::link_file;
 use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE, NO_FAULT_RESTARTS_VARIABLE};
 
-/// Only `link` reads it.
+/// Records `--no-names` among the stored variables. Only `link` reads it.
 const NO_NAMES_VARIABLE: &str = "CAUSEWAY_LINK_NO_NAMES";
 
 pub(super) struct Link {
@@ -40,7 +40,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Changes nothing.
+    /// Combines the flags with the stored choices, without changing anything.
     pub(super) async fn choose(args: &LinkArgs) -> Result<Self, Failure> {
         if let Some(file) = &args.headscale_config {
             Config::load(file).context("--headscale-config")?;
@@ -105,7 +105,7 @@ impl Link {
         Config::read(self.publisher.get(CONFIG_VARIABLE).map(Path::new))
     }
 
-    /// With the settings on its debug page.
+    /// Headscale's configuration, including the settings on its debug page.
     pub(super) async fn running_headscale(&self) -> Config {
         self.headscale().with_debug_page(self.publisher.get(METRICS_VARIABLE)).await
     }
@@ -251,7 +251,7 @@ fn has_token(publisher: &Publisher, ticket: &Ticket) -> bool {
     publisher.get(LINK_TOKEN_VARIABLE) == Some(&ticket.expose_text())
 }
 
-/// What `stored` links, if it is another fleet or another kind of control server.
+/// Describes the `stored` link if it is for another fleet or another kind of control server.
 async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool) -> Option<String> {
     let old = Ticket::parse(Kind::Link, stored.get(LINK_TOKEN_VARIABLE)?).ok()?;
     let relay = old.address().places().first()?;

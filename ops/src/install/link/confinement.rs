@@ -35,7 +35,7 @@ const SYSTEM: [&str; 19] = [
     "/usr/share/ca-certificates",
 ];
 
-/// Of this process's variables, which include Headscale's secrets, only these are inherited, in either case.
+/// Of this process's variables, which include Headscale's secrets, only these are inherited, in upper or lower case.
 const INHERITED: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 pub(super) struct Started {

@@ -22,7 +22,7 @@ pub(super) struct Publisher {
     pub(super) is_tailscale: bool,
     /// Headscale's URL.
     pub(super) names: Option<String>,
-    /// Whom it runs as, if not this user.
+    /// The account that runs the command, if it is not this user.
     pub(super) account: Option<Account>,
     map_file: PathBuf,
     /// What the operator has added to the stored options.

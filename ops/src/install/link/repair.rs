@@ -16,17 +16,17 @@ use crate::install::host::service::succeed;
 
 pub(crate) struct LocalLinks {
     dirs: Dirs,
-    /// As an option of `causeway link`. Empty for the system's links.
+    /// The `--dir` option for `causeway link`. Empty for the system's links.
     dir_option: String,
 }
 
 impl LocalLinks {
-    /// Those in `dir`, or else the system's.
+    /// The links in `dir`, or else the system's links.
     pub(crate) fn new(dir: Option<&Path>) -> anyhow::Result<Self> {
         Ok(Self { dirs: Dirs::new(dir)?, dir_option: dir.map(|dir| format!(" --dir {}", quote::path(dir))).unwrap_or_default() })
     }
 
-    /// Puts `relays` into the token with this ID, and says so. `None` if no link here has that token.
+    /// Puts `relays` into the token with this ID, and returns a message about that. `None` if no link here has that token.
     pub(crate) async fn follow_fleet(&self, id: &str, relays: &[Place]) -> anyhow::Result<Option<String>> {
         let Some((files, mut publisher, old)) = self.all().find(|(.., ticket)| token_id(&secret_hash(ticket.secret())) == id)
         else {

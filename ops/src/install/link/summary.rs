@@ -27,7 +27,7 @@ const ONE_REGION: &str = "Warning: clients now have only one region that answers
     second region avoids that, and so does `--public-relays keep`.";
 const NOT_CHOSEN: &str = "The map follows the fleet's map settings. `causeway link --failover` adds failover between regions.";
 
-/// `keeper` is the first sentence.
+/// Prints the summary. `keeper` is its first sentence.
 pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, output: &mut Output<'_>) -> io::Result<()> {
     let is_tailscale = link.publisher.is_tailscale;
     let choice = link.publisher.get(FAILOVER_VARIABLE);
@@ -101,7 +101,7 @@ fn stun_regions(link: &Link, status: &ManagerStatus) -> usize {
     measured.map(|region| region.region_id).collect::<BTreeSet<_>>().len()
 }
 
-/// Says what keeps the map current.
+/// Describes the process that keeps the map current.
 pub(super) fn keeper(link: &Link, has_failed: bool) -> String {
     let task = if has_failed { "keeps retrying what has failed" } else { "keeps the map current" };
     match &link.units {

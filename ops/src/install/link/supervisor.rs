@@ -27,7 +27,7 @@ use crate::publish::headscale::manager::child::Child;
 use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::headscale::manager::{Manager, supervision};
 
-/// As a shell's, for a program that cannot be run, and for one that a signal has ended.
+/// The exit codes that a shell uses for a program that cannot be run, and as the base for one that a signal has killed.
 const NOT_RUN: u8 = 127;
 const SIGNALLED: i32 = 128;
 

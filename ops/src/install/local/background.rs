@@ -1,7 +1,7 @@
-//! Nodes in the background, each under a supervisor that restarts it: `causeway local`, Terraform's local target.
+//! `causeway local`, Terraform's local target: runs nodes in the background, each under a supervisor that restarts it.
 //!
-//! Two locks make every command safe to kill and repeat: a supervisor holds its node's `supervisor.lock`, and that lock is the node's
-//! leash, so a node never outlives its supervisor.
+//! Two locks make every command safe to interrupt and rerun. A supervisor holds its node's `supervisor.lock`, and the node exits
+//! when that lock is released, so a node never outlives its supervisor.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::operate::mesh_key;
 use crate::operate::release::Release;
 use crate::operate::roster::Store;
 
-/// How often a start makes way for an earlier one that is still at it.
+/// How often a start is attempted when an earlier, unfinished start displaces it.
 const START_ATTEMPTS_MAX: u32 = 3;
 
 /// A node as `local list` and `local status` show it.
@@ -45,14 +45,14 @@ pub struct LocalNode {
     pub node: FleetNode,
 }
 
-/// How the fleet is: the JSON of `local status`.
+/// The fleet's status: the JSON output of `local status`.
 #[derive(Debug, Clone, Serialize)]
 pub struct LocalStatus {
     /// Version of this format.
     pub version: u32,
-    /// Whether nothing is wrong.
+    /// Whether the fleet has no problems.
     pub healthy: bool,
-    /// What is wrong, a sentence each.
+    /// One sentence for each problem.
     pub problems: Vec<String>,
     /// Empty until the fleet is formed.
     pub fleet_id: String,
@@ -62,7 +62,7 @@ pub struct LocalStatus {
     pub derpmap_url: String,
     /// CA of the nodes' TLS certificates.
     pub ca_file: PathBuf,
-    /// The fleet CA, which `--ca` of operators takes.
+    /// The fleet CA, for the `--ca` flag.
     pub fleet_ca_file: PathBuf,
     /// The secret the nodes share.
     pub mesh_key_file: PathBuf,
@@ -72,10 +72,11 @@ pub struct LocalStatus {
     pub nodes: Vec<LocalNode>,
 }
 
-/// Makes ready for the start of a new node, if it is one: the first of its name, or one whose `rebirth` is another than before.
+/// Prepares the directory of a new node: the first one of its name, or one whose `rebirth` number has changed. Does nothing for
+/// an existing node.
 ///
 /// # Errors
-/// If the node before cannot be ended, or the release is none.
+/// If the previous node cannot be stopped, or the release is invalid.
 pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>) -> anyhow::Result<()> {
     let before = input::read_string(dir.rebirth()).ok().and_then(|text| text.trim().parse().ok());
     if let Some(rebirth) = rebirth.filter(|rebirth| *rebirth != before.unwrap_or(0)) {
@@ -100,10 +101,10 @@ pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>
     }
 }
 
-/// Ends a node, which its supervisor then starts with another release.
+/// Unpacks a release and stops the node, so that its supervisor restarts it with that release.
 ///
 /// # Errors
-/// If the release is none, or the node cannot be ended.
+/// If the release is invalid, or the node cannot be stopped.
 pub async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<()> {
     release.unpack(&dir.programs()).await?;
     if let Some(process) = node::running(dir) {
@@ -112,10 +113,11 @@ pub async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives all nodes another mesh key, first beside the present one and then in its place. Returns whether they had another.
+/// Rotates the mesh key of all nodes: first adds `key` as the next key, then makes it the current one. Returns whether the
+/// key changed.
 ///
 /// # Errors
-/// What is in the way when `wait` is over.
+/// If the rotation has not finished within `wait`. The error names the obstacle.
 pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) -> anyhow::Result<bool> {
     let (nodes, deadline) = (fleet.nodes()?, Instant::now() + wait);
     let changes = mesh_key::read(&fleet.mesh_key())? != *key;
@@ -125,7 +127,7 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
         mesh_key::wait_next_in_use(asked(fleet)?.iter().collect(), deadline).await?;
         atomic_file::rename(&fleet.next_mesh_key(), &fleet.mesh_key()).with_context(|| fleet.mesh_key().display().to_string())?;
     }
-    // In any case: an earlier attempt may have been killed here.
+    // Always reload, because an earlier attempt may have been killed at this point.
     try_join_all(nodes.iter().map(reload)).await?;
     if let Some(node) = nodes.first() {
         membership::export_fleet_ca(fleet, node.socket()).await?;
@@ -155,7 +157,7 @@ pub async fn start(fleet: &FleetDir, mut spec: NodeSpec, leash: Option<&Path>, w
     while let Err(error) = attempt_start(&mut host, fleet, &dir, &mut spec, wait).await {
         host.stop().await?;
         match error {
-            // By an earlier attempt, whose caller was killed.
+            // An earlier attempt, whose caller was killed, has started a supervisor first.
             StartError::Displaced if attempts < START_ATTEMPTS_MAX => attempts += 1,
             StartError::Exited => return Err(node::failed(&dir, "did not start")),
             error => return Err(node::explain(error, &dir, wait)),
@@ -183,7 +185,7 @@ async fn attempt_start(
     Ok(prepare::pin(fleet, dir, &ready)?)
 }
 
-/// A node started again keeps the ports it had, where the new specification leaves them open.
+/// A restarted node keeps its previous ports, unless the new specification sets them.
 fn keep_ports(spec: &mut NodeSpec, before: &NodeSpec) {
     spec.doors.clone_from(&before.doors);
     if spec.bind != before.bind {
@@ -223,17 +225,17 @@ pub(crate) async fn init(
     Ok(())
 }
 
-/// Changes how a node's region is called and where it lies: in its files and, if it runs, in the process.
+/// Changes the name and location of a node's region, in its files and, if it is running, in the process.
 ///
 /// # Errors
-/// If the node was never started, or does not take its configuration up.
+/// If the node was never started, or rejects the new configuration.
 pub async fn describe_region(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<()> {
     let dir = fleet.node(&spec.name)?;
     prepare::describe_region(&dir, &spec.region)?;
     reload(&dir).await
 }
 
-/// Lets a node read its files again, if it runs.
+/// Reloads a node's configuration, if it is running.
 async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
     if node::running(dir).is_none() {
         return Ok(());
@@ -245,18 +247,18 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
     }
 }
 
-/// Ends a node and its supervisor; ones that do not run are fine.
+/// Stops a node and its supervisor, if they are running.
 ///
 /// # Errors
-/// If a process cannot be ended.
+/// If a process cannot be stopped.
 pub async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
     node::detached(dir).stop().await
 }
 
-/// Ends a node, and with `remove` also removes its directory, and the fleet's own files with the last node.
+/// Stops a node. With `remove`, also deletes its directory and, if it was the last node, the fleet's own files.
 ///
 /// # Errors
-/// If a process cannot be ended or a file not removed.
+/// If a process cannot be stopped or a file cannot be removed.
 pub async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow::Result<()> {
     let dir = fleet.node(name)?;
     stop(&dir).await?;
@@ -266,10 +268,10 @@ pub async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow::Result
     prepare::remove_node(fleet, &dir)
 }
 
-/// Ends all nodes and removes everything the fleet made.
+/// Stops all nodes and deletes all files of the fleet.
 ///
 /// # Errors
-/// If a process cannot be ended or a file not removed.
+/// If a process cannot be stopped or a file cannot be removed.
 pub async fn clean(fleet: &FleetDir) -> anyhow::Result<Vec<String>> {
     let nodes = fleet.nodes()?;
     try_join_all(nodes.iter().map(stop)).await?;
@@ -282,7 +284,7 @@ pub async fn clean(fleet: &FleetDir) -> anyhow::Result<Vec<String>> {
     Ok(nodes.iter().map(|node| node.name().to_owned()).collect())
 }
 
-/// A node as its files tell.
+/// Describes a node from its files.
 ///
 /// # Errors
 /// If its specification cannot be read.
@@ -298,7 +300,7 @@ pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
     Ok(LocalNode { running: process.is_some() && served, supervised: node::detached(dir).supervisor().is_some(), node })
 }
 
-/// The nodes there are, as [`crate::fleet::health`] takes them.
+/// The fleet's nodes, as input for [`crate::fleet::health`].
 ///
 /// # Errors
 /// If the directory cannot be read.
@@ -306,7 +308,7 @@ pub fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
     Ok(fleet.nodes()?.iter().map(|node| Asked { name: node.name().to_owned(), socket: node.socket() }).collect())
 }
 
-/// How the fleet is now.
+/// The fleet's current status.
 ///
 /// # Errors
 /// If its files cannot be read.
@@ -341,7 +343,7 @@ pub(crate) fn status_of(fleet: &FleetDir, health: &Summary) -> anyhow::Result<Lo
     })
 }
 
-/// Keeps a node running; what `local start` leaves behind.
+/// Keeps a node running. `local start` runs this in the background.
 ///
 /// # Errors
 /// See [`host::supervisor::supervise`].

@@ -12,10 +12,10 @@ use crate::client::connection::{QUESTION_TIMEOUT, Target, open};
 use crate::operate::formation::fleet_ca_pem;
 use crate::operate::roster::{Removals, Roster, Store};
 
-/// Most voters a fleet may have.
+/// Maximum number of voters.
 const VOTERS_MAX: usize = 5;
 
-/// Chooses voters: the first eligible node of each region in order, as many as keep their number odd, at most 5.
+/// Chooses the voters: the first eligible node of each region, in order, up to an odd number of at most 5.
 #[must_use]
 pub fn default_voters(nodes: &[NodeSpec]) -> Vec<String> {
     let mut regions = Vec::new();
@@ -62,14 +62,14 @@ impl Store for FleetDir {
 
 #[cfg(target_os = "linux")]
 impl crate::operate::members::Members {
-    /// The nodes of `fleet`, of which those named vote.
+    /// The nodes of `fleet`, with the named ones as voters.
     ///
     /// # Errors
     /// If the fleet's files cannot be read.
     pub fn of(fleet: &FleetDir, voters: &[String]) -> anyhow::Result<Self> {
         let mut members = Self::default();
         for node in fleet.nodes()? {
-            // One that never served has no id yet.
+            // A node that has never served has no ID yet.
             let ready = crate::install::ready::NodeReady::read(&node.ready())?.unwrap_or_default();
             let Ok(id) = ready.node_id.parse() else { continue };
             members.present.insert(id);

@@ -1,4 +1,4 @@
-//! One node as a process: starting it, waiting until it serves, ending it.
+//! Starts the process of one local node, waits until it serves, and stops it.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub(crate) fn detached(node: &NodeDir) -> Detached {
     }
 }
 
-/// Starts a node in the background and records which process it is.
+/// Starts a node in the background, and records its process identity.
 ///
 /// # Errors
 /// If the program cannot be started, or a file not written.
@@ -54,7 +54,7 @@ fn prober_defaults(node: &NodeDir) -> impl Iterator<Item = (&'static str, OsStri
 /// Waits until the process serves.
 ///
 /// # Errors
-/// If it ends first (with the end of its log) or takes longer than `wait`.
+/// If the process exits first, or takes longer than `wait`. The error includes the end of the log if it has exited.
 ///
 /// # Cancel safety
 /// Safe: nothing is consumed.
@@ -78,16 +78,16 @@ pub fn failed(node: &NodeDir, what: &str) -> anyhow::Error {
     anyhow::anyhow!("node {} {what}; last lines of {}:\n{}", node.name(), node.log().display(), node.log_tail(LOG_TAIL_LINES))
 }
 
-/// Which process the node is, if it runs.
+/// The node's process, if it is running.
 #[must_use]
 pub fn running(node: &NodeDir) -> Option<Identity> {
     Identity::read(&node.process()).filter(Identity::is_alive)
 }
 
-/// Ends a node in good order; one that does not run is fine.
+/// Stops a node gracefully, if it is running.
 ///
 /// # Errors
-/// If it cannot be ended or the mark not written.
+/// If the node cannot be stopped, or its marker file cannot be written.
 pub async fn stop(node: &NodeDir) -> anyhow::Result<Stopped> {
     mark_stopped(node)?;
     match Identity::read(&node.process()) {
@@ -96,10 +96,10 @@ pub async fn stop(node: &NodeDir) -> anyhow::Result<Stopped> {
     }
 }
 
-/// Ends a node at once; returns whether it ran.
+/// Kills a node. Returns whether it was running.
 ///
 /// # Errors
-/// If it cannot be ended or the mark not written.
+/// If the node cannot be killed, or its marker file cannot be written.
 pub async fn kill(node: &NodeDir) -> anyhow::Result<bool> {
     mark_stopped(node)?;
     match Identity::read(&node.process()) {
@@ -108,7 +108,7 @@ pub async fn kill(node: &NodeDir) -> anyhow::Result<bool> {
     }
 }
 
-/// Says that the node is meant not to run, so that its end is not reported as a crash.
+/// Marks the node as stopped on purpose, so that its exit is not reported as a crash.
 fn mark_stopped(node: &NodeDir) -> anyhow::Result<()> {
     write_atomically(&node.stopped(), "", 0o600)
 }

@@ -1,4 +1,4 @@
-//! Makes a fleet's files exist: mesh key, CA, certificates, configurations, seeds. Safe to repeat and to interrupt.
+//! Creates a local fleet's files: mesh key, CA, certificates, configurations and seeds. Safe to interrupt and rerun.
 
 use std::net::Ipv4Addr;
 
@@ -20,18 +20,18 @@ const CA_DAYS: u32 = 3650;
 /// How long the certificates of its nodes are valid.
 const CERTIFICATE_DAYS: u32 = 825;
 
-/// Makes the fleet's own files where they are missing: its directory, mesh key, CA, an empty list of seeds.
+/// Creates the fleet's own files if they are missing: its directory, mesh key, CA and an empty seed list.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be written. The error names it.
 pub fn fleet(dir: &FleetDir) -> anyhow::Result<()> {
     fleet_with_key(dir, &MeshKey::generate())
 }
 
-/// The same with this mesh key, unless the fleet has one.
+/// As [`fleet`], but uses `key` if the fleet has no mesh key yet.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be written. The error names it.
 pub fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
     make_private_dir(dir.path())?;
     let _lock = FileLock::wait(&dir.lock())?;
@@ -50,10 +50,10 @@ pub fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes a node's directory, certificate and configuration. An existing certificate is kept.
+/// Creates a node's directory, certificate and configuration. An existing certificate is kept.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be read or written. The error names it.
 pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
     let node = fleet.node(&spec.name)?;
     plan_node(fleet, &node, spec)?.apply()?;
@@ -68,7 +68,7 @@ pub(super) fn plan_node(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> an
     if !node.cert().exists() {
         let authority = Authority::load(&fleet.ca(), &fleet.ca_key())?;
         let names = [spec.host_name.as_str(), "localhost"];
-        // The last one for whoever forwards a port of this machine to the node.
+        // Include localhost, for users who forward a local port to the node.
         let addresses = [spec.bind, Ipv4Addr::LOCALHOST.into()];
         let certificate = authority
             .issue_server(&names, &addresses, CERTIFICATE_DAYS)
@@ -81,10 +81,10 @@ pub(super) fn plan_node(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> an
     Ok(plan)
 }
 
-/// Writes a node's specification and the configuration made of it.
+/// Writes a node's specification, and the configuration generated from it.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be written. The error names it.
 pub fn save(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<()> {
     write_atomically(&node.config(), &spec.to_config(fleet, node)?, 0o600)?;
     write_atomically(&node.spec(), &spec_json(spec)?, 0o600)
@@ -94,10 +94,11 @@ fn spec_json(spec: &NodeSpec) -> anyhow::Result<String> {
     Ok(format!("{}\n", serde_json::to_string_pretty(spec)?))
 }
 
-/// Changes name and coordinates of a node's region in its files, and nothing else: the process has read the rest.
+/// Changes the name and coordinates of a node's region in its files. Everything else stays as the running process has
+/// read it.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be read or written. The error names it.
 pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()> {
     let mut spec = read_spec(node)?;
     (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
@@ -112,23 +113,23 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
 /// Reads a node's specification back.
 ///
 /// # Errors
-/// Naming the file.
+/// If the file is unreadable or invalid. The error names it.
 pub fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
     let path = node.spec();
     let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     NodeSpec::parse_kept(&text).with_context(|| path.display().to_string())
 }
 
-/// After a node's first start: keeps the ports it got, and tells the others where to find it.
+/// After a node's first start, records the ports that it was given, and adds it to the seed list.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be read or written. The error names it.
 pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Result<()> {
     let mut spec = read_spec(node)?;
     let before = spec.clone();
     spec.pin_ports(ready)?;
     if spec != before {
-        // The configuration stays as the process has read it, or it would refuse to take up any later change of it.
+        // Leave the configuration as the process has read it. Otherwise it would refuse every later reload.
         write_atomically(&node.spec(), &spec_json(&spec)?, 0o600)?;
     }
     publish_seeds(fleet, &FileLock::wait(&fleet.lock())?)
@@ -137,9 +138,9 @@ pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Resul
 /// Removes a stopped node's directory, and the fleet's own files with the last node.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be removed. The error names it.
 pub fn remove_node(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<()> {
-    // Held while a directory goes, so that nobody who lists the nodes meets half of one.
+    // Hold the lock, so that no other command sees a half-deleted node directory.
     let lock = match FileLock::wait(&fleet.lock()) {
         Err(_) if !fleet.path().exists() => return Ok(()),
         other => other?,
@@ -149,7 +150,7 @@ pub fn remove_node(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<()> {
     if fleet.nodes()?.is_empty() { remove_fleet(fleet) } else { publish_seeds(fleet, &lock) }
 }
 
-/// Rewrites the list of seeds from the nodes there are: every known mesh port.
+/// Rewrites the seed list with the known mesh address of every node.
 fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
     let mut seeds = Vec::new();
     for node in fleet.nodes()? {
@@ -163,15 +164,15 @@ fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
     plan.apply()
 }
 
-/// Removes what [`fleet`] made; what others put into the directory stays, and then so does the directory.
+/// Removes the files that [`fleet`] created. The directory stays if it contains any other files.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be removed. The error names it.
 pub fn remove_fleet(dir: &FleetDir) -> anyhow::Result<()> {
     for file in dir.own_files() {
         remove_file(&file)?;
     }
-    // Fails if anything else is in it, which is as it should be.
+    // This fails, as intended, if the directory is not empty.
     drop(std::fs::remove_dir(dir.path()));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a node on this machine is told, as `causeway local start --config` takes it, and the configuration made of it.
+//! The specification of a local node, as `causeway local start --config` takes it, and the configuration generated from it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,7 +19,7 @@ pub struct RegionSpec {
     pub id: u64,
     /// Short name, such as `fra`.
     pub code: String,
-    /// Name for people; the code if left out.
+    /// The display name. Defaults to the code.
     #[serde(default)]
     pub name: String,
     /// Degrees north.
@@ -37,7 +37,7 @@ impl RegionSpec {
     }
 }
 
-/// Ports of a node; 0 lets the kernel choose once, and later starts keep the choice.
+/// The ports of a node. With 0, the kernel chooses a port at the first start, and later starts reuse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ports {
@@ -49,12 +49,12 @@ pub struct Ports {
     pub plain_http: u16,
     /// STUN.
     pub stun: u16,
-    /// Node to node.
+    /// The mesh port, for connections between nodes.
     #[serde(alias = "internal")]
     pub mesh: u16,
-    /// Prometheus.
+    /// The Prometheus metrics port.
     pub metrics: u16,
-    /// Operator port over mutual TLS; left out: only the local socket.
+    /// The operator port, with mutual TLS. Without it, the node has only its local socket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operator: Option<u16>,
 }
@@ -73,12 +73,12 @@ impl Ports {
     }
 }
 
-/// Everything that makes a node of a fleet on this machine.
+/// The full specification of a local node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeSpec {
     /// Unique in the fleet; a DNS label.
     pub name: String,
-    /// Where it belongs.
+    /// Its region.
     pub region: RegionSpec,
     /// The address it binds and is reached at.
     pub bind: IpAddr,
@@ -94,13 +94,13 @@ pub struct NodeSpec {
     /// Whether it may vote.
     #[serde(default = "default_true")]
     pub voter_eligible: bool,
-    /// Mesh key of stock derpers that may mesh on the DERP port.
+    /// The mesh key of the upstream derpers that may mesh on the DERP port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub derp_mesh_key_file: Option<PathBuf>,
-    /// `KEY=VALUE` each: further configuration fields as TOML paths; they win over all above.
+    /// Further configuration fields as `KEY=VALUE`, where `KEY` is a TOML path. They override all fields above.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set: Vec<String>,
-    /// Where further doors listened, by their names; their next start has the same ports where `set` leaves them open.
+    /// The addresses of the other protocols' listeners, by name. The next start reuses these ports unless `set` fixes them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub doors: BTreeMap<String, SocketAddr>,
 }
@@ -116,7 +116,7 @@ const fn default_true() -> bool {
 /// DNS suffix of nodes on this machine: a name that never exists outside tests (RFC 6761).
 pub const TEST_DOMAIN: &str = "causeway.test";
 
-/// The option that says where a listener is.
+/// The configuration key of a listener's address.
 fn field_of(listener: &str) -> String {
     match listener {
         "plain_http" => "derp.plain_http_listen".to_owned(),
@@ -140,14 +140,14 @@ impl NodeSpec {
     /// Parses and checks what `--config` holds.
     ///
     /// # Errors
-    /// Naming the field and what would be right.
+    /// If the specification is invalid. The error names the field and the expected value.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let mut unknown = None;
         let mut json = serde_json::Deserializer::from_str(text);
         let spec = serde_ignored::deserialize(&mut json, |path| {
             unknown.get_or_insert(path.to_string());
         });
-        // Told first: a field that is missing may be the one that was misspelled.
+        // Report this first, because a misspelled field also shows up as a missing one.
         if let Some(field) = unknown {
             bail!("--config: unknown field `{field}`; docs/operations/cli.md has the fields of a node");
         }
@@ -157,20 +157,20 @@ impl NodeSpec {
         Ok(spec)
     }
 
-    /// Reads what an earlier command kept, whose release may know more fields.
+    /// Parses a stored specification. It may come from a newer release, so unknown fields are ignored.
     ///
     /// # Errors
-    /// Naming the field and what would be right.
+    /// If the specification is invalid. The error names the field and the expected value.
     pub fn parse_kept(text: &str) -> anyhow::Result<Self> {
         let mut spec: Self = serde_json::from_str(text).context("invalid JSON")?;
         spec.complete()?;
         Ok(spec)
     }
 
-    /// Fills what was left out and checks the rest.
+    /// Fills in the defaults, and validates the specification.
     ///
     /// # Errors
-    /// Naming the field and what would be right.
+    /// If the specification is invalid. The error names the field and the expected value.
     pub fn complete(&mut self) -> anyhow::Result<()> {
         check_node_name(&self.name).context("name")?;
         if self.region.code.is_empty() {
@@ -227,8 +227,8 @@ impl NodeSpec {
         Ok(config.to_string())
     }
 
-    /// Overrides of the configuration, the later ones win: ports that are known, `set`, and what `set` left open and the kernel chose at an
-    /// earlier start.
+    /// The configuration overrides, of which later ones win: the known ports, then `set`, then the ports that the kernel chose at
+    /// an earlier start where `set` left them open.
     #[must_use]
     pub fn overrides(&self) -> Vec<String> {
         let mut ports = self.ports;
@@ -240,13 +240,13 @@ impl NodeSpec {
         known.map(set).chain(self.set.iter().cloned()).chain(chosen.map(set)).collect()
     }
 
-    /// Whether the last word of `set` on where a door listens lets the kernel choose the port.
+    /// Whether the last `set` entry for a listener's address lets the kernel choose the port.
     fn leaves_open(&self, field: &str, ip: IpAddr) -> bool {
         let told = self.set.iter().rev().filter_map(|set| set.split_once('=')).find(|(key, _)| key.trim() == field);
         told.is_some_and(|(_, address)| address.trim_matches([' ', '"', '\'']).parse() == Ok(SocketAddr::new(ip, 0)))
     }
 
-    /// Sources from which stock derpers may mesh: this machine.
+    /// The networks from which upstream derpers may mesh, which cover only this machine.
     fn stock_peers(&self) -> Vec<String> {
         let own = if self.bind.is_ipv4() { format!("{}/32", self.bind) } else { format!("{}/128", self.bind) };
         let mut allow = vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()];

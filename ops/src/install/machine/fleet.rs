@@ -1,4 +1,4 @@
-//! A fleet whose machines are reached by SSH: the ways to all operator sockets at once, and what is asked through them.
+//! Connects to the operator sockets of all machines of a fleet over SSH, and runs fleet-wide operations through them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,21 +25,21 @@ use crate::operate::mesh_key;
 use crate::operate::roster::{Removals, Roster, Store};
 use crate::publish::headscale::for_headscale;
 
-/// The machines, and open ways to their nodes.
+/// The machines of a fleet, with open SSH tunnels to their nodes.
 #[derive(Debug)]
 pub struct Fleet<'a> {
     pub(super) machines: &'a [Machine],
-    /// Name and way to the operator socket of each node.
+    /// The name and forwarded operator socket of each node.
     pub asked: Vec<Asked>,
     _ways: Vec<Tunnel>,
 }
 
-/// How the fleet is: the JSON of `machine status`.
+/// The fleet's status: the JSON output of `machine status`.
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {
-    /// Whether nothing is wrong.
+    /// Whether the fleet has no problems.
     pub healthy: bool,
-    /// What is wrong, a sentence each.
+    /// One sentence for each problem.
     pub problems: Vec<String>,
     /// Empty until the fleet is formed.
     pub fleet_id: String,
@@ -49,12 +49,12 @@ pub struct Status {
     pub nodes: std::collections::BTreeMap<String, String>,
     /// The map that the fleet serves; null until there is one.
     pub derp_map: Value,
-    /// The same as Headscale reads it.
+    /// The same map as YAML, for Headscale.
     pub headscale_yaml: String,
 }
 
 impl<'a> Fleet<'a> {
-    /// Opens the ways to all machines.
+    /// Opens SSH tunnels to all machines.
     ///
     /// # Errors
     /// [`Failure::Unreachable`], naming a machine that does not answer.
@@ -77,7 +77,7 @@ impl<'a> Fleet<'a> {
         try_join_all(self.asked.iter().map(|node| node.open(DEFAULT_TIMEOUT))).await
     }
 
-    /// The nodes of these machines, of which those named vote.
+    /// The nodes of these machines, with the named ones as voters.
     ///
     /// # Errors
     /// If a node does not answer.
@@ -94,7 +94,7 @@ impl<'a> Fleet<'a> {
         Ok(members)
     }
 
-    /// How the fleet is now.
+    /// The fleet's current status.
     pub async fn status(&self) -> Status {
         self.status_of(&Summary::of_all(&self.asked).await).await
     }
@@ -118,11 +118,11 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Gives all nodes the mesh key in `file`, first beside the present one and then in its place (`docs/operations/rotation.md`).
-    /// Returns whether any had another.
+    /// Rotates the mesh key of all nodes to the one in `file`: first adds it as the next key, then makes it the current one
+    /// (`docs/operations/rotation.md`). Returns whether the key changed on any node.
     ///
     /// # Errors
-    /// What is in the way when `wait` is over.
+    /// If the rotation has not finished within `wait`. The error names the obstacle.
     pub async fn change_mesh_key(&self, file: &Path, wait: Duration) -> Result<bool, Failure> {
         let deadline = Instant::now() + wait;
         let key = mesh_key::read(file)?.expose_hex();

@@ -1,4 +1,4 @@
-//! This machine, as `causeway machine` wants it from elsewhere. Every step may be killed and repeated.
+//! The steps that `causeway machine` runs on the remote machine itself. Every step is safe to interrupt and rerun.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -28,23 +28,24 @@ fn is_enrolled() -> bool {
     Path::new(ENROLLED_MESH_KEY).exists()
 }
 
-/// Says which SSH key this machine has.
+/// Returns this machine's SSH host key, with a proof that it belongs to the node `name`.
 ///
 /// # Errors
-/// While its first boot is not over.
+/// If the first boot has not finished.
 pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
     ensure!(Path::new(CONFIG).exists(), "the machine has not finished its first boot");
     let born = input::read_string(BIRTH).context(BIRTH)?;
     ensure!(birth_owner(&born) == Some(name), "this machine is {}", born.trim());
-    // A nonce is written as a mesh key is.
+    // A nonce file has the same format as a mesh key file.
     let secret = mesh_key::read(Path::new(if is_enrolled() { ENROLLED_MESH_KEY } else { NONCE }))?;
     Ok(Voucher::new(secret.expose_bytes(), name, &input::read_string(HOST_KEY).context(HOST_KEY)?))
 }
 
-/// Makes this machine what is wanted, and returns when its node serves or waits to be enrolled: whether it has a mesh key that waits to take the place of its present one.
+/// Applies the desired state to this machine, and returns once its node serves or waits to be enrolled. The result says whether
+/// the machine has a next mesh key, which means that a rotation is in progress.
 ///
 /// # Errors
-/// What is wrong with the configuration, or the end of the node's log.
+/// If the configuration is invalid, or the node does not start. The error then has the end of its log.
 pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
@@ -92,7 +93,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
         // It does not serve until it has the mesh key.
         service.restart().await?;
     } else if has_moved {
-        // It is out of service anyway, and may reach no leader that could give it a turn.
+        // The node is out of service anyway, and may reach no leader that could grant it a lease.
         plan.apply()?;
         explain(Host::system(service).restart(wait).await, service, wait).await?;
     } else {
@@ -112,10 +113,10 @@ fn has_moved(config: &str) -> bool {
     })
 }
 
-/// Starts the node anew, with the programs there are.
+/// Restarts the node with the installed programs.
 ///
 /// # Errors
-/// The end of its log, if it does not serve within `wait`.
+/// If the node does not serve within `wait`. The error has the end of its log.
 pub async fn restart(wait: Duration) -> anyhow::Result<()> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
@@ -132,10 +133,10 @@ async fn explain(started: Result<(), StartError>, service: Service, wait: Durati
     bail!("the node {why}; last lines of its log:\n{}", service.last_words().await)
 }
 
-/// Ends the node and removes all that belongs to it, and the programs unless a link needs them.
+/// Stops the node and removes all its files. Also removes the programs, unless a link needs them.
 ///
 /// # Errors
-/// Naming what cannot be removed.
+/// If a file cannot be removed. The error names it.
 pub async fn remove() -> anyhow::Result<()> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
@@ -155,7 +156,7 @@ pub async fn remove() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Empties a directory, which may belong to somebody else and stay.
+/// Empties a directory without removing it, because it may belong to another user.
 fn remove_contents(dir: &Path) -> anyhow::Result<()> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Ok(()) };
     for entry in entries {

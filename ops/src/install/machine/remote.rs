@@ -17,11 +17,11 @@ use crate::operate::enrol::{Secrets, enrol};
 use crate::operate::release::Release;
 use crate::operate::{mesh_key, rollout};
 
-/// Between tries to reach a new machine.
+/// Interval between attempts to reach a new machine.
 const REACH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the last attempt to reach a new machine may overrun `--wait`, so that it can report its own error.
 const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
-/// Holds the nonce of a machine that is installed: arguments are shown to everybody.
+/// The variable that holds the nonce of a new machine. An argument would be visible to all local users.
 const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
 
 /// The text of the file `birth`.
@@ -34,7 +34,7 @@ pub(super) fn birth_owner(birth: &str) -> Option<&str> {
     birth.split_whitespace().next()
 }
 
-/// Without the mesh key: another one comes to all nodes together.
+/// The desired state of a machine, without the mesh key, which is rotated on all nodes together.
 fn wanted(machine: &Machine, node: &NodeWanted, wait: Duration) -> anyhow::Result<Wanted> {
     Ok(Wanted {
         birth: Some(birth(&machine.name, node.generation)),
@@ -72,7 +72,7 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
     let nonce = Nonce::from_typed(&std::env::var(NONCE_VARIABLE).unwrap_or_default());
     let nonce = nonce.map_err(|error| Failure::Usage(format!("{NONCE_VARIABLE}: expected the machine's nonce: {error}")))?;
     let ssh = booted(machine, &nonce, node.release.as_ref(), wait).await?;
-    // The mesh key comes last, so that the node joins as what it shall be.
+    // Enrol last, so that the node already has its final configuration when it joins.
     equip(&ssh, &wanted).await?;
     enrol(&machine.name, mesh_port, &Secrets { nonce, key, next: None }, wait).await?;
     ssh.settle(&wanted).await.map(drop)
@@ -110,7 +110,7 @@ pub(crate) async fn stage(machines: &[Machine], release: &Release) -> Result<(),
     Ok(())
 }
 
-/// The way to a new machine of a cloud, once its first boot is over.
+/// Connects to a new cloud machine, once its first boot has finished.
 async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, release: Option<&Release>, wait: Duration) -> Result<Ssh<'a>, Failure> {
     let deadline = Instant::now() + wait;
     poll(REACH_INTERVAL, async || {

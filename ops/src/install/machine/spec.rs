@@ -1,4 +1,4 @@
-//! What Terraform says of a machine, and what the machine is told.
+//! The JSON types of `causeway machine`: how Terraform describes a machine, and what is sent to the machine.
 
 use std::path::PathBuf;
 
@@ -13,10 +13,10 @@ use crate::install::config::{Config, key};
 use crate::install::paths;
 use crate::operate::release::Release;
 
-/// The name that Terraform gives to Headscale's server. That of a node ends in a number.
+/// The name that Terraform gives to Headscale's server. It cannot clash with a node's name, which ends in a number.
 const HEADSCALE: &str = "headscale";
 
-/// A machine and the way there. Nothing in it is secret.
+/// A machine and how to reach it. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Machine {
@@ -38,24 +38,24 @@ pub struct Access {
     /// Root, or a user with passwordless sudo.
     #[serde(default = "default_user")]
     pub user: String,
-    /// The machine's public key. No other one is talked to.
+    /// The machine's public host key. A server with any other key is refused.
     pub host_key: HostKey,
-    /// The private key to log in with; left out: those of the agent, and `ssh`'s own.
+    /// The private key to log in with. Defaults to the keys of the SSH agent and of `ssh` itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
 }
 
-/// By which key a machine is known.
+/// How a machine's SSH host key is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "ssh.host_key must be a public key, or have the fields kept_in and mesh_key_file")]
 pub enum HostKey {
-    /// As its `/etc/ssh/ssh_host_ed25519_key.pub` has it.
+    /// The key itself, as in the machine's `/etc/ssh/ssh_host_ed25519_key.pub`.
     Given(String),
-    /// One that it made at its first boot, and vouches for.
+    /// A key that the machine generates at its first boot, and proves with its nonce or the mesh key.
     Vouched {
-        /// A folder of the machine that calls, with a file for each node.
+        /// A directory on the calling machine that stores the proven key of each node.
         kept_in: PathBuf,
-        /// What it vouches by, once it is enrolled.
+        /// The mesh key, with which the machine proves its host key once it is enrolled.
         mesh_key_file: PathBuf,
     },
 }
@@ -68,51 +68,52 @@ fn default_user() -> String {
     "root".to_owned()
 }
 
-/// What a machine shall run.
+/// The node that a machine should run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeWanted {
-    /// Another number is another node: the data of the one before go.
+    /// The node's generation. Changing it replaces the node, and deletes the data of the previous one.
     pub generation: u64,
-    /// What it runs at first; left out: what its first boot has brought.
+    /// The release to install at first. Defaults to the one that the machine's first boot has installed.
     pub release: Option<Release>,
-    /// Its mesh port, HOST:PORT, if it was born with a nonce and waits there for the mesh key.
+    /// The mesh port, as HOST:PORT, if the machine boots with a nonce and waits there for the mesh key.
     pub enrol_at: Option<String>,
-    /// The fleet's mesh key, a file of the machine that calls.
+    /// The file with the fleet's mesh key, on the calling machine.
     pub mesh_key_file: PathBuf,
-    /// Mesh ports of the others, HOST:PORT.
+    /// The mesh addresses of the other nodes, as HOST:PORT.
     #[serde(default)]
     pub seeds: Vec<String>,
-    /// The configuration file of `causewayd`, section by section; what is null is left out.
+    /// The configuration of `causewayd`, section by section. Null values are omitted.
     pub config: Value,
 }
 
-/// What the machine itself is told, over standard input: it holds the mesh key.
+/// The desired state that is sent to the machine. It contains the mesh key, so it travels over standard input.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Wanted {
-    /// Name and generation of the node, by which the machine knows whether it runs that one; left out: whichever it runs.
+    /// The node's name and generation, from which the machine knows whether it already runs that node. If absent, the
+    /// current node stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub birth: Option<String>,
-    /// 64 hex digits; left out: the one there is.
+    /// The mesh key as 64 hex digits. If absent, the current one stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_key: Option<String>,
-    /// The one that takes its place later, while the fleet changes it.
+    /// The next mesh key, during a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_mesh_key: Option<String>,
-    /// The configuration, TOML; left out: the one there is.
+    /// The configuration as TOML. If absent, the current one stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
-    /// Mesh ports of the others.
+    /// The mesh addresses of the other nodes.
     #[serde(default)]
     pub seeds: Vec<String>,
-    /// How long it may wait for its turn, and to serve.
+    /// How long to wait for the maintenance lease, and for the node to serve.
     pub wait_ms: u64,
 }
 
-/// What the machine answers once it is so.
+/// The machine's answer once it has reached the desired state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// A mesh key waits to take the place of the present one.
+    /// Whether the machine has a next mesh key, because a rotation is in progress.
     pub has_next_mesh_key: bool,
 }
 
@@ -131,7 +132,7 @@ pub fn parse<T: DeserializeOwned>(flag: &str, text: &str) -> Result<T, Failure> 
 }
 
 impl Access {
-    /// The key file, with `~` expanded here, so that Terraform's state has nobody's home directory.
+    /// The key file, with `~` expanded here, so that Terraform's state contains no user's home directory.
     pub(super) fn key_path(&self) -> Option<PathBuf> {
         let file = self.key_file.as_ref()?;
         match (file.strip_prefix("~"), std::env::home_dir()) {
@@ -156,10 +157,10 @@ impl Machine {
         if self.name == HEADSCALE { "`headscale.ssh`".to_owned() } else { format!("`hosts.{}`", self.name) }
     }
 
-    /// Checks what cannot be seen by its form.
+    /// Validates the fields beyond their JSON types.
     ///
     /// # Errors
-    /// Naming the field and what would be right.
+    /// If a field is invalid. The error names it and the expected value.
     pub fn check(&self) -> anyhow::Result<()> {
         check_node_name(&self.name).context("name")?;
         let HostKey::Given(key) = &self.ssh.host_key else { return Ok(()) };
@@ -185,10 +186,10 @@ impl NodeWanted {
         Ok(())
     }
 
-    /// The configuration file, with the places where `causeway machine` puts other files.
+    /// The configuration file, with the paths of the other files that `causeway machine` installs.
     ///
     /// # Errors
-    /// If it is no table, or names these places itself.
+    /// If the configuration is not a table, or sets these paths itself.
     pub fn config_toml(&self) -> anyhow::Result<String> {
         let Value::Object(sections) = without_null(self.config.clone()) else {
             bail!("config: expected the sections of a configuration file, such as {{ region = {{ id = 901 }} }}");
@@ -211,7 +212,7 @@ impl NodeWanted {
     }
 }
 
-/// Terraform has a null where something is left out, and no TOML has one.
+/// Removes nulls, which Terraform uses for omitted values and TOML cannot represent.
 pub(super) fn without_null(value: Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -36,7 +36,7 @@ use crate::operate::release::Release;
 
 /// The exit code of every failure of `ssh` itself, from a timeout to a refused login.
 const NO_WAY: i32 = 255;
-/// What a shell ends with when it does not find a program.
+/// The exit code of a shell that cannot find a program.
 const NO_PROGRAM: i32 = 127;
 const NO_CLIENT: &str = "failed to run ssh: check that the OpenSSH client is installed";
 /// These override what the user has configured for interactive sessions.
@@ -75,20 +75,20 @@ fn ssh_command() -> Command {
     command
 }
 
-/// What a command on a machine reads.
+/// The standard input of a remote command.
 enum Input<'a> {
-    /// Nothing; it ends with this program, however that ends.
+    /// No data. The input closes when this program exits, for any reason.
     Nothing,
     Text(&'a str),
     File(File),
 }
 
-/// The way to one machine.
+/// An SSH connection to one machine.
 #[derive(Debug)]
 pub struct Ssh<'a> {
     /// `None` for a destination that the user has typed.
     machine: Option<&'a Machine>,
-    /// For messages.
+    /// The machine's name in messages.
     name: &'a str,
     /// The destination for `ssh`.
     host: &'a str,
@@ -98,18 +98,19 @@ pub struct Ssh<'a> {
 }
 
 impl<'a> Ssh<'a> {
-    /// Prepares it.
+    /// Prepares a connection to `machine`.
     ///
     /// # Errors
-    /// If the machine is described wrongly; of one that vouches for its key also as [`Self::to_newborn`].
+    /// If the machine's description is invalid. For a machine that proves its own host key, also as [`Self::to_newborn`].
     pub async fn to(machine: &'a Machine) -> Result<Self, Failure> {
         Self::open(machine, None).await
     }
 
-    /// The same, to a machine that may still wait for the mesh key.
+    /// As [`Self::to`], for a new machine that may still be waiting for the mesh key.
     ///
     /// # Errors
-    /// [`Failure::Unreachable`] while it does not answer, or is still at its first boot; [`Failure::Failed`] if somebody else answers.
+    /// [`Failure::Unreachable`] while the machine does not answer or is still booting. [`Failure::Failed`] if another host
+    /// answers.
     pub async fn to_newborn(machine: &'a Machine, nonce: &Nonce) -> Result<Self, Failure> {
         Self::open(machine, Some(nonce)).await
     }
@@ -147,7 +148,8 @@ impl<'a> Ssh<'a> {
         Ok(Self::with_key(machine, Some(&key))?)
     }
 
-    /// Without a key anybody may answer, so nothing may be told or believed on this way.
+    /// Without `key` the server is not authenticated, so the connection must carry no secrets and its output must not
+    /// be trusted.
     fn with_key(machine: &'a Machine, key: Option<&str>) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
         let login = AssertUnwindSafe(Login::pinned(&machine.ssh, key)?);
@@ -213,7 +215,7 @@ impl<'a> Ssh<'a> {
         }
     }
 
-    /// Runs a command there, and returns what it prints; `None` if there is no such program.
+    /// Runs a command on the machine, and returns its output. `None` if the program does not exist.
     async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
         let mut command = self.login.session(self.name).await?;
         command.args(["--", self.host, &self.as_root(arguments)?]);
@@ -227,7 +229,7 @@ impl<'a> Ssh<'a> {
         let write = text.and_then(|text| Some((open.take()?, text)));
         let writing = async {
             if let Some((mut pipe, text)) = write {
-                // Whoever ends before it has read all says why.
+                // A command that exits before it has read its input reports the reason itself.
                 drop(pipe.write_all(text.as_bytes()).await);
             }
         };
@@ -248,15 +250,15 @@ impl<'a> Ssh<'a> {
         }
     }
 
-    /// Runs `causeway` there; `None` if the machine has none.
+    /// Runs `causeway` on the machine. `None` if it is not installed.
     ///
     /// # Errors
-    /// [`Failure::Unreachable`] if the machine does not answer, else what the command says.
+    /// [`Failure::Unreachable`] if the machine does not answer, otherwise the command's error.
     pub async fn causeway(&self, arguments: &[&str]) -> Result<Option<String>, Failure> {
         self.run(&[&["/usr/bin/causeway"], arguments].concat(), Input::Nothing).await
     }
 
-    /// Makes the machine what is wanted.
+    /// Applies the desired state to the machine.
     ///
     /// # Errors
     /// As [`Self::causeway`].
@@ -273,13 +275,13 @@ impl<'a> Ssh<'a> {
         Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 
-    /// The text of a file there; empty if there is none.
+    /// The text of a remote file, or an empty string if it does not exist.
     pub(super) async fn read(&self, path: &str) -> Result<String, Failure> {
         let text = self.run(&["sh", "-c", r#"[ ! -e "$1" ] || cat "$1""#, "sh", path], Input::Nothing).await?;
         Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 
-    /// Replaces a file there atomically. The length check covers a connection that breaks.
+    /// Replaces a remote file atomically. The length check guards against a connection that breaks.
     pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
         let script = r#"umask 077 && mkdir -p "${1%/*}" && rm -f "$1.new" && set -C &&
             cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
@@ -287,7 +289,7 @@ impl<'a> Ssh<'a> {
         Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
     }
 
-    /// The release that is installed there; empty if there is none.
+    /// The release that is installed on the machine, or an empty string if there is none.
     ///
     /// # Errors
     /// As [`Self::causeway`].
@@ -296,10 +298,10 @@ impl<'a> Ssh<'a> {
         Ok(said.trim().trim_start_matches("causewayd ").to_owned())
     }
 
-    /// Puts a release in place. What runs there goes on with the one before.
+    /// Installs a release's programs. Running processes keep using the previous ones.
     ///
     /// # Errors
-    /// As [`Self::causeway`]; also if the release is none, or another one than its digest says.
+    /// As [`Self::causeway`], and if the file is not a release or does not match its digest.
     pub async fn install(&self, release: &Release) -> Result<(), Failure> {
         self.install_into(release, "/usr/bin", None).await
     }
@@ -329,7 +331,7 @@ impl<'a> Ssh<'a> {
         done.map(drop).ok_or_else(lacks)
     }
 
-    /// Opens the way to the node's operator socket, for as long as the returned value lives.
+    /// Opens a tunnel to the node's operator socket, which lasts as long as the returned value.
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer.
@@ -370,7 +372,7 @@ impl<'a> Ssh<'a> {
         let reconnect = async {
             loop {
                 if let Some(mut ssh) = ssh {
-                    // Waiting would close it, which ends the session.
+                    // Keep standard input open. Waiting would close it, which ends the session.
                     let _input = ssh.stdin.take();
                     drop(ssh.wait_with_output().await);
                 }
@@ -415,10 +417,10 @@ impl<'a> Ssh<'a> {
     }
 }
 
-/// The way to an operator socket on another machine.
+/// An SSH tunnel to the operator socket of another machine.
 #[derive(Debug)]
 pub struct Tunnel {
-    /// Leads there.
+    /// The local end of the tunnel.
     pub socket: PathBuf,
     _bridge: Option<AbortOnDropHandle<()>>,
     _forwarding: Option<Child>,

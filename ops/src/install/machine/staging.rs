@@ -7,7 +7,7 @@ use crate::base::failure::Failure;
 use crate::install::paths::CONFIG;
 use crate::operate::release::{INSTALL, Release};
 
-/// Holds both programs, and the file as `release`. /tmp may forbid execution.
+/// Holds both programs, and the file as `release`. It is not in /tmp, which may forbid execution.
 pub(super) const DIR: &str = "/var/lib/causeway-release";
 
 const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
@@ -63,7 +63,8 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
 
 /// Checks that a node would start with `config`, under the staged release or else the installed one.
 ///
-/// Returns the changed keys for which the present node must restart. `None` if that release, before 0.6.0, does not tell.
+/// Returns the changed keys for which the present node must restart. `None` if that release, before 0.6.0, cannot report
+/// them.
 pub(super) async fn check_config(
     ssh: &Ssh<'_>,
     is_staged: bool,

@@ -1,10 +1,10 @@
-//! How a machine of a cloud shows which SSH key is its own. It makes that key at its first boot, so nobody can be told before; but it knows its nonce, and
-//! later the mesh key, which whoever answers in its place does not.
+//! How a cloud machine proves which SSH host key is its own. It generates the key at its first boot, so the key cannot be known
+//! in advance. The proof uses the machine's nonce, or later the mesh key, which an impostor does not know.
 
 use causeway_proto::enrolment::Proof;
 use serde::{Deserialize, Serialize};
 
-/// What the machine says. Nothing in it is secret.
+/// A host key with its proof. It contains no secrets.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Voucher {
     host_key: String,
@@ -12,14 +12,14 @@ pub struct Voucher {
 }
 
 impl Voucher {
-    /// For the key in a `.pub` file's text.
+    /// Creates the voucher for the key in `public`, the text of a `.pub` file.
     #[must_use]
     pub fn new(secret: &[u8; 32], name: &str, public: &str) -> Self {
         let host_key = one_line(public);
         Self { proof: Proof::of_host_key(secret, name, &host_key).0, host_key }
     }
 
-    /// The key, if the machine of that name vouches for it by one of these secrets.
+    /// The host key, if the proof is valid for the machine `name` under one of `secrets`.
     #[must_use]
     pub fn proven<'a>(&self, name: &str, mut secrets: impl Iterator<Item = &'a [u8; 32]>) -> Option<String> {
         let host_key = one_line(&self.host_key);
@@ -27,7 +27,7 @@ impl Voucher {
     }
 }
 
-/// Kind and key, without the comment.
+/// The key's type and data, without the comment.
 fn one_line(public: &str) -> String {
     public.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
 }

@@ -9,7 +9,7 @@ use crate::base::output::{note, one_line};
 use crate::install::container::{GENERATED_DIR, REGION_ID, stored_name};
 use crate::operate::mesh_key;
 
-/// In the data directory. A standalone node has the first once it has created a join token.
+/// The key files in the data directory. A standalone node has the first one once it has created a join token.
 const KEY_FILES: [&str; 2] = ["mesh.key", "standalone.key"];
 
 /// If the volume has such a node, makes its name and its region ID the defaults of `node`.

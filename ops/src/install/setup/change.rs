@@ -45,7 +45,7 @@ use crate::install::host;
 use crate::install::link::repair::LocalLinks;
 use crate::install::plan::{Plan, Writing};
 
-/// Another value would make it another node.
+/// The keys that cannot change, because another value would make this a different node.
 const FIXED_KEYS: [&str; 6] = [
     key::NAME.name,
     key::REGION_ID.name,
@@ -71,9 +71,9 @@ pub(crate) struct Change<'a> {
     request: &'a Request<'a>,
     old: Config,
     pub(crate) new: Config,
-    /// Of the configuration and the policy. Empty if nothing is known to change.
+    /// The diff of the configuration and the policy. Empty if nothing is known to change.
     pub(crate) diff: String,
-    /// `None` if the node was down.
+    /// The node's status before the change. `None` if it was down.
     before: Option<NodeStatus>,
     /// `None` until the node has a quorum.
     policy: Option<PolicyChange>,

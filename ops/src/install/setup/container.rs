@@ -211,7 +211,7 @@ impl Container {
     }
 }
 
-/// Passes on `signals` meanwhile. Any exit is an error, because nobody has asked for it.
+/// Waits for the node to exit, and forwards `signals` to it meanwhile. Any exit is an error, because none was requested.
 async fn await_exit(installation: &mut Installation, mut signals: BoxStream<'_, Signal>) -> anyhow::Result<()> {
     while let Runner::Foreground(node) = &mut installation.host.runner
         && let Some(child) = node.child()

@@ -13,7 +13,7 @@ use super::options::{ANY, PublicPorts};
 use crate::install::config::{Config, key};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For each connection or datagram, because strangers send some too.
+/// The timeout for each connection or datagram, because unrelated hosts send some too.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Nonce = [u8; 16];

@@ -32,7 +32,7 @@ use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
 
 /// Headscale orders its certificate when a handshake needs it, at most once in this time.
 const ACME_ATTEMPT_TIME: Duration = Duration::from_secs(45);
-/// Between later tests. Let's Encrypt allows five failed validations an hour.
+/// The pauses between later tests. Let's Encrypt allows five failed validations an hour.
 const ACME_PAUSES: [Duration; 4] =
     [Duration::from_mins(3), Duration::from_mins(10), Duration::from_mins(20), Duration::from_mins(30)];
 
@@ -50,7 +50,7 @@ pub(crate) struct Request {
     pub(crate) is_in_stack: bool,
 }
 
-/// Whom the first policy admits.
+/// Which clients the first policy admits.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Admission {
     Everybody,

@@ -26,7 +26,7 @@ use crate::base::values::OwnPort;
 use crate::client::token::TokenClient;
 use crate::install::config::{Config, key};
 
-/// Followed by the fleet's ID.
+/// The prefix of the recorded command. The fleet's ID follows it.
 const ORIGIN: &str = "causeway join, for the fleet ";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 

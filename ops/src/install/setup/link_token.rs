@@ -18,7 +18,7 @@ use crate::client::token;
 use crate::install::host;
 use crate::operate::tokens;
 
-/// Headscale's container has another user.
+/// The token file is world-readable, because Headscale's container runs as another user.
 const MODE: u32 = 0o644;
 /// A link reads a new token within seconds.
 const LINK_GRACE: Duration = Duration::from_secs(30);

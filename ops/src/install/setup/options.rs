@@ -18,7 +18,7 @@ use crate::install::config::{Config, key};
 pub(super) const STUN_PORT: u16 = 3478;
 pub(super) const ALTERNATIVE_DERP_PORT: u16 = 8443;
 const MESH_PORT: u16 = 7443;
-/// For a reverse proxy. Headscale has 8080.
+/// The plain HTTP port for a reverse proxy. Headscale uses 8080.
 const PLAIN_PORT: u16 = 3340;
 /// Headscale and Prometheus have the node's default, 9090, and may be installed later.
 const METRICS_PORT: u16 = 19090;

@@ -1,4 +1,4 @@
-//! Tells `causeway status` which step keeps `init` or `join` from finishing.
+//! Records the step that keeps `init` or `join` from finishing, so that `causeway status` can show it.
 //!
 //! The text is in a file beside the node's socket. It counts only while its writer holds a lock, so a crash leaves no stale state.
 

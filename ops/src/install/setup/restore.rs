@@ -33,7 +33,7 @@ use crate::operate::backup::{Backup, KeyArgs};
 use crate::operate::policy::plan::apply_first;
 use crate::operate::{mesh_key, tokens};
 
-/// Followed by the ID of the backup's fleet.
+/// The prefix of the recorded command. The ID of the backup's fleet follows it.
 const ORIGIN: &str = "causeway init --restore, from the fleet ";
 /// An empty file in the data directory. Without it, a rerun restores nothing, because that would undo later changes.
 const UNFINISHED_FILE: &str = "restoring";

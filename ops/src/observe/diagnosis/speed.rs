@@ -9,9 +9,9 @@ use crate::base::output::microseconds;
 const FAR_US: u32 = 100_000;
 /// A delay beyond the lowest RTT that jitter does not explain.
 const QUEUE_US: u32 = 40_000;
-/// Bytes per second that can fill a slow line. Keepalives and the node's pings stay below it.
+/// Bytes per second that can fill a slow link. Keepalives and the node's pings stay below it.
 const BUSY_RATE: f64 = 16_000.0;
-/// From this rate on, half of [`QUEUE_US`] counts, because BBR keeps the queue of a full line short.
+/// From this rate on, half of [`QUEUE_US`] counts, because BBR keeps the queue of a saturated link short.
 const BULK_RATE: f64 = 250_000.0;
 
 /// Loss needs both this many segments and one of the shares below.
@@ -59,7 +59,7 @@ fn bit_rate(bytes_per_second: f64) -> String {
     format!("{:.2} Mbit/s", bytes_per_second * 8.0 / 1e6)
 }
 
-/// Whether a transfer at this rate and with this delay fills its line.
+/// Whether a transfer at this rate and with this delay saturates its link.
 fn fills_line(rate: f64, delay_us: u32) -> bool {
     (rate >= BUSY_RATE && delay_us >= QUEUE_US) || (rate >= BULK_RATE && delay_us >= QUEUE_US / 2)
 }
@@ -74,7 +74,7 @@ fn significant(affected: u32, segments: u32, percent_min: f64) -> Option<f64> {
 struct Path<'a> {
     client: &'a Client,
     measured: &'a Measurement,
-    /// To its home, if that is in this fleet.
+    /// Whether this is the path to the client's home region, if that is in this fleet.
     is_main: bool,
 }
 
@@ -105,7 +105,7 @@ impl Path<'_> {
             return vec![silent];
         }
         let loss = self.loss();
-        // Loss slows TCP, so queues form at its ends although the line has room.
+        // Loss slows TCP, so queues form at its ends although the link has spare capacity.
         let is_queue_explained = loss.is_some() && !self.has_queue_on_line();
         let full_line =
             if is_queue_explained { None } else { self.node_uplink().or_else(|| self.downlink()).or_else(|| self.uplink()) };

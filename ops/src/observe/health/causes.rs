@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::base::output::one_line;
 
-/// Tells this cause of `node_not_synced` from the others, for which the catalogue's remedy is meant.
+/// Distinguishes this cause of `node_not_synced` from the others, for which the catalogue's remedy is meant.
 const AWAITS_ADMISSION: &str = "has had no answer from an admission source yet";
 
 /// One cause, with the findings of all nodes that report it.

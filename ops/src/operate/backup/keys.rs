@@ -20,7 +20,7 @@ use crate::base::text;
 const WORK_FACTOR: u8 = 17;
 /// 256 MiB.
 const WORK_FACTOR_MAX: u8 = 18;
-/// In base64. Two keys need a tenth of it.
+/// Maximum length of the encrypted keys in base64. Two keys need a tenth of it.
 const ENCRYPTED_LEN_MAX: usize = 4096;
 
 /// The mesh key, and the next one during a rotation.
@@ -83,7 +83,7 @@ impl Keys {
     }
 }
 
-/// As a node does it. `init --restore` has none yet.
+/// Decrypts an item as a node does, because `init --restore` has no node yet.
 fn unseal(key: &MeshKey, item: &Item) -> Option<Zeroizing<Vec<u8>>> {
     let secret = Salt::new(HKDF_SHA256, &[]).extract(key.expose_bytes());
     let cipher = LessSafeKey::new(secret.expand(&[SEALING_LABEL], &AES_256_GCM).ok()?.into());

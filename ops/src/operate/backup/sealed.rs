@@ -20,7 +20,7 @@ use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 
-/// For a node to restart with its restored keys.
+/// How long a node may take to restart with its restored keys.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Whom a policy admits, as far as its text and its lists tell, and what one policy would readmit that another has locked out.
+//! Works out which clients a policy admits, as far as its text and lists show, and which ones a new policy would readmit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use toml_edit::{Item, TableLike};
 use super::edit::{sources, without_query};
 use super::{Document, for_each_network, text_of};
 
-/// It holds no secret.
+/// The clients that a policy admits. It contains no secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Access {
     /// By ID. Without `default` if the policy has turned that off.

@@ -1,4 +1,4 @@
-//! When a rollout may take a node out of service, and when the new process is as good as the old one. Pure.
+//! Decides when a rollout may take a node out of service, and when the new process is as healthy as the old one. No I/O.
 
 use std::collections::BTreeSet;
 

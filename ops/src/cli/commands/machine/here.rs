@@ -22,7 +22,7 @@ use crate::install::machine::spec::{Settled, Wanted};
 use crate::install::machine::ssh::connect_stdio;
 use crate::operate::leave;
 
-/// What a machine is told is no longer.
+/// Maximum size of the machine specification on standard input.
 const WANTED_LEN_MAX: usize = 1 << 20;
 /// How long a node may take to serve after a restart.
 const SERVE_WAIT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
     match command {
         HereCommand::Settle => {
             let text = text::read_stdin(WANTED_LEN_MAX).context("standard input")?;
-            // Without what was read: it holds the mesh key.
+            // The error must not quote the input, which contains the mesh key.
             let wanted: Wanted = serde_json::from_str(&text).map_err(|error| {
                 anyhow!("invalid machine specification on standard input (line {}, column {})", error.line(), error.column())
             })?;
@@ -40,7 +40,8 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
         }
         HereCommand::Vouch { name } => Ok(output.raw(&serde_json::to_vec(&here::vouch(&name)?)?)?),
         HereCommand::Restart => here::restart(SERVE_WAIT).await,
-        // Nobody shall be drained later for an apply that was interrupted while it waited for its turn.
+        // Abort when standard input closes, so that an interrupted apply does not drain the node later, once it gets
+        // the lease.
         HereCommand::Leave { name, how } => {
             let mut input = standard_input()?;
             tokio::select! {

@@ -113,7 +113,7 @@ pub(super) async fn run(
 }
 
 fn stream_failure(status: tonic::Status) -> Failure {
-    // Only a status that was made on this side has a source. It does not tell an unanswered ping from a broken connection.
+    // Only a locally created status has a source. It does not distinguish an unanswered ping from a broken connection.
     if std::error::Error::source(&status).is_some() {
         return start_again("the connection was lost, or the node stopped responding");
     }

@@ -26,7 +26,7 @@ struct RelayAddress {
     address: String,
 }
 
-/// Does it.
+/// Runs `causeway tx3 ...`.
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if relay or target do not answer; see each command.

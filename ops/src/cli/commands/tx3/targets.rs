@@ -1,4 +1,4 @@
-//! `causeway tx3 ls`, `get` and `kick`: who is registered, and at which node.
+//! `causeway tx3 ls`, `get` and `kick`: list, find and disconnect registered targets.
 
 use causeway_client::tx3::CertDigest;
 use causeway_rpc::wire::v1;
@@ -10,7 +10,7 @@ use crate::cli::commands::registered::{Place, all, one};
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
 
-/// A target, where it registered last.
+/// A target and its latest registration.
 #[derive(Debug, Serialize)]
 struct Target {
     digest: String,
@@ -31,7 +31,7 @@ pub(super) async fn list(settings: &Settings, output: &mut Output<'_>) -> Result
     Ok(output.list(&targets, table)?)
 }
 
-/// Prints where one is.
+/// Prints where a target is registered.
 pub(super) async fn get(digest: CertDigest, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let place = one(settings, v1::KeySpace::Certificate, digest.as_bytes().to_vec()).await?;
     let place = place.ok_or_else(|| Failure::NotFound(format!("no target {digest} is registered")))?;
@@ -46,7 +46,7 @@ struct Kicked {
     node_ids: Vec<String>,
 }
 
-/// Sends one away.
+/// Disconnects a target.
 pub(super) async fn kick(digest: CertDigest, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = v1::KickTargetRequest { digest: digest.as_bytes().to_vec().into() };
     let kicked = settings.open().await?.kick_target(request).await?.into_inner();

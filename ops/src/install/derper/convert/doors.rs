@@ -1,4 +1,4 @@
-//! Where clients come in: listeners, plain HTTP, the certificate.
+//! Converts derper's flags for listeners, plain HTTP and the certificate.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,9 +13,9 @@ use super::{ConvertError, Work, text_of};
 use crate::base::text;
 use crate::install::config::key;
 
-/// Directory of certificates, where the flag is not given, below the home directory.
+/// The default certificate directory, relative to the home directory.
 const CERT_DIR: &str = ".cache/tailscale/derper-certs";
-/// Without an address, Go listens on all of both families.
+/// Without an address, Go listens on all IPv4 and IPv6 addresses.
 const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 impl Work<'_> {
@@ -33,7 +33,7 @@ impl Work<'_> {
             self.plain_http(&at)?;
             self.certificate()?;
         } else {
-            // Something in front ends TLS: the TLS door is there, but nobody comes by it.
+            // A proxy terminates TLS. The node still needs a TLS listener, so bind an unused one to loopback.
             self.config.set(key::DERP_LISTEN, (Ipv4Addr::LOCALHOST, 0));
             self.config.set(key::DERP_PLAIN_HTTP_LISTEN, at(port));
             self.config.set(key::DERP_PLAIN_HTTP_SERVES_DERP, true);
@@ -140,7 +140,7 @@ impl Work<'_> {
             return Err("-certmode gcp: needs -acme-email, -acme-eab-kid and -acme-eab-key".into());
         }
         let (kid, key, email) = (kid.map(str::to_owned), key.map(str::to_owned), email.map(str::to_owned));
-        // Let's Encrypt knows no external accounts.
+        // Let's Encrypt does not use external account bindings.
         let account = kid.zip(key).filter(|_| mode == "gcp");
         let directory = match mode {
             "gcp" => "https://dv.acme-v02.api.pki.goog/directory",
@@ -175,7 +175,7 @@ impl Work<'_> {
                 "a certificate is requested only for -hostname: add the addresses to tls.acme.domains",
             );
         }
-        // TLS-ALPN-01 comes by port 443, and is not for addresses.
+        // TLS-ALPN-01 needs port 443, and does not work for IP addresses.
         let (_, port) = split_listen(self.flags.text("a"))?;
         if is_address || self.host_port(port) != 443 {
             self.config.set(key::TLS_ACME_CHALLENGE, "http-01");
@@ -207,7 +207,7 @@ fn check_name(file: &Path, host: &str) -> Result<(), String> {
     Err(format!("-certdir: {} is not valid for {host}: expected that name among its subject alternative names", file.display()))
 }
 
-/// `:443`, `IP:443`, `[IP6]:443`; also with the names Go takes for these ports.
+/// Parses `:443`, `IP:443` or `[IP6]:443`. Like Go, it also accepts service names for the port.
 fn split_listen(text: &str) -> Result<(IpAddr, u16), String> {
     let wrong = || format!("-a: {text:?} is not :PORT, IP:PORT or [IP6]:PORT");
     let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
@@ -217,7 +217,7 @@ fn split_listen(text: &str) -> Result<(IpAddr, u16), String> {
         port => port.parse().map_err(|_| wrong())?,
     };
     let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host) {
-        // As Go listens there.
+        // Go binds `localhost` to the IPv4 loopback address.
         "localhost" => Ipv4Addr::LOCALHOST.into(),
         "" => ANY,
         host => host.parse().map_err(|_| {

@@ -1,4 +1,4 @@
-//! Whose server it is, and with whom it meshes.
+//! Converts derper's server key and mesh settings.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ impl Work<'_> {
         let path = self.host_path(self.flags.given("c").filter(|path| !path.is_empty()).unwrap_or("/var/lib/derper/derper.key"));
         // Clients do not pin the server key, so a container that cannot read root's file starts with a new one.
         if !path.exists() || self.flags.is_in_container && input::open(&path, input::SMALL).is_err() {
-            // The node writes it, which a service may do in its data directory alone.
+            // The node creates this file, and the service may write only to its data directory.
             self.config.set_absolute(key::DERP_SERVER_KEY_FILE, &self.options.data_dir.join(SERVER_KEY));
             self.differs("-c", &format!("cannot read {}: the node generates a key when it first starts", path.display()));
             return Ok(());

@@ -1,4 +1,5 @@
-//! What clients may do and are shown: admission, limits, pages, and what a node does not let one choose.
+//! Converts derper's flags for admission, rate limits and web pages, and reports those that a node does not make
+//! configurable.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::install::config::key;
 /// The default socket of tailscaled, for derper and for a node.
 const SOCKET: &str = "/var/run/tailscale/tailscaled.sock";
 
-/// A node reads fewer bytes per second from nobody, and takes no smaller burst (`derp.md` section 9).
+/// The lowest per-client rate (bytes per second) and burst that a node accepts (`derp.md` section 9).
 const CLIENT_RATE_MIN: u64 = 8_192;
 const CLIENT_BURST_MIN: u64 = 65_568;
 
@@ -62,7 +63,7 @@ impl Work<'_> {
     }
 
     pub(super) fn limits(&mut self) -> Result<(), ConvertError> {
-        // Like a derper, which knows no limit per key.
+        // derper has no limit per key, so disable the node's.
         self.config.set(key::LIMITS_KEY_RATE_BITS_PER_SECOND, 0_u64);
         self.accept_limit();
         let Some(path) = self.flags.given("rate-config").filter(|path| !path.is_empty()).map(|path| self.host_path(path)) else {
@@ -136,7 +137,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// What a node does not let one choose.
+    /// Reports the TCP and timeout flags that a node does not make configurable.
     pub(super) fn timeouts(&mut self) {
         if self.flags.is_on("tcp-save-syn") {
             self.differs("-tcp-save-syn", "only adds a metric of the clients' MSS, which a node does not have");

@@ -23,7 +23,7 @@ use crate::publish::headscale::manager::settings::Settings;
 use crate::publish::sync::{FAILOVER_VARIABLE, MANAGER_VARIABLE};
 
 const KEY_FILE: &str = "api-key";
-/// Between two reads of the token's file.
+/// Interval between reads of the token's file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 const KEY_TEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,13 +33,13 @@ const UNCONFINED: &str = "warning: the process that talks to the fleet can read 
     not available: it needs Linux 5.13 with that module, and an engine that permits it";
 
 pub(super) struct Publishing<'a> {
-    /// As typed.
+    /// The token argument as it was typed.
     token: &'a str,
-    /// Headscale's.
+    /// Headscale's executable.
     program: &'a OsStr,
     settings: Settings,
     publisher: Publisher,
-    /// Where the names come from, until there is a key for that.
+    /// The URL for machine names, while there is no API key for it yet.
     pending_names: Option<String>,
     next_key_attempt: Instant,
     token_news: News,

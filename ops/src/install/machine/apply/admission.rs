@@ -6,7 +6,7 @@ use super::revocations::OVERRIDE;
 use super::survey::Survey;
 use crate::install::paths::CONFIG;
 
-/// The only source of a node that also counts beside a policy.
+/// The only admission source of a node that still applies when the fleet has a policy.
 const DENY_FILE: &str = "deny_file";
 
 /// Every source must admit a client, so one that was added by hand has withdrawn access.

@@ -10,7 +10,7 @@ use crate::install::config::{Config, key};
 use crate::install::machine::spec::{NodeWanted, without_null};
 use crate::install::paths::{CONFIG, DATA, MESH_KEY};
 
-/// What clients and other nodes hold of a node. Terraform always declares these, but an adopted node keeps its own.
+/// The settings that clients and other nodes rely on. Terraform always declares them, but an adopted node keeps its own.
 const KEPT: [(&str, Option<&str>); 7] = [
     ("advertise", Some("host_name")),
     ("advertise", Some("can_port80")),

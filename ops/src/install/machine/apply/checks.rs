@@ -40,9 +40,9 @@ pub(super) enum Reconfiguration {
     #[default]
     None,
     Reload,
-    /// For these keys.
+    /// A restart, because these keys change.
     Restart(Vec<String>),
-    /// Its release does not tell in advance.
+    /// Its release cannot report in advance whether it needs a restart.
     Unknown,
 }
 
@@ -111,8 +111,8 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
     Ok(Checked { staged, reconfiguration, is_leaving, changes_entry })
 }
 
-/// The keys for which a node has yet to restart, because an interrupted apply has only written its file. A reload tells, and
-/// changes nothing that was not declared.
+/// The keys for which a node has yet to restart, because an interrupted apply has only written its file. A reload reports
+/// them, and changes nothing that was not declared.
 async fn pending_restart(operator: &mut Operator) -> Result<Vec<String>, Failure> {
     let outcome = operator.reload_configuration(v1::ReloadConfigurationRequest::default()).await?;
     Ok(outcome.into_inner().problems.into_iter().map(|problem| problem.field).collect())
@@ -182,7 +182,8 @@ async fn dial(from: &Ssh<'_>, to: SocketAddr) -> Result<Dialled, Failure> {
     })
 }
 
-/// Runs `dial` while `server` listens at the port of `address`. Only a listener tells an open port from one that a firewall rejects.
+/// Runs `dial` while `server` listens at the port of `address`. Only with a listener can an open port be distinguished from one
+/// that a firewall rejects.
 async fn is_open(
     server: &Ssh<'_>,
     address: SocketAddr,

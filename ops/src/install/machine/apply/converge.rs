@@ -1,4 +1,5 @@
-//! `causeway machine apply`: checks everything first, then makes the whole fleet as declared, and removes last. Safe to interrupt and rerun.
+//! `causeway machine apply`: checks everything first, then converges the whole fleet to its declaration, and removes nodes last.
+//! Safe to interrupt and rerun.
 
 use std::path::Path;
 use std::time::Duration;
@@ -32,10 +33,10 @@ use crate::operate::{formation, mesh_key};
 /// The time limit for each step of a node's upgrade.
 const UPGRADE_WAIT: Duration = Duration::from_mins(10);
 
-/// How the fleet is after an apply.
+/// The state of the fleet after an apply.
 pub(crate) struct Converged {
     pub(crate) status: Status,
-    /// Those of `causeway status`. Empty if there are none.
+    /// The warnings of `causeway status`. Empty if there are none.
     pub(crate) warnings: String,
 }
 
@@ -110,7 +111,7 @@ async fn check_all(desired: &Desired, plan: &mut Plan<'_>) -> (Vec<Checked>, lin
 struct Apply<'a, F> {
     desired: &'a Desired,
     plan: &'a Plan<'a>,
-    /// For each task.
+    /// The results of the checks, one for each task.
     checked: Vec<Checked>,
     link: link::Checked,
     enforcer: Enforcer<'a, F>,
@@ -131,7 +132,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         if keys.is_split {
             self.rotate(&fleet).await?;
         } else if plan.has_lost_member() {
-            // Until it is evicted, it keeps the others from taking their turn to restart.
+            // Until a lost member is evicted, it keeps the other nodes from getting the lease that they need to restart.
             membership::settle(desired, &fleet).await?;
         }
         installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
@@ -147,7 +148,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
             machines = self.running(replaced + 1);
             fleet = Fleet::reach(&machines).await?;
             membership::settle(desired, &fleet).await?;
-            // The only node takes its fleet with it.
+            // Replacing the only node also discards its fleet, including the policy.
             has_policy &= fleet.asked.len() > 1;
         }
         if keys.needs_rotation && !keys.is_split {
@@ -165,8 +166,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         self.finish(&inventory).await
     }
 
-    /// Records on the servers whose they are, and the route to each one that has or will get something, so that any later apply can
-    /// finish or revert this one.
+    /// Writes the inventory to the servers: their owner, and the route to each server that has or will get a node or link. Any
+    /// later apply can then finish or revert this one.
     async fn mark(&self) -> Result<Inventory, Failure> {
         let Survey { former, former_unreached, inventory: previous, .. } = self.plan.survey;
         let outgoing = former.iter().map(|server| &server.machine).chain(former_unreached.iter().map(|server| &server.machine));

@@ -32,7 +32,7 @@ pub(crate) struct Desired {
     pub(super) voters: Vec<String>,
     /// The mesh addresses of all nodes.
     pub(super) seeds: Vec<String>,
-    /// Each of the following is left as it is if it is `None`.
+    /// This and each following setting is left unchanged if it is `None`.
     pub(super) release: Option<Release>,
     pub(super) mesh_key_file: Option<PathBuf>,
     pub(super) policy: Option<PathBuf>,

@@ -69,7 +69,7 @@ pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status
         );
     }
     let mut removed = Vec::new();
-    // Only the declared servers know the former ones, so they go last.
+    // Only the declared servers have the routes to the former ones, so clean the declared ones last.
     for servers in [&survey.former, &survey.servers] {
         let outcomes =
             join_all(servers.iter().filter(|server| !server.machine.is_in_cloud()).map(|server| clean(&scope, server)));
@@ -81,7 +81,7 @@ pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status
     Ok(removed)
 }
 
-/// Fails if a node would keep running. Afterwards no node is left that could tell.
+/// Fails if a node would keep running. After the destroy, no node would be left to detect that.
 async fn check(scope: &Scope, survey: &Survey) -> Result<(), Failure> {
     let unreached = survey.unreached.iter().chain(&survey.former_unreached).filter(|server| !server.machine.is_in_cloud());
     let outcomes = join_all(unreached.clone().map(|server| survey.check_gone(scope, server))).await;

@@ -12,7 +12,7 @@ use crate::install::paths::{ADOPTED, BIRTH, CONFIG, DATA, ENROLLED_MESH_KEY, INV
 use crate::operate::roster::Roster;
 
 /// Prints the fields of [`Found`], each followed by a NUL. In doubt a node counts as running, because one that does not is
-/// upgraded or replaced without waiting for its turn.
+/// upgraded or replaced without waiting for the maintenance lease.
 const SCRIPT: &str = r#"
 field() { "$@" 2>/dev/null || true; printf '\0'; }
 flag() { if "$@" >/dev/null 2>&1; then printf yes; fi; printf '\0'; }

@@ -27,10 +27,10 @@ use crate::install::paths::{ADOPTED, BIRTH, KEY_HISTORY, SSH_KEYS};
 use crate::operate::leave::GoArgs;
 
 const AUTHORIZE: &str = include_str!("authorize.sh");
-/// How long a node may wait for its turn to restart or to leave.
+/// How long a node may wait for the maintenance lease before it restarts or leaves.
 const TURN_WAIT: Duration = Duration::from_mins(30);
 
-/// What every server is given.
+/// The settings that are the same for every server.
 pub(super) struct Installer<'a> {
     desired: &'a Desired,
     inventory: &'a Inventory,
@@ -49,7 +49,8 @@ impl<'a> Installer<'a> {
         Self { desired, inventory, key, history, seeds: seeds.into_iter().collect() }
     }
 
-    /// Does the part of `task` that needs no turn in the fleet. Afterwards its node runs, or one that it will replace.
+    /// Does the part of `task` that needs no maintenance lease. Afterwards either its node runs, or the node that it
+    /// will replace.
     pub(super) async fn prepare(&self, task: &Task<'_>, checked: &Checked, has_policy: bool) -> Result<(), Failure> {
         let (name, found, release) = (task.name(), &task.server.found, self.desired.release.as_ref());
         match task.step {
@@ -66,7 +67,7 @@ impl<'a> Installer<'a> {
         if found.key_history.join("\n") != self.history {
             ssh.write(KEY_HISTORY, &self.history).await?;
         }
-        // A running node gets other programs in its turn.
+        // A running node gets new programs later, once it holds the lease.
         if task.step == Step::Start || checked.staged == Staged::Identical {
             programs::complete(&ssh, name, release, checked.staged).await?;
         }
@@ -123,7 +124,7 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
-    /// Each node reloads its configuration, or restarts for it when its turn has come.
+    /// Makes each node reload its configuration, or restart for it once it holds the lease.
     pub(super) async fn configure(&self, plan: &Plan<'_>, steps: &[Step], has_policy: bool) -> Result<(), Failure> {
         let configure = async |task: &Task<'_>| {
             Ssh::to(&task.desired.machine).await?.settle(&self.wanted(task, has_policy, TURN_WAIT)?).await
@@ -142,11 +143,12 @@ impl<'a> Installer<'a> {
     }
 }
 
-/// Lets the node on `server` leave in its turn, and uninstalls it. A `successor` will have its name.
+/// Makes the node on `server` leave once it holds the lease, and uninstalls it. With `successor`, a new node will take
+/// its name.
 pub(super) async fn remove(server: &Server, successor: bool, ports: &[u16]) -> Result<Removal, Failure> {
     let (name, host) = (server.name(), &server.machine.ssh.host);
     note(&format!("{name}: {} the node on {host}", if successor { "replacing" } else { "removing" }));
-    // Nobody needs to wait for a stopped node to answer.
+    // A stopped node will not answer, so do not wait for it.
     let after = if server.found.is_running { GONE_AFTER } else { Duration::ZERO };
     let outcome = removal::remove(&server.route(), ports, GoArgs { successor, wait: TURN_WAIT, after }).await?;
     match outcome {

@@ -1,4 +1,4 @@
-//! The file in which every server records whose it is, and how the other servers of its fleet are reached.
+//! The inventory: a file in which every server records its owner, and how to reach the other servers of its fleet.
 //!
 //! It complements `roster.json`, which has only node IDs. That one cannot grow, because earlier releases rewrite it.
 
@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 pub(crate) struct Inventory {
     version: u32,
     pub(super) owner: Owner,
-    /// Of two copies, the one with the higher number is right.
+    /// The version of the inventory. Of two copies, the one with the higher number wins.
     pub(super) serial: u64,
     /// Each server that may have a node, under that node's name. While a node moves, it has two. A cloud's machines are not listed,
     /// because Terraform removes them.
@@ -45,7 +45,7 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// What the servers record once `desired` is all that is left. `previous` is their newest copy.
+    /// The inventory once only the `desired` servers are left. `previous` is the newest existing copy.
     pub(super) fn of(desired: &Desired, previous: Option<&Self>) -> Self {
         Self {
             version: VERSION,

@@ -18,7 +18,7 @@ pub(super) enum Stale {
 }
 
 pub(super) struct Keys {
-    /// What new nodes get. `None` for a new fleet without a key file.
+    /// The key for new nodes. `None` for a new fleet without a key file.
     pub(super) current: Option<MeshKey>,
     pub(super) needs_rotation: bool,
     /// Some node has the wanted key already, so it reaches the others only after the rotation.

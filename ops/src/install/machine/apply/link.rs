@@ -74,12 +74,12 @@ rm -f "$1/default.env" "$1/terraform" "$1/terraform-state"
 /// What is on Headscale's server.
 pub(super) struct Installed {
     release: String,
-    /// Whose Terraform has installed the link. Its name is empty if none has.
+    /// The Terraform configuration that installed the link. Its name is empty if Terraform did not.
     owner: Owner,
     token: Option<Ticket>,
     is_managed: bool,
     has_systemd: bool,
-    /// The server is a relay too, whose upgrade is the rollout's.
+    /// The server also runs a node, so the rollout upgrades its programs.
     has_node: bool,
     is_running: bool,
 }
@@ -172,7 +172,7 @@ pub(super) struct Checked {
     staged: Staged,
     /// The servers with a link that is no longer declared.
     pub(super) former: Vec<Machine>,
-    /// For the announcement.
+    /// The planned actions, for the announcement.
     pub(super) actions: Vec<String>,
 }
 

@@ -1,7 +1,8 @@
 //! Decides which of the declared servers belong to this fleet. No I/O.
 //!
-//! A server that an apply has marked says so itself. Any other node counts only if it is in the marked servers' fleet or, if there are
-//! none, if the variables describe its whole fleet. That covers earlier releases, adoption, and a state that was lost.
+//! A server that an apply has marked records its owner. An unmarked node counts only if it is in the same fleet as the marked
+//! servers or, if there are none, if the variables describe its whole fleet. That covers earlier releases, adoption, and a lost
+//! state.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use super::scope::Scope;
 use super::server::{Server, Unreached};
 use crate::install::config::{Config, key};
 
-/// Terraform has created a cloud's machine itself.
+/// Whether the server is marked as this owner's. A cloud machine always is, because Terraform created it.
 pub(super) fn is_marked(scope: &Scope, server: &Server) -> bool {
     server.machine.is_in_cloud() || server.found.inventory.as_ref().is_some_and(|found| scope.owner.has_marked(&found.owner))
 }

@@ -120,7 +120,7 @@ impl<'a> Plan<'a> {
 
     /// The running nodes through which the policy may be applied, even if the apply stops after that.
     pub(super) fn policy_servers(&self) -> Vec<&'a Server> {
-        // A fleet that has not been adopted is not ours to change.
+        // A fleet that has not been adopted must not be changed.
         let is_ours = |server: &&Server| self.problems.is_empty() || server.found.owner().is_some();
         let servers: Vec<&Server> = self.survey.all().filter(|server| server.found.is_running).filter(is_ours).collect();
         if ownership::different_fleets(&servers).is_some() { Vec::new() } else { servers }

@@ -67,7 +67,7 @@ impl Programs {
         }
     }
 
-    /// How the server `ssh` differs from `release`, as far as that can be told without copying it there.
+    /// How the server `ssh` differs from `release`, as far as that can be determined without copying it there.
     pub(super) async fn drift(ssh: &Ssh<'_>, release: &Release) -> Result<Option<String>, Failure> {
         let programs = Self::on(ssh).await?;
         Ok(match programs.compare(release) {

@@ -1,6 +1,6 @@
-//! Keeps an apply from readmitting clients whose access somebody has withdrawn with `causeway policy`.
+//! Keeps an apply from readmitting clients whose access an operator has withdrawn with `causeway policy`.
 //!
-//! The servers record whom the last declared policy admitted. What the fleet refuses beyond that is a hand edit.
+//! The servers record which clients the last declared policy admitted. Any further restriction in the fleet is a manual edit.
 
 use anyhow::Context;
 use causeway_rpc::invitations::name_some;
@@ -23,12 +23,12 @@ const IS_SAME: &str = r#"if echo "$2  $1" | sha256sum -c >/dev/null 2>&1; then e
 #[derive(Serialize, Deserialize)]
 struct Record {
     version: u32,
-    /// The number of the fleet's revision after that apply. Of two copies, the one with the higher number is right.
+    /// The number of the fleet's revision after that apply. Of two copies, the one with the higher number wins.
     revision: u64,
     access: Access,
 }
 
-/// What a policy that is about to replace `current` would readmit, as one sentence. `declared` is whom it admits.
+/// What a policy that is about to replace `current` would readmit, as one sentence. `declared` is the access that it grants.
 pub(super) async fn undone(current: &Revision, declared: &Access, servers: &[Machine]) -> Option<String> {
     let now = Access::of(current.content.as_ref()?)?;
     // Most applies admit nobody new, and need not read the record.

@@ -11,7 +11,8 @@ use crate::install::machine::spec::{Access, Machine};
 pub(crate) struct Owner {
     /// `fleet.name`.
     pub(crate) name: String,
-    /// An ID that lasts as long as its state. It tells a new name from a copy of the variables. Modules before 0.6.0 have none.
+    /// An ID that lasts as long as its state. It distinguishes a renamed fleet from a copy of the variables. Modules before
+    /// 0.6.0 have none.
     pub(crate) state: Option<String>,
 }
 

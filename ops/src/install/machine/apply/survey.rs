@@ -121,7 +121,7 @@ impl Survey {
     }
 }
 
-/// Whether an apply has put something on a server against which [`ownership::objection`] has nothing.
+/// Whether an apply has installed a node on this server, or marked it. The server must have passed [`ownership::objection`].
 pub(super) fn holds_fleet(scope: &Scope, server: &Server) -> bool {
     server.found.owner().is_some() || (server.found.is_empty() && ownership::is_marked(scope, server))
 }

@@ -30,7 +30,7 @@ pub(super) struct Bridge {
     login: Arc<Login>,
     /// The server, for messages.
     name: String,
-    /// For the remote shell.
+    /// The command line for the remote shell.
     line: String,
 }
 

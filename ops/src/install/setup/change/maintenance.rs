@@ -1,4 +1,4 @@
-//! Keeps a restart out of other operators' maintenance.
+//! Keeps a restart from overlapping with other operators' maintenance.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Long enough for the lease of a node that has just returned to end.
 const TURN_WAIT: Duration = Duration::from_secs(15);
 
-/// Waits until a restart disturbs nobody's maintenance.
+/// Waits until a restart would not interfere with any node's maintenance.
 pub(super) async fn await_turn(operator: &mut Operator, wait: Duration) -> Result<(), Failure> {
     let deadline = Instant::now() + wait.min(TURN_WAIT);
     poll(POLL_INTERVAL, async || {

@@ -33,7 +33,7 @@ impl Change<'_> {
         ports_only_in(&self.new, &self.old)
     }
 
-    /// The change is in force, so a failure is only one more step.
+    /// Runs the follow-up steps. The change is already applied, so a failure only adds a step for the operator.
     pub(super) async fn follow_up(&self, installation: &mut Installation) -> Vec<String> {
         let mut steps = Vec::new();
         if let Some(ports) = self.ports_to_open() {

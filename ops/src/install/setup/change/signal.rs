@@ -1,4 +1,4 @@
-//! Tells a starting node what this command is doing, by a lock on a file in its data directory.
+//! Signals to a starting node what this command is doing, by locking a file in its data directory.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -24,7 +24,7 @@ use crate::operate::backup::unsealed::{Server, Unsealed};
 
 /// A node redials a lost member at least every 2 s.
 const WAIT: Duration = Duration::from_secs(3);
-/// Strangers connect too.
+/// The timeout for each connection, because unrelated hosts connect too.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// Shorter than a node's timeout for a handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
