@@ -1,4 +1,4 @@
-//! Asks all other nodes at once, for calls that one node answers for the whole fleet.
+//! Sends a request to all other nodes concurrently, for calls that one node answers for the whole fleet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) type Pace = (ChannelUse, Duration);
 
 pub(crate) const LOOKUP: Pace = (ChannelUse::Fleet, Duration::from_secs(2));
 
-/// Megabytes go over the connection for snapshots, where they delay no heartbeat.
+/// For large transfers. They use the snapshot connection, where they delay no heartbeat.
 pub(crate) const BULK: Pace = (ChannelUse::RaftSnapshot, Duration::from_secs(20));
 
 #[derive(Clone, Debug)]

@@ -1,7 +1,8 @@
-//! Relates the fleet's invitations to its networks: warns of those that need attention, and ends those whose network is removed.
+//! Relates the fleet's invitations to its networks: warns about those that need attention, and revokes those whose network is
+//! removed.
 //!
-//! Only a removal that a node has witnessed ends an invitation. One that an earlier release has orphaned stays valid, because an
-//! upgrade must not refuse a client.
+//! An invitation is revoked only if a node has observed the removal. One that an earlier release has orphaned stays valid,
+//! because an upgrade must not refuse a client.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use super::policy::{Enforced, Enforcer};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::server::protocol::context::NodeContext;
 
-/// Neither an election nor another node's reload is announced here, so they are noticed within this time.
+/// Neither an election nor another node's reload triggers a notification here, so this interval bounds the time to notice them.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The ID of the network that each valid invitation was last seen in, by the hash of its secret.
@@ -55,7 +56,7 @@ impl Invitations {
         Some(TunnelStatus { network_ids: enforced.network_ids().into_iter().collect(), ..stored(&self.admin)? })
     }
 
-    /// These are only warnings, and change no verdict.
+    /// The findings about invitations. They are only warnings, and change no verdict.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let status = self.status().unwrap_or_default();
         if !status.enabled {
@@ -66,7 +67,8 @@ impl Invitations {
         expiring.into_iter().chain(orphaned).collect()
     }
 
-    /// Every node witnesses, so that the next leader finishes what a failed one has left.
+    /// Revokes the invitations of removed networks. Every node tracks the removals, so that a new leader can finish the work of
+    /// a failed one.
     async fn follow_networks(self, node: Status) {
         let mut records = self.admin.tunnels();
         let mut rules = self.enforcer.subscribe();
@@ -92,7 +94,8 @@ impl Invitations {
         }
     }
 
-    /// Without a policy, a network exists for as long as any node's file may have it.
+    /// Keeps the invitations whose network another node may still serve. Without a policy, a network exists for as long as any
+    /// node's file may have it.
     async fn spare_those_served_elsewhere(&self, due: &mut Vec<(String, Invitation)>) {
         let ask = |_, channel| async move { NodeTunnelsClient::new(channel).list_network_ids(ListNetworkIdsRequest {}).await };
         for (_, answer) in self.enforcer.others.ask_members(LOOKUP, ask).await {
@@ -128,7 +131,7 @@ pub(crate) fn stored(admin: &Admin) -> Option<TunnelStatus> {
     })
 }
 
-/// Updates `witnessed`. Returns the network, and the record that ends it, of each invitation whose network has gone.
+/// Updates `witnessed`. Returns the network, and the record that revokes it, of each invitation whose network has gone.
 fn witness(status: &TunnelStatus, witnessed: &mut Witnessed) -> Vec<(String, Invitation)> {
     let before = std::mem::take(witnessed);
     let mut due = Vec::new();

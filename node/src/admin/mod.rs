@@ -1,4 +1,5 @@
-//! What operators use: the operator API, fleet monitoring, the fleet's policy, the links' reports, the prober and usage records.
+//! The operator-facing parts of a node: the operator API, fleet monitoring, the fleet's policy, the links' reports, the prober
+//! and usage records.
 
 pub(crate) mod fanout;
 pub(crate) mod invitations;

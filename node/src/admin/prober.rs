@@ -128,7 +128,7 @@ struct Prober {
     status: Status,
     steps: Steps,
     baseline: watch::Sender<Baseline>,
-    /// For the console.
+    /// The latest results, for the console.
     latest: Mutex<Vec<monitor::Probe>>,
     metrics: ProbeMetrics,
 }

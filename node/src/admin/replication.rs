@@ -13,13 +13,14 @@ use tonic::{Code, Status};
 
 use crate::admin::fanout::{LOOKUP, OtherNodes};
 
-/// Between looks for peers that have come up, and between retries.
+/// The interval between checks for peers that have come up, and between retries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// One peer is compared this often, for the changes of nodes that have no link to this one.
+/// The interval between exchanges with a single peer in turn, which pick up the changes of nodes that have no link to this
+/// one.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// A new node receives the whole state over a slow link within this time.
 const EXCHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// Also how many copies of the state a new node may receive.
+/// The most concurrent exchanges, and so the most copies of the state that a new node may receive.
 const EXCHANGES_AT_ONCE: usize = 8;
 
 /// The latest exchange with a peer.

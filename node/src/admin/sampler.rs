@@ -25,7 +25,7 @@ struct Damping {
 }
 
 impl Damping {
-    /// Six seconds down, which is longer than a redial takes.
+    /// The penalty of six seconds of downtime, which is longer than a redial takes.
     const LIMIT: u8 = 6 * Self::DOWN;
     const DOWN: u8 = 3;
     const UP: u8 = 2;

@@ -1,4 +1,4 @@
-//! Compares the entries that clients hold with the fleet's.
+//! Compares the DERP map entries that clients hold with the fleet's current ones.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
         && is_absent_or_right(&held.ipv6(), &current.ipv6())
 }
 
-/// As [`leads_to`], but its own port beside a proxy counts too, and so does a previous entry while the node serves it.
+/// As [`leads_to`], but the node's own port beside a proxy counts too, and so does a previous entry while the node serves it.
 pub(crate) fn leads_to_node(held: &Node, node: &ProbeTarget) -> bool {
     leads_to(held, &node.entry) || node.previous_entries.iter().any(|previous| leads_to(held, previous))
 }
@@ -46,7 +46,7 @@ pub(crate) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
 #[derive(Default)]
 pub(super) struct FleetEntries {
     pub(super) map: Arc<DerpMap>,
-    /// Also those that `map` does not list.
+    /// The entries of all members, including those that `map` does not list.
     pub(super) members: Vec<Node>,
 }
 

@@ -1,4 +1,5 @@
-//! What this node tells links about itself, in its health reports: where its clients come from, and how far the other regions are.
+//! The facts about this node that links get through its health reports: where its clients come from, and the RTT to other
+//! regions.
 //!
 //! Every change is sent to all nodes, so the facts are coarse.
 
@@ -23,7 +24,8 @@ use crate::server::protocol::context::NodeContext;
 /// The period of health reports. A node that shuts down must report the departure of its last client before it exits.
 const TICK: Duration = Duration::from_millis(250);
 const TICKS_PER_SAMPLE: u64 = 4;
-/// For each network. A link's report decides which names count, so it must not be able to inflate the health reports.
+/// The most `Ideal-Node` names reported per network. A link's report decides which names count, so it must not be able to inflate
+/// the health reports.
 const IDEAL_NODES_MAX: usize = 128;
 const NAME_LEN_MAX: usize = 128;
 
@@ -32,7 +34,7 @@ const NAME_LEN_MAX: usize = 128;
 struct Distances(BTreeMap<u64, u32>);
 
 impl Distances {
-    /// Ignores a measurement that is not lower by more than 2 ms and a twentieth.
+    /// Records an RTT, but only if it is below the lowest so far by more than 2 ms and by more than 5 %.
     fn record(&mut self, region: RegionId, rtt: Duration) {
         let measured = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).min(RTT_MS_BUDGET_SPENT - 1);
         let lowest = self.0.entry(region.0).or_insert(measured);
@@ -98,7 +100,8 @@ impl Links {
     }
 }
 
-/// Each login has a network and an `Ideal-Node`. Clients choose that freely, so it counts only if it is one of `entry_names`.
+/// Summarises the logins by network. Each login has a network and an `Ideal-Node`. Clients choose that freely, so it counts only
+/// if it is one of `entry_names`.
 fn summarise<'a>(
     logins: impl Iterator<Item = (NetworkId, Option<&'a str>)>,
     entry_names: impl Fn() -> BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Which servers' failure a served map would not cover. No I/O.
+//! Finds the servers whose failure a served map would not cover. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::leads_to;
 #[derive(Debug, Clone)]
 pub(crate) struct Relay {
     pub(super) name: String,
-    /// All that lead to it: its own, its balancer's, and previous ones.
+    /// All entries that lead to this relay: its own, its load balancer's, and previous ones.
     pub(super) entries: Vec<Node>,
     pub(super) host: Option<Host>,
     /// It has room for another relay's clients, passes its probes, and has all its mesh links.
@@ -27,7 +27,8 @@ impl Relay {
         self.entries.iter().any(|current| leads_to(held, current))
     }
 
-    /// Whether it shares a server with the link that connects from `address`. Only that can tell if either is older than 0.5.0.
+    /// Whether this relay shares a server with the link that connects from `address`. If either is older than 0.5.0, only the
+    /// address can be compared.
     pub(super) fn is_beside(&self, host: Option<Host>, address: &str) -> bool {
         match (self.host, host) {
             (Some(own), Some(other)) => own.shares_server_with(&other),
@@ -74,7 +75,7 @@ pub(super) fn missing_substitute(served: &DerpMap, relays: &[Relay]) -> Option<S
     ))
 }
 
-/// As in "`a`, `b`".
+/// Formats the relays' names as in "`a`, `b`".
 pub(super) fn names<'a>(relays: impl Iterator<Item = &'a Relay>) -> String {
     let names: BTreeSet<String> = relays.map(|relay| format!("`{}`", relay.name)).collect();
     Vec::from_iter(names).join(", ")

@@ -1,4 +1,5 @@
-//! Keeps the records in the data directory. Links and other nodes restore them, so a lost or damaged file stops nothing.
+//! Stores the link records in the data directory. Links and other nodes restore them, so the node still runs if the file
+//! is lost or damaged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,11 +18,11 @@ use crate::base::lifecycle::job::Job;
 use crate::base::lifecycle::tasks::spawn_blocking;
 
 pub(super) const NAME: &str = "links";
-/// Between two writes, each of which replaces the whole file.
+/// The minimum interval between writes, each of which replaces the whole file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const HOUR_US: u64 = 3_600_000_000;
 
-/// What of a record is worth a write. Most polls change none of it.
+/// The parts of a record whose change justifies a write. Most polls change none of them.
 #[derive(PartialEq)]
 struct Essence {
     report_revision: u64,

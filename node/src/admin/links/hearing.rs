@@ -1,5 +1,5 @@
-//! Whether this node still hears from real clients on other machines. If it does, failed probes of other nodes are about the path
-//! between the servers. If they have all stopped answering, that confirms the probes.
+//! Checks whether real clients on other machines still reach this node. If they do, failed probes by other nodes point to the
+//! path between the servers. If all clients have stopped answering, that confirms the probes.
 //!
 //! An idle client sends nothing, so it must be pinged. That would wake phones, so it happens only while a probe fails.
 
@@ -14,13 +14,13 @@ use crate::dataplane::clients::ClientConnection;
 /// Clients are pinged once all of them have been silent for this long.
 const SILENCE_BEFORE_PING: Duration = Duration::from_secs(10);
 const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// In one round.
+/// The most clients that are pinged in one round.
 const PINGS_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Hearing {
     doubted_since: Option<Instant>,
-    /// Whether clients have been pinged since the node last heard one, during the present doubt.
+    /// Whether clients have been pinged since one was last heard from, while the current probes have been failing.
     has_pinged: bool,
 }
 
@@ -30,8 +30,8 @@ impl Hearing {
         self.has_pinged
     }
 
-    /// Call it every second. Until the clients have had time to answer, a connection suffices: otherwise the node would lose its
-    /// place at the moment at which the probes begin to fail.
+    /// Whether clients still reach the node. Call this every second. Until the clients have had time to answer, an open
+    /// connection suffices. Otherwise the node would lose its position in the map as soon as the probes began to fail.
     pub(super) fn check(
         &mut self,
         connections: &[Arc<ClientConnection>],

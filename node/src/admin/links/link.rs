@@ -1,4 +1,4 @@
-//! What a record means: a link's state, its findings, and the step to take.
+//! Derives from a link's record its state, its findings, and the operator's next step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const NOT_RESTARTED: &str = "Headscale does not serve the current map: restart i
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     pub(crate) id: NetworkId,
-    /// Names the link's service.
+    /// The network's key, which is also the instance name of the link's service.
     pub(super) key: String,
     pub(crate) name: String,
 }
@@ -31,9 +31,9 @@ pub(crate) struct Network {
 enum State {
     Alive,
     Dead,
-    /// It was run once.
+    /// The link was run once, rather than as a service.
     Finished,
-    /// It is silent, but this node might not notice its requests.
+    /// The link is silent, but this node might not notice its requests.
     Unknown,
 }
 
@@ -41,21 +41,22 @@ enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Current,
-    /// A change is on its way, and needs no help.
+    /// A change is being delivered, and needs no operator action.
     Updating,
     NotWritten,
     NotServed,
     Unknown,
 }
 
-/// One link at one moment.
+/// A snapshot of one `causeway link`.
 #[derive(Debug, Clone)]
 pub(crate) struct Link {
     pub(crate) network: Network,
-    /// It is not known to have stopped.
+    /// True unless the link is known to have stopped.
     pub(crate) is_alive: bool,
     pub(crate) server: ControlServer,
-    /// `None` if unknown, as is `served`. Those of a link that has stopped are the last that it reported.
+    /// The map that the link has written. This and `served` are `None` if unknown. For a stopped link, they are the last that it
+    /// reported.
     pub(crate) written: Option<Arc<DerpMap>>,
     pub(crate) served: Option<Arc<DerpMap>>,
     pub(crate) has_problems: bool,
@@ -66,7 +67,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// `None` if the token was only tried out.
+    /// `None` if the token was used only for a dry run.
     pub(super) fn new(token: String, network: Network, mut record: Record, fleet: &FleetEntries) -> Option<Self> {
         let state = state_of(&record)?;
         if state == State::Unknown {
@@ -97,7 +98,8 @@ impl Link {
         self.served.is_none() && self.record.report.message.delivery() == Delivery::Behind
     }
 
-    /// A machine runs one link for each network, so a later token from the same address ends one that is silent or was only tried out.
+    /// Whether this link supersedes `old`. A machine runs one link per network, so a later token from the same address replaces
+    /// one that is silent or was used only for a dry run.
     pub(super) fn replaces(&self, old: &Self) -> bool {
         self.network.id == old.network.id
             && self.record.contact.address == old.record.contact.address
@@ -123,7 +125,7 @@ impl Link {
         )
     }
 
-    /// What makes this network's clients get the fleet's current map, as an imperative clause.
+    /// The step that gets this network's clients the fleet's current map, as an imperative clause.
     pub(crate) fn next_step(&self) -> String {
         let service = self.service();
         let address = &self.record.contact.address;
@@ -173,7 +175,8 @@ impl Link {
         format!("causeway-link@{}", self.network.key)
     }
 
-    /// `relays` are those in service. All findings are warnings, so that one network's map stops no drain or rollout.
+    /// The link's findings, given the `relays` in service. All findings are warnings, so that one network's map stops no drain or
+    /// rollout.
     pub(crate) fn findings(&self, relays: &[Relay]) -> Vec<Finding> {
         let finding = |code: Code, text: &str| code.of_fleet(format!("network `{}`: {text}", self.network.name));
         // If no relay is in service, the nodes' findings say why, and no map would help.
@@ -221,7 +224,7 @@ impl Link {
     fn has_no_working_entry(&self, relays: &[Relay]) -> bool {
         let works = |map: &DerpMap| map.regions.values().any(|region| relays.iter().any(|relay| relay.is_in(region)));
         match (&self.served, &self.written) {
-            // It may have read the written map since the last report.
+            // The control server may have read the written map since the last report.
             (Some(served), Some(written)) if !self.is_alive || !self.record.polls() => !works(served) && !works(written),
             (Some(map), _) | (None, Some(map)) => !works(map),
             (None, None) => false,
@@ -256,7 +259,7 @@ impl Link {
         (self.progress == Progress::NotServed).then(|| format!("new maps do not reach its clients: {}", self.next_step()))
     }
 
-    /// Why the failure of some one server would now leave clients waiting, with the remedy.
+    /// Why the failure of a single server would now leave clients waiting, with the remedy.
     fn no_failover_because(&self, relays: &[Relay]) -> Option<String> {
         if let Some(obstacle) = self.failover_obstacle() {
             return Some(obstacle);
@@ -284,7 +287,7 @@ impl Link {
         })
     }
 
-    /// `relays` are those in service.
+    /// The link's summary for operators, given the `relays` in service.
     pub(crate) fn summary(&self, relays: &[Relay]) -> MapLink {
         let no_failover_because = self.no_failover_because(relays);
         let server = match self.server {
@@ -349,7 +352,7 @@ fn progress_of(record: &Record, is_alive: bool, fleet: &FleetEntries) -> Progres
     let report = &record.report.message;
     let is_overdue = record.behind_for > Duration::from_millis(record.interval_ms()) + DELIVERY_TIME;
     match report.delivery() {
-        // Nothing but the operator makes this Headscale read the map soon.
+        // This Headscale will not reread the map soon unless the operator acts.
         Delivery::Behind if is_overdue || report.server() == ControlServer::Headscale => Progress::NotServed,
         Delivery::Behind => Progress::Updating,
         _ if is_outdated && is_overdue => Progress::NotWritten,

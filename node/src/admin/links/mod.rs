@@ -1,5 +1,5 @@
-//! Which map each network's clients hold, as its `causeway link` reports it (`enrolment.md`). Every node keeps the latest report
-//! of each link token, outside Raft.
+//! Tracks which DERP map each network's clients hold, as its `causeway link` reports it (`enrolment.md`). Every node keeps the
+//! latest report of each link token, outside Raft.
 
 mod entries;
 mod facts;
@@ -48,10 +48,10 @@ use report::Report;
 use sync::Replica;
 
 const TICK: Duration = Duration::from_secs(1);
-/// A longer step means that the process was suspended.
+/// The most time that one tick may add. A longer step means that the process was suspended.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
-/// Cheap to clone.
+/// The reports of all links. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Links {
     records: watch::Sender<Records>,
@@ -121,7 +121,7 @@ impl Links {
         relays.filter(|relay| relay.is_beside(request.host, &address.to_string())).map(|relay| relay.name).collect()
     }
 
-    /// Empty if the network is not linked.
+    /// The links of `network`. Empty if it has none.
     pub(crate) fn of_network(&self, network: NetworkId) -> Vec<Link> {
         self.all().into_iter().filter(|link| link.network.id == network).collect()
     }
@@ -171,13 +171,13 @@ impl Links {
         self.records.borrow().by_token.iter().map(|(token, record)| (token.clone(), record.contact.at_us)).collect()
     }
 
-    /// The IDs that the control servers' other maps use.
+    /// The region IDs that the control servers' other maps use.
     pub(crate) fn other_region_ids(&self) -> Vec<u64> {
         let ids: BTreeSet<u64> = self.all().iter().flat_map(Link::other_region_ids).copied().collect();
         ids.into_iter().collect()
     }
 
-    /// What makes the clients of each linked network get a changed region.
+    /// For each linked network, the step that gets its clients a changed region.
     pub(crate) fn next_steps(&self, region_id: u64) -> Vec<String> {
         let steps: BTreeSet<String> =
             self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step_for(region_id))).collect();

@@ -1,4 +1,5 @@
-//! Reads the entries of a relay that has its own port beside a proxy. A link lists the port as `NAME`, and the proxy as `NAME@proxy`.
+//! Interprets the DERP map entries of a relay that has its own port beside a proxy. A link lists the port as `NAME`, and the
+//! proxy as `NAME@proxy`.
 
 use causeway_proto::derpmap::entry_name::{EntryName, PROXY_ENDING};
 use causeway_proto::derpmap::{DerpMap, Node};
@@ -18,7 +19,7 @@ fn bypasses_proxy(map: &DerpMap, name: &str) -> bool {
     has_own_port
         && map.regions.values().all(|region| {
             let mut tried = region.nodes.iter().filter(|entry| !entry.stun_only);
-            // Clients skip its own port, which refuses them.
+            // Clients skip the relay's own port, because it refuses them.
             tried.find(|entry| !is_its(entry) || is_proxy(entry)).is_none_or(|entry| !is_its(&entry))
         })
 }

@@ -1,7 +1,7 @@
 //! The latest request and report of each link token, and how two copies merge. No I/O.
 //!
-//! A revision is the wall clock, but always above the previous one, so clocks need not agree. Silence is counted in the time that
-//! nodes run, so an outage of the fleet does not count against a link.
+//! A revision is a wall-clock time, but always above the previous one, so clocks need not agree. A link's silence is measured in
+//! node uptime, so an outage of the fleet does not count against a link.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,17 +18,17 @@ use super::report::Report;
 pub(super) const FORMAT: u32 = 1;
 /// Twice the number of tokens that a fleet can have.
 const RECORDS_MAX: usize = 512;
-/// The interval of a link that reports none.
+/// The polling interval that is assumed for a link that reports none.
 const DEFAULT_INTERVAL_MS: u32 = 30_000;
 const MISSED_POLLS_MAX: u64 = 3;
-/// For a link's timeouts at nodes that are down, or a restart of its service.
+/// Allows for a link's timeouts at nodes that are down, and for a restart of its service.
 const MARGIN_MS: u64 = 20_000;
 
 /// Whether this node would learn of a link's request.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reception {
     Full,
-    /// A node of an older release answers links, and shares nothing.
+    /// A node of an older release may answer a link without sharing the request.
     Partial,
     /// This node is cut off, or refuses connections.
     Down,
@@ -65,7 +65,7 @@ impl Record {
         self.contact.silent_ms > self.silence_max_ms()
     }
 
-    /// Whether it has missed a poll. That happens long before it counts as silent.
+    /// Whether the link has missed a poll. That happens long before it counts as silent.
     pub(super) fn is_late(&self) -> bool {
         self.contact.silent_ms > self.interval_ms() + MARGIN_MS
     }
@@ -142,7 +142,7 @@ impl Records {
         // The random step keeps two nodes with slow clocks from choosing the same revision.
         record.contact.revision = now_us.max(record.contact.revision.saturating_add(rand::random_range(1..1 << 16)));
         if let Some(report) = report {
-            // A single run beside the service does not end the service.
+            // A one-off run alongside the service does not reset the service's interval.
             if report.message.interval_ms > 0 {
                 record.contact.interval_ms = report.message.interval_ms;
             }

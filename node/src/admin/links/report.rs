@@ -1,4 +1,4 @@
-//! Bounds and parses what a link reports.
+//! Parses, and limits the size of, what a link reports.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use causeway_proto::network::clean_name;
 use causeway_proto::text::one_line;
 use causeway_rpc::wire::tokens::{Delivery, MapChange, MapReport};
 
-/// Holds about 4,000 entries.
+/// The largest map in a report, enough for about 4,000 entries.
 pub(super) const MAP_LEN_MAX: usize = 1 << 20;
 pub(super) const PROBLEMS_MAX: usize = 8;
 pub(super) const PROBLEM_LEN_MAX: usize = 1_024;
@@ -20,13 +20,13 @@ pub(super) const CHANGES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) message: MapReport,
-    /// `None` if unknown, as is `served`.
+    /// The map that the link has written. This and `served` are `None` if unknown.
     pub(super) written: Option<Arc<DerpMap>>,
     pub(super) served: Option<Arc<DerpMap>>,
 }
 
 impl Report {
-    /// A map that is too long or invalid counts as unknown.
+    /// Validates a received report. A map that is too long or invalid counts as unknown.
     pub(super) fn sanitised(sent: &MapReport) -> Self {
         let written = parse(&sent.written);
         let served = match sent.delivery() {
@@ -36,7 +36,7 @@ impl Report {
         // A link may know that the control server is behind, but not what it serves.
         let delivery = if served.is_none() && sent.delivery() == Delivery::Current { Delivery::Unknown } else { sent.delivery() };
         let latest_changes = &sent.changes[sent.changes.len().saturating_sub(CHANGES_MAX)..];
-        // The copies release the buffer of the request.
+        // Copy the fields, so that the request's buffer can be freed.
         let message = MapReport {
             server: sent.server().into(),
             interval_ms: sent.interval_ms,

@@ -1,4 +1,4 @@
-//! Brings the nodes' copies of the records into agreement.
+//! Synchronises the nodes' copies of the link records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

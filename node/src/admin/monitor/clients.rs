@@ -19,11 +19,11 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::dataplane::networks::Machine;
 
-/// How deep a list can be paged: each node sends everything up to the end of the page.
+/// The deepest that a list can be paged, because each node sends everything up to the end of the page.
 const DEPTH_MAX: u32 = 1_000;
 const DEFAULT_LIMIT: u32 = 50;
 const SEARCH_LEN_MAX: usize = 256;
-/// Fewer hex digits are more likely part of a name.
+/// The shortest key prefix that a search matches. Fewer hex digits are more likely part of a name.
 const KEY_DIGITS_MIN: usize = 4;
 
 /// A rate is measured over at least this long.
@@ -77,7 +77,7 @@ impl Baselines {
 
 /// A `ListClientsRequest::search`.
 pub(super) struct Search {
-    /// In lower case.
+    /// The search text, in lower case.
     text: String,
     is_exact: bool,
     key: Option<NodePublic>,
@@ -91,8 +91,8 @@ impl Search {
         Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
     }
 
-    /// The active connections that match. A whole key takes one lookup, and yields a connection for each region that it has dialled:
-    /// a client that uses its own node as a substitute too has two there.
+    /// The active connections that match. A complete key takes one lookup, and yields one connection for each region that the
+    /// client has dialled. A client has two if its own node is also the substitute in another region.
     fn find(&self, monitor: &Monitor) -> Vec<Arc<ClientConnection>> {
         let registry = &monitor.registry;
         if let Some(key) = &self.key {
@@ -190,7 +190,7 @@ impl Monitor {
         Ok(page)
     }
 
-    /// Blocks.
+    /// The `count` busiest clients that match `search`. Blocks.
     fn busiest(&self, baseline: &Baseline, search: &Search, count: usize) -> ClientPage {
         let seconds = baseline.at.elapsed().as_secs_f64();
         let measure = |connection: Arc<ClientConnection>| {

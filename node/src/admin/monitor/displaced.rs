@@ -1,4 +1,4 @@
-//! Which clients use this node as a substitute.
+//! Finds the clients that use this node as a substitute for their preferred one.
 
 use causeway_control::NodeEntry;
 use causeway_proto::derpmap::entry_name::EntryName;

@@ -1,7 +1,7 @@
 //! The fleet's event log. Each node has a full copy outside Raft, so that it also records the time without a quorum.
 //!
-//! Every process numbers its own events, and nodes pass on whole suffixes, so the highest number of each origin names all
-//! that a copy holds.
+//! Every process numbers its own events, and nodes exchange them without gaps, so the highest number per origin describes
+//! everything that a copy holds.
 
 mod guests;
 mod map_changes;
@@ -22,18 +22,18 @@ use crate::base::lifecycle::job::Job;
 pub(super) use observer::observe;
 pub(super) use replication::replicate;
 
-/// Older events are forgotten.
+/// The most events that are kept. The oldest are dropped first.
 const EVENTS_MAX: usize = 4_000;
-/// Of each text field, in bytes.
+/// The longest text field, in bytes.
 const TEXT_LEN_MAX: usize = 512;
-/// Holds a whole log with the longest texts.
+/// The largest message, enough for a full log with the longest texts.
 pub(super) const PAGE_LEN_MAX: usize = 24 << 20;
 /// A command that retries does not repeat its failure in the log within this time.
 const REPEAT_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
 struct Events {
-    /// By time.
+    /// All events, ordered by time.
     all: Vec<Event>,
     cursor: Cursor,
     /// The number of this process's last event.
@@ -161,7 +161,7 @@ impl EventLog {
     }
 }
 
-/// An event of this moment that needs no attention.
+/// An informational event with the current time.
 fn info(kind: &str, message: String) -> Event {
     Event { at_us: wall_clock_us(), kind: kind.to_owned(), severity: "info".to_owned(), message, ..Event::default() }
 }

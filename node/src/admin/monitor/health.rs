@@ -21,7 +21,7 @@ pub(crate) fn cluster_status(status: &Status, links: Option<&Links>, invitations
 pub(super) struct Snapshot {
     pub(super) own: NodeId,
     pub(super) cluster: v1::ClusterStatus,
-    /// The worst first.
+    /// The findings, worst first.
     pub(super) findings: Vec<Finding>,
     pub(super) map_links: Vec<monitor::MapLink>,
 }
@@ -33,7 +33,8 @@ impl Snapshot {
         Self { own: status.own(), cluster, findings, map_links: Vec::new() }
     }
 
-    /// Links and invitations add only warnings, and change no verdict.
+    /// Takes a snapshot that includes links and invitations. These add only warnings, and change no
+    /// verdict.
     pub(super) fn complete(status: &Status, links: &Links, invitations: Option<&Invitations>) -> Self {
         let mut snapshot = Self::take(status);
         for link in links.all() {
@@ -55,7 +56,7 @@ impl Snapshot {
         self.cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary)))
     }
 
-    /// Empty for no node, and for an unknown one.
+    /// The name of `node`. Empty for `None` and for an unknown node.
     pub(super) fn name_of(&self, node: Option<NodeId>) -> &str {
         self.nodes().find(|(record, _)| Some(NodeId(record.node_id)) == node).map_or("", |(record, _)| &record.name)
     }
@@ -64,7 +65,8 @@ impl Snapshot {
         self.name_of(Some(NodeId(self.cluster.leader)))
     }
 
-    /// `monitor::Node::state`. A node that is reachable through others is failing, but not down.
+    /// The value of `monitor::Node::state`. A node that is reachable through others is failing, but
+    /// not down.
     pub(super) fn state_of(&self, node: NodeId, verdict: v1::Verdict) -> &'static str {
         let is_unreachable = |finding: &Finding| finding.node == Some(node) && finding.code == Code::NodeUnreachable;
         match verdict {

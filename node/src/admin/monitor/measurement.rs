@@ -18,7 +18,7 @@ const WINDOW: Duration = Duration::from_secs(2);
 const OTHERS_WINDOW: Duration = Duration::from_secs(1);
 pub(super) const DURATION_MAX: Duration = WINDOW.saturating_add(OTHERS_WINDOW);
 
-/// Enough pings to show heavy loss on an idle connection.
+/// Short enough to show heavy loss on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_millis(10);
 const PINGS_IN_FLIGHT_MAX: usize = 8;
 
@@ -29,7 +29,7 @@ const OTHERS_MAX: usize = 4;
 /// Clients enforce the advertised limit themselves, so one that uses this share of it counts as limited.
 const ADVERTISED_SHARE: f64 = 0.8;
 
-/// `None` if the connection closes meanwhile.
+/// Measures the connection. `None` if it closes meanwhile.
 pub(super) async fn measure(registry: &Registry, connection: &ClientConnection) -> Option<Measurement> {
     let traffic = connection.traffic();
     let backlog_drops = || dropped(&traffic.drops, DropReason::SENDER_BACKLOG);
@@ -68,7 +68,7 @@ fn dropped(counts: &DropCounts, reason: &str) -> u64 {
     counts.by_label().remove(reason).unwrap_or(0)
 }
 
-/// Takes the whole `window`, also for a client that cannot be pinged.
+/// Pings the client throughout `window`. Takes that long even if the client cannot be pinged.
 async fn ping(connection: &ClientConnection, window: Duration) -> Option<Pings> {
     if !connection.facts().can_ack_pings {
         sleep(window).await;
@@ -126,7 +126,7 @@ impl Sockets {
         spawn_blocking(read).await.unwrap_or_default()
     }
 
-    /// `None` if the socket ends at a proxy, as one that stays on this host is assumed to.
+    /// The connection's socket. `None` if its peer is a proxy, which any peer on this host is assumed to be.
     fn of(&self, connection: &ClientConnection) -> Option<Socket> {
         let socket = self.0.get(&connection.facts().socket?)?;
         let peer = socket.remote.ip().to_canonical();
@@ -173,7 +173,7 @@ fn reached_limits(registry: &Registry, connection: &ClientConnection, since: Ins
 
 /// Pings some other clients, and returns the delay and the TCP counters of each that answers. The rest may be asleep.
 ///
-/// Clients at one address share a line, so each address counts once.
+/// Clients at one address share a network path, so each address counts once.
 async fn measure_others(registry: &Registry, connection: &ClientConnection, before: &Sockets) -> Vec<(u32, TcpMeasurement)> {
     let mut addresses = HashSet::from([connection.facts().remote.ip()]);
     let mut others = registry.real_connections();

@@ -1,4 +1,4 @@
-//! The findings as metrics, so that alerts go by the same checks as `cluster status`.
+//! Exports the findings as metrics, so that alerts use the same checks as `cluster status`.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What `causeway ui`, `top`, `events` and `client get` read: health, live statistics and the fleet's event log
+//! The data behind `causeway ui`, `top`, `events` and `client get`: health, live statistics and the fleet's event log
 //! (`docs/operations/monitoring.md`).
 
 mod clients;
@@ -120,7 +120,7 @@ impl Monitor {
         tokio::join!(cancel.run_until_cancelled(work), self.events.keep_saved(&cancel));
     }
 
-    /// Empty until the fleet has one.
+    /// The fleet's DERP map, or an empty one until it exists.
     fn fleet_map(&self) -> Arc<DerpMap> {
         self.derp_map.borrow().clone().unwrap_or_default()
     }

@@ -73,7 +73,8 @@ impl Monitor {
         }
     }
 
-    /// A listener on all addresses is reached at the host that peers dial.
+    /// The address of the operator port. A listener on all addresses is reached at the host that
+    /// peers dial.
     fn operator_addr(&self) -> Option<String> {
         let bound: SocketAddr = self.listeners.now().operator.parse().ok()?;
         if !bound.ip().is_unspecified() {

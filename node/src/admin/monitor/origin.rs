@@ -33,7 +33,8 @@ impl Monitor {
         Ok(choice::choose(&facts))
     }
 
-    /// What the nodes have answered, and the claims of those that could not be asked or that only link to the client's derper.
+    /// The client's connections as the nodes reported them. Claims stand in for nodes that could not be asked, or that only link
+    /// to the client's derper.
     fn connections(&self, key: NodePublic, page: &ClientPage) -> Vec<Connection> {
         let (nodes, claims) = (self.others.all(), self.view.claims(&key.into()));
         let mut connections = Vec::new();
@@ -85,7 +86,7 @@ impl Monitor {
         regions
     }
 
-    /// The nodes that run, but whose clients this node cannot know, by name.
+    /// The running nodes whose clients this node cannot learn, ordered by name.
     fn hidden(&self, availabilities: &BTreeMap<NodeId, Availability>) -> Vec<Hidden> {
         let (nodes, isolated) = (self.others.all(), self.status.cut_off());
         let mut hidden = Vec::new();
@@ -104,7 +105,7 @@ fn relay(node: &NodeEntry) -> Relay {
     Relay { id: node.id(), name: node.record.name.clone() }
 }
 
-/// Tailscale sends no application name, or in newer releases its own.
+/// Whether the client may be Tailscale, which sends no app name or, in newer releases, its own.
 fn may_be_tailscale(client: &Client) -> bool {
     client.software.is_empty() || client.software.to_lowercase().contains("tailscale")
 }

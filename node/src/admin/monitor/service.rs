@@ -22,7 +22,7 @@ use super::{EventLog, Monitor, Start};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Cheap to clone.
+/// The gRPC service behind the monitoring commands. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct MonitorService {
     monitor: Arc<Monitor>,
@@ -59,7 +59,8 @@ impl MonitorService {
             .add_service(Self { is_for_fleet: false, ..self }.server())
     }
 
-    /// A holder of the mesh key that the fleet has not admitted may neither read nor write its events.
+    /// Checks that the caller is a member. A holder of the mesh key that the fleet has not admitted may neither read
+    /// nor write its events.
     fn require_member<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let nodes = self.monitor.others.all();
         match request.extensions().get::<PeerIdentity>().and_then(|peer| nodes.get(peer.node_id)) {

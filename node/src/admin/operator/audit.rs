@@ -1,4 +1,5 @@
-//! The audit log: one line under the log target `audit` for each change that an operator asks for: who, what, and what came of it.
+//! The audit log: one line under the log target `audit` for each change that an operator requests, with the caller, the action
+//! and the outcome.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ tokio::task_local! {
     static EVENTS: Arc<EventLog>;
 }
 
-/// Makes the actions of these services events of the fleet too. The mesh port has none, because the node that an operator asks
-/// has recorded what it forwards.
+/// Also records the actions of these services as fleet events. The mesh port does not, because the node that received the
+/// operator's request has already recorded it.
 pub(super) fn with_events(events: Arc<EventLog>, routes: Routes) -> Routes {
     let layer = MapFutureLayer::new(move |call| EVENTS.scope(Arc::clone(&events), call));
     Routes::from(routes.into_axum_router().layer(layer))
@@ -28,7 +29,7 @@ pub(super) async fn in_events<T>(events: Arc<EventLog>, request: impl Future<Out
 pub(super) struct Details {
     /// All of them as `key=value`, for the audit log.
     fields: String,
-    /// For the event.
+    /// A short form, for the event.
     summary: String,
 }
 
@@ -47,7 +48,7 @@ impl<T: AsRef<str> + ?Sized> From<&T> for Details {
     }
 }
 
-/// Writes the line of an action that is done or has failed, and passes its result on.
+/// Logs an action that has succeeded or failed, and returns its result.
 pub(super) fn record<T, E: std::fmt::Display>(
     caller: &Caller,
     action: &str,

@@ -1,4 +1,4 @@
-//! The `Backup` service: exports the fleet's secrets and the nodes' key files, sealed, and puts them back.
+//! The `Backup` service: exports the fleet's secrets and the nodes' key files, sealed, and restores them.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,15 +29,15 @@ use crate::server::certificates::self_signed;
 /// The keys that a node generates itself, and that its clients pin.
 #[derive(Debug)]
 pub(crate) struct KeyFiles {
-    /// The self-signed one, and the names that it must have.
+    /// The self-signed certificate's file, and the names that it must cover.
     pub(crate) certificate: Option<(PathBuf, Vec<String>)>,
     pub(crate) relay_key: PathBuf,
     pub(crate) server_key: Option<PathBuf>,
-    /// Takes its place if that is read-only.
+    /// The file that is used instead if `server_key` is read-only.
     pub(crate) server_key_stand_in: PathBuf,
-    /// What seals them, on a node without a mesh key.
+    /// The key that seals these files on a node without a mesh key.
     pub(crate) standalone_key: Option<PathBuf>,
-    /// Cancelled once one is replaced. The node then restarts.
+    /// Cancelled once a file has been replaced. The node then restarts.
     pub(crate) replaced: CancellationToken,
 }
 
@@ -49,7 +49,7 @@ impl KeyFiles {
         all.into_iter().filter_map(|(kind, file)| Some((kind, file?)))
     }
 
-    /// Returns whether the file has changed. The old one stays beside it. Blocks.
+    /// Replaces a key file, and keeps the old one beside it. Returns whether it has changed. Blocks.
     fn replace(&self, kind: &str, value: &[u8]) -> Result<bool, String> {
         // A node that now gets its certificate elsewhere has no use for the old one.
         let Some((_, file)) = self.by_kind().find(|(known, _)| *known == kind) else { return Ok(false) };
@@ -83,7 +83,7 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
-    /// On the mesh port, it answers for this node only.
+    /// The gRPC service. On the mesh port, it answers for this node only.
     pub(crate) fn server(self, parts: Arc<OperatorParts>, is_mesh: bool) -> BackupServer<Serving> {
         let Self { read_config, mesh_keys, files, others } = self;
         BackupServer::new(Serving { read_config, mesh_keys, files, others, parts, is_mesh })
@@ -129,7 +129,8 @@ impl Serving {
         self.parts.admin.seal_item(SETUP_ITEM, &setup.encode_to_vec())
     }
 
-    /// Only root and the node's user can open the socket, and both can read the key files.
+    /// Exports the mesh keys, but only over the Unix socket. Only root and the node's user can open the socket, and
+    /// both can read the key files.
     fn export_keys(&self, caller: &Caller) -> Result<Vec<String>, Status> {
         let keys = if !caller.local {
             Err(

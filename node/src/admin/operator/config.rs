@@ -1,4 +1,4 @@
-//! `[operator]`.
+//! The `[operator]` section.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ section! {
 pub struct Operator {
     /// Path of the Unix socket.
     pub socket: PathBuf,
-    /// mTLS listener: `None` is off.
+    /// The address of the mutual TLS listener, or `None` if it is disabled.
     pub listen: Option<SocketAddr>,
 }
 

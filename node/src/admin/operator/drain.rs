@@ -1,4 +1,4 @@
-//! Emptying a node, and letting it serve again: this one, or another through it.
+//! Handles operators' requests to drain a node or return it to service, for this node or on behalf of another.
 
 mod ownership;
 
@@ -30,17 +30,18 @@ use crate::dataplane::clients::Registry;
 use crate::ingress::derp::frontend::Frontend;
 use crate::server::admission::{Applicant, Policy};
 
-/// Operators who wait for the wishes of others to be done.
+/// The most requests that may queue behind the current one.
 const WAITING_MAX: usize = 4;
 
-/// How long another node may take: it asks others for room, and the leader for its lease.
+/// How long another node may take to change its drain state. It has to query other nodes' capacity, and get a lease from
+/// the leader.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 
 /// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(3);
 
-/// The time that it gets in addition, if it is asked to query its admission services. A stored approval counts only once a
-/// service that hangs has had its 5 s.
+/// The additional time if that node must query its admission services. If a service hangs, a stored approval is used only
+/// after its 5 s timeout.
 const ADMISSION_DEADLINE: Duration = Duration::from_secs(6);
 
 /// The most clients of a draining node whose admission is checked at another node.
@@ -49,7 +50,7 @@ pub(crate) const CLIENTS_CHECKED: usize = 1024;
 /// How long a drain that was undone is reported. Provisioning commands retry a broken connection for half as long.
 const UNDONE_REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// Between checks whether a rollout still holds its lock.
+/// The interval between checks of whether a rollout still holds its lock.
 const LOCK_CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Finds the clients and links that may know no other node.
@@ -63,19 +64,19 @@ impl std::fmt::Debug for ListDependents {
 
 type Answer = Result<v1::DrainStatus, Status>;
 
-/// A wish, and where to say what came of it.
+/// A drain request, and the channel for its result.
 pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
 
-/// What the owner of the doors is asked, and where he says how far he is.
+/// The drainer's side of a [`DrainDesk`]: it receives requests, and publishes its progress.
 #[derive(Debug)]
 pub struct DrainOrders {
-    /// What operators wish.
+    /// The operators' requests.
     pub asked: mpsc::Receiver<Asked>,
-    /// How far it is done, and why.
+    /// The stage of the drain, and its reason.
     pub stage: watch::Sender<(v1::DrainStage, String)>,
 }
 
-/// Where operators reach the owner of the doors, once these are open. Cheap to clone.
+/// Passes operators' requests to the drainer, once the listeners are open. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct DrainDesk(Arc<OnceLock<Owner>>);
 
@@ -86,9 +87,9 @@ struct Owner {
     front: Option<Arc<Frontend>>,
     clients: Arc<Registry>,
     ownership: Mutex<Ownership>,
-    /// By the last drain that has finished.
+    /// The number of streams that the last completed drain cut.
     cut_streams: AtomicUsize,
-    /// Of the last drain that has started.
+    /// The warnings of the last drain that started.
     warnings: Mutex<Vec<String>>,
     /// Why and when the last drain was undone, if it was.
     undone: Mutex<Option<(String, Instant)>>,
@@ -97,7 +98,7 @@ struct Owner {
 }
 
 impl DrainDesk {
-    /// The doors are open. They open once.
+    /// Connects the drainer. Call this once, when the listeners are open.
     #[must_use]
     pub fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
         let ((asked, asks), (stage, told)) =
@@ -124,7 +125,7 @@ impl DrainDesk {
         }
     }
 
-    /// Records what clients lose by the drain that is starting.
+    /// Records the warnings of the drain that is starting.
     pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
         if let Some(owner) = self.0.get() {
             *owner.warnings.lock() = warnings;
@@ -271,15 +272,15 @@ fn applicant(client: &v1::MovingClient) -> Option<Applicant> {
     Some(Applicant { key: NodePublic::from_bytes(client.key[..].try_into().ok()?), source: client.address.parse().ok()? })
 }
 
-/// Asks another node.
+/// Sends a drain call to another node.
 ///
 /// # Errors
-/// Its own, or that it does not answer.
+/// That node's error, or it is unreachable.
 pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
     forward(peers, node, &node.to_string(), call).await
 }
 
-/// Sends a call to another node, which errors call `name`.
+/// Sends a call to another node, which error messages refer to as `name`.
 async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::DrainCall) -> Answer {
     let unreachable = |why: &str| {
         Status::unavailable(format!(
@@ -402,7 +403,7 @@ fn recorded(
     answer.map(legacy::response)
 }
 
-/// Takes the wishes of operators that other nodes pass on.
+/// Handles the drain requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
 pub struct MaintenanceService {
     desk: DrainDesk,
@@ -410,7 +411,7 @@ pub struct MaintenanceService {
 }
 
 impl MaintenanceService {
-    /// For the doors behind `desk`; asks `status` who votes.
+    /// Passes requests to `desk`. `status` identifies the voters, which alone may forward them.
     #[must_use]
     pub const fn new(desk: DrainDesk, status: ControlStatus) -> Self {
         Self { desk, status }

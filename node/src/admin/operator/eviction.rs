@@ -14,7 +14,7 @@ pub(super) async fn check_not_isolated(parts: &OperatorParts, node: &str) -> Res
     let (nodes, availabilities) = (parts.nodes.borrow().clone(), parts.status.availabilities());
     let address = nodes.get(id).map(|entry| &entry.record.mesh_addr);
     if nodes.iter().any(|other| is_connected(other.id()) && Some(&other.record.mesh_addr) == address) {
-        // Its successor runs on its server.
+        // The node's successor is running on the same server.
         return Ok(());
     }
     let region = nodes.get(id).map(|entry| entry.region_id());

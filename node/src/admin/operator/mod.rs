@@ -1,4 +1,4 @@
-//! The `Operator` service: what operators ask of this node, answered from the control plane, the router and the clients here.
+//! The `Operator` gRPC service, which answers operators' requests from the control plane, the router and the local clients.
 
 mod audit;
 mod backup;
@@ -58,22 +58,22 @@ pub(crate) use tokens::{OpenMeshPort, TokenPort};
 pub(crate) use tunnels::TunnelsService;
 pub use tx3::Tx3Service;
 
-/// Largest message of an operator.
+/// The largest request.
 const MESSAGE_LEN_MAX: usize = 1 << 20;
 
-/// Largest answer: a DERP map, a list of nodes.
+/// The largest response, such as a DERP map or a list of nodes.
 const ANSWER_LEN_MAX: usize = 16 << 20;
 
-/// What the service answers from.
+/// The dependencies of the service.
 #[derive(Clone)]
 pub struct OperatorParts {
-    /// The control plane's questions.
+    /// Reads the control plane's state.
     pub status: ControlStatus,
-    /// The control plane's actions.
+    /// Changes the control plane's state.
     pub admin: Admin,
     /// All known nodes.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
-    /// Who holds which key.
+    /// The presence claims of all nodes.
     pub view: Arc<PresenceView>,
     /// gRPC to other nodes.
     pub peers: PeerChannels,
@@ -81,33 +81,33 @@ pub struct OperatorParts {
     pub tls: Arc<MeshTls>,
     /// Epoch and boot id of this process, as in [`v1::NodeStatus`].
     pub epoch: u64,
-    /// 32 hex digits.
+    /// The boot ID, as 32 hex digits.
     pub boot_id: String,
-    /// Where it listens.
+    /// The addresses of the node's listeners.
     pub listeners: Listing,
     /// Health and the DERP map.
     pub site: Arc<Site>,
-    /// Clients here.
+    /// The clients connected to this node.
     pub registry: Arc<Registry>,
     /// Links to other nodes.
     pub mesh: Arc<Mesh>,
-    /// Explains packets.
+    /// The router, for tracing a packet's route.
     pub router: Arc<Router>,
-    /// The owner of the doors here.
+    /// Passes drain requests to this node's drainer.
     pub drain: DrainDesk,
     /// Access to the protocols that run on this node.
     pub handles: ProtocolHandles,
     /// The certificates that the relays of the fleet share.
     pub tx3_identities: Secrets,
-    /// Takes up a changed configuration.
+    /// Reloads the configuration.
     pub reload: ReloadHandle,
     /// When the process began to serve.
     pub started: Instant,
     /// The node forms its fleet by itself.
     pub standalone: bool,
-    /// Where streams run, and what ends them.
+    /// Tracks the tasks of streaming responses.
     pub tracker: TaskTracker,
-    /// Ends them.
+    /// Cancels those tasks.
     pub cancel: CancellationToken,
 }
 
@@ -117,17 +117,17 @@ impl std::fmt::Debug for OperatorParts {
     }
 }
 
-/// The service.
+/// The `Operator` service.
 #[derive(Debug, Clone)]
 pub struct OperatorService {
     parts: Arc<OperatorParts>,
 }
 
 impl OperatorService {
-    /// The service with health and reflection beside it, for the operator's doors only.
+    /// The operator services, with gRPC health and reflection. Only the operator socket and port serve these.
     ///
     /// # Errors
-    /// The schema that is built in cannot be read.
+    /// The built-in schema is invalid.
     pub async fn routes(parts: OperatorParts) -> Result<Routes, tonic_reflection::server::Error> {
         let (reporter, health) = tonic_health::server::health_reporter();
         reporter.set_service_status("causeway.v1.Operator", ServingStatus::Serving).await;
@@ -192,7 +192,7 @@ fn peer_status(record: &v1::NodeRecord, owner: Option<&OwnerStatus>, link: Optio
         name: record.name.clone(),
         watch_live: owner.is_some_and(|owner| owner.validity.is_live()),
         link_up: link.is_some_and(|link| link.up),
-        // Never heard is as long ago as can be.
+        // A peer that was never heard from gets the maximum age.
         last_heard_ms: heard.map_or(u64::MAX, |heard| whole_ms(now.saturating_duration_since(heard))),
         known_seq: owner.map_or(0, |owner| owner.seq),
         last_error: link.map(|link| link.last_error.clone()).unwrap_or_default(),
@@ -206,7 +206,8 @@ impl Operator for OperatorService {
     async fn get_node_status(&self, _: Request<v1::GetNodeStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         let parts = &self.parts;
         let health = &parts.site.health;
-        // Installers wait for `ready`, and must not wait for the billing day.
+        // Installers wait for `ready`, so a node on standby for its budget must report it rather than wait for the billing
+        // day.
         let not_ready_because = if health.is_only_on_standby() { Vec::new() } else { health.not_ready_because() };
         Ok(Response::new(v1::NodeStatus {
             node: self.own_record(),
@@ -426,7 +427,7 @@ impl Operator for OperatorService {
     }
 }
 
-/// Who sends a request, and who has signed it if that is told by nothing else.
+/// The caller of a request. For a caller on the Unix socket, this adds the name of the certificate that signed the request.
 fn asked_by<T>(parts: &OperatorParts, request: &Request<T>, signed: Option<&v1::SignedOrder>) -> Caller {
     let caller = Caller::of(request);
     match signed.filter(|_| caller.local).and_then(|signed| parts.status.signer(signed)) {
@@ -435,10 +436,10 @@ fn asked_by<T>(parts: &OperatorParts, request: &Request<T>, signed: Option<&v1::
     }
 }
 
-/// As much of an operator's name as a node believes of another.
+/// The most characters of an operator's name that are accepted from another node.
 const WHO_LEN_MAX: usize = 128;
 
-/// The operator whose wish another node passes on, and whether it may: only voters do that.
+/// The operator whose request another node has forwarded, and whether that node may do so. Only voters may.
 fn passed_on<T>(status: &ControlStatus, request: &Request<T>, who: &str) -> Result<(Caller, Result<(), Status>), Status> {
     let peer = request.extensions().get::<PeerIdentity>().map(|peer| peer.node_id);
     let peer = peer.ok_or_else(|| Status::unauthenticated("the connection has no peer identity"))?;
@@ -458,7 +459,7 @@ impl OperatorParts {
         node.map_or(given, |node| &node.record.name).to_owned()
     }
 
-    /// The control plane's part of it.
+    /// Collects the dependencies from the control plane, the packet path and the node.
     #[must_use]
     pub fn new(
         control: &Handles,
@@ -494,13 +495,13 @@ impl OperatorParts {
     }
 }
 
-/// The packet path's part of it.
+/// The service's dependencies on the packet path.
 #[derive(Debug, Clone)]
 pub struct PacketParts {
-    /// Clients here.
+    /// The clients connected to this node.
     pub registry: Arc<Registry>,
     /// Links to other nodes.
     pub mesh: Arc<Mesh>,
-    /// Explains packets.
+    /// The router, for tracing a packet's route.
     pub router: Arc<Router>,
 }

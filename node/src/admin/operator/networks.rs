@@ -34,7 +34,7 @@ use crate::server::admission::Policy;
 
 type Reports = BoxStream<'static, Result<Report, Status>>;
 
-/// Cheap to clone.
+/// The `Networks` gRPC service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworksService {
     pub(crate) name: String,
@@ -95,7 +95,7 @@ impl NetworksService {
         Self { fleet: None, ..self.clone() }.server()
     }
 
-    /// Runs `work` where it may block.
+    /// Runs `work` on a blocking thread.
     async fn here<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static) -> Result<T, Status> {
         let service = self.clone();
         spawn_blocking(move || work(&service)).await.map_err(|error| Status::internal(error.to_string()))?
@@ -175,7 +175,7 @@ impl NetworksService {
         if is_unchanged { done } else { audit::record(caller, "set_names", &details, done) }
     }
 
-    /// Stores the names, and passes them on to the nodes that have others.
+    /// Stores the names, and sends them to the nodes whose lists differ.
     async fn replace_names(&self, list: NameList) -> Result<Report, Status> {
         let (network, list) = (self.network(&list.network)?, Arc::new(list));
         let stored = Arc::clone(&list);
@@ -199,7 +199,7 @@ impl NetworksService {
     }
 }
 
-/// Reads a whole list. A stream that breaks off is an error, so that it never replaces a complete one.
+/// Reads a whole list. A stream that is cut short is an error, so that it never replaces a complete one.
 async fn read_names(mut chunks: Streaming<NameList>) -> Result<NameList, Status> {
     let mut list = chunks.message().await?.ok_or_else(|| Status::invalid_argument("field network: must be set"))?;
     while list.machines.len() <= MACHINES_MAX
@@ -310,7 +310,7 @@ impl networks_server::Networks for NetworksService {
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {
         let network = self.network(&request.get_ref().network)?;
-        // The node that receives a push asks this of all others.
+        // The node that receives a push requests this digest from all others.
         self.pushed.note_push(&network);
         self.here(move |service| Ok(Response::new(NamesDigest { digest: service.pushed.digest(&network) }))).await
     }

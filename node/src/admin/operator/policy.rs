@@ -23,9 +23,9 @@ use crate::admin::links::{Link, Links};
 use crate::admin::policy::document::{Document, unportable_lists};
 use crate::admin::policy::{Enforcer, sync_client};
 
-/// For sending a draft to a node, which then asks its sources.
+/// The connection and time limit for sending a draft to a node, which then queries its sources.
 const PREVIEW: Pace = (BULK.0, Duration::from_secs(60));
-/// For a node to enforce a committed revision.
+/// The connection and time limit for a node to enforce a committed revision.
 const SPREAD: Pace = (LOOKUP.0, Duration::from_secs(20));
 
 pub(super) struct PolicyService {
@@ -57,13 +57,14 @@ impl PolicyService {
         Ok(links.iter().map(warning).collect())
     }
 
-    /// It names the invitations, because the CLI of release 0.3.0 does not.
+    /// Warns about the invitations that a change would revoke. The warning names them, because the CLI of release 0.3.0
+    /// does not.
     fn ending_invitations(&self, network_ids: &[String]) -> Option<String> {
         let ending = self.parts.handles.get::<Invitations>()?.status()?.ending(network_ids);
         if ending.is_empty() {
             return None;
         }
-        // Nobody ends them if both the leader and the CLI are of 0.3.0.
+        // They are not revoked if both the leader and the CLI are release 0.3.0.
         let is_mixed = self
             .parts
             .status

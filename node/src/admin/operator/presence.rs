@@ -1,4 +1,5 @@
-//! Presence for operators: entries with the reason of each claim's place, lists, and a stream of changes.
+//! Presence queries for operators: the claims on a key with the reason for their order, lists of keys, and a stream of
+//! changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,7 +65,7 @@ pub(super) fn committed_entry(key: ClaimKey, claims: &[CommittedClaim], nodes: &
             kind: kind(&key, claim.behind_derper),
             epoch: claim.epoch.0,
             valid: !claim.fenced,
-            // Preference belongs to an observer; a consistent read has none.
+            // Only an observing node prefers one claim, so a consistent read marks none.
             preferred: false,
             why: if claim.fenced { "committed by Raft, fenced" } else { "committed by Raft" }.to_owned(),
             node_name,

@@ -1,4 +1,4 @@
-//! Taking up a changed configuration at an operator's wish: this node's, or another's through that node. What is done is what SIGHUP does.
+//! Reloads the configuration of this node or another one at an operator's request. The effect is the same as that of SIGHUP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use super::{OperatorParts, audit, passed_on};
 use crate::admin::policy::Enforced;
 use crate::base::config::ConfigError;
 
-/// The fields that were taken up, or why none was.
+/// The fields that were applied, or why the reload failed.
 pub type Reloaded = Result<Vec<String>, ConfigError>;
 
-/// Operators who wait for the reload of another to end.
+/// The most reload requests that may queue behind the current one.
 const WAITING_MAX: usize = 4;
 
 /// How long another node may take.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Asks the owner of the configuration to read it again.
+/// Sends reload requests to the task that owns the configuration.
 #[derive(Debug, Clone)]
 pub struct ReloadHandle {
     asked: mpsc::Sender<oneshot::Sender<Reloaded>>,
@@ -32,7 +32,7 @@ pub struct ReloadHandle {
 }
 
 impl ReloadHandle {
-    /// The handle, and what the owner answers to.
+    /// Returns the handle, and the receiver of its requests.
     #[must_use]
     pub fn new() -> (Self, mpsc::Receiver<oneshot::Sender<Reloaded>>) {
         let (asked, asks) = mpsc::channel(WAITING_MAX);
@@ -74,7 +74,7 @@ fn outcome(status: &ControlStatus, reloaded: Reloaded) -> v1::ReloadOutcome {
     }
 }
 
-/// Reloads the configuration of `node`, which is this one if it has no name, and writes it into the audit log.
+/// Reloads the configuration of `node`, or of this node if that is empty, and records it in the audit log.
 pub(super) async fn reload(parts: &OperatorParts, caller: &Caller, node: &str) -> Result<v1::ReloadOutcome, Status> {
     recorded(&parts.name_of(node), caller, &format!("node={node:?}"), reload_node(parts, caller, node).await)
 }
@@ -93,7 +93,7 @@ async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Resu
     let asked = other.reload(v1::ReloadRequest { who: caller.who.to_string() });
     match tokio::time::timeout(DEADLINE, asked).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        // Each without the source, which would say that this node did not answer.
+        // Create new statuses without a source, because a source would suggest that this node was the unreachable one.
         Ok(Err(status)) if status.code() == Code::Unavailable => {
             Err(Status::unavailable(format!("node `{node}` is unreachable: {}", status.message())))
         }
@@ -102,7 +102,7 @@ async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Resu
     }
 }
 
-/// A configuration that is refused is an answer, but no success.
+/// Records a reload in the audit log. A refused configuration is a normal response, but is logged as a failure.
 fn recorded(
     name: &str,
     caller: &Caller,
@@ -121,7 +121,7 @@ fn recorded(
     done
 }
 
-/// Takes the wishes of operators that other nodes pass on.
+/// Handles the reload requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
 pub struct ConfigurationService {
     reload: ReloadHandle,
@@ -129,7 +129,7 @@ pub struct ConfigurationService {
 }
 
 impl ConfigurationService {
-    /// Reloads through `reload`; asks `status` who votes.
+    /// Reloads through `reload`. `status` identifies the voters, which alone may forward requests.
     #[must_use]
     pub const fn new(reload: ReloadHandle, status: ControlStatus) -> Self {
         Self { reload, status }

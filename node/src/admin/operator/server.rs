@@ -52,10 +52,10 @@ const HEADER_LIST_MAX: u32 = 16 * 1024;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The label of both in metrics.
+/// The metric label of both the socket and the port.
 pub const LABEL: &str = "operator";
 
-/// The gRPC server behind both.
+/// The gRPC server behind both the socket and the port.
 pub struct OperatorServer {
     connections: mpsc::Sender<io::Result<Connection>>,
     limits: Arc<Limits>,
@@ -69,7 +69,7 @@ impl std::fmt::Debug for OperatorServer {
 }
 
 impl OperatorServer {
-    /// What takes connections, and what must be run for it.
+    /// Returns the server, and the future that must be run to serve its connections.
     pub fn new(
         routes: Routes,
         metrics: IngressMetrics,

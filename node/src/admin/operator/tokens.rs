@@ -18,7 +18,7 @@ use crate::admin::policy::Enforcer;
 use crate::base::lifecycle::clock::wall_clock_us;
 pub(crate) use port::TokenPort;
 
-/// Registered by a node that has started without a mesh port.
+/// Asks a node that started without a mesh port to open it. Only such a node registers this handle.
 #[derive(Clone)]
 pub(crate) struct OpenMeshPort(pub(crate) mpsc::Sender<oneshot::Sender<anyhow::Result<()>>>);
 

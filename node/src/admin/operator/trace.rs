@@ -1,4 +1,4 @@
-//! Which nodes a packet would pass, and why.
+//! Traces the nodes that a packet would pass through, with the reason for each hop.
 
 use causeway_rpc::convert::node_public;
 use causeway_rpc::wire::v1;

@@ -121,7 +121,8 @@ impl Tunnels for TunnelsService {
     }
 }
 
-/// An invitation without its network would have the default network's limits.
+/// Refuses to extend an invitation whose network no longer exists. An invitation without its
+/// network would have the default network's limits.
 fn check_extension(Invitation { name, .. }: &Invitation, status: &TunnelStatus) -> Result<(), Status> {
     let (network, _) = invitation_holder(name);
     if network == DEFAULT_NETWORK || status.network_of(name).is_some() {

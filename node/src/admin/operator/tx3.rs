@@ -1,4 +1,5 @@
-//! Targets and certificates of the fleet's tx3 relays: at this node, or at another through it.
+//! Operator requests for the targets and certificates of the fleet's tx3 relays, on this node or
+//! forwarded to another.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ fn digest(bytes: &[u8]) -> Result<CertDigest, Status> {
     Ok(CertDigest::from_bytes(bytes))
 }
 
-/// Sends a target away wherever it is registered.
+/// Disconnects a target on every node where it is registered.
 pub(super) async fn kick(parts: &OperatorParts, caller: &Caller, bytes: &[u8]) -> Result<v1::KickTargetResponse, Status> {
     let target = digest(bytes)?;
     let kicked = kick_everywhere(parts, caller, &target).await;
@@ -55,7 +56,7 @@ async fn kick_everywhere(parts: &OperatorParts, caller: &Caller, target: &CertDi
     Ok(v1::KickTargetResponse { node_ids })
 }
 
-/// The certificates, changed first if that is asked for.
+/// Applies the requested change, if any, and returns the certificates.
 pub(super) async fn certificates(
     parts: &OperatorParts,
     caller: &Caller,
@@ -100,7 +101,7 @@ pub(super) async fn certificates(
     Ok(v1::Tx3Certificates { digests: fleet.names() })
 }
 
-/// Takes the wishes of operators that other nodes pass on.
+/// Handles the tx3 requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
 pub struct Tx3Service {
     handles: ProtocolHandles,
@@ -108,7 +109,8 @@ pub struct Tx3Service {
 }
 
 impl Tx3Service {
-    /// For the relay in `handles`; asks `status` who votes.
+    /// Acts on the relay in `handles`. `status` identifies the voters, which alone may forward
+    /// requests.
     #[must_use]
     pub const fn new(handles: ProtocolHandles, status: ControlStatus) -> Self {
         Self { handles, status }

@@ -44,7 +44,7 @@ impl ApprovalFile {
             .and_then(|bytes| decode(&bytes.into()).ok_or_else(|| io::Error::other("the file is damaged")))
         {
             Ok(stored) => {
-                // A clock that was set back must not make them younger.
+                // A clock that was set back must not make the answers younger.
                 let age = Duration::from_micros(wall_clock_us().abs_diff(stored.written_at_us));
                 approvals.import(&stored.answers, age..age);
                 approvals.take_unsaved();
@@ -83,7 +83,7 @@ impl ApprovalFile {
         }
     }
 
-    /// Returns the length of the file. Blocks.
+    /// Writes the file, and returns its length. Blocks.
     fn save(&self, unsaved: Unsaved) -> Option<u64> {
         let written = atomic_file::replace_with(&self.path, Mode::Masked(0o600), |file| self.write(file));
         self.saving.record(&written);

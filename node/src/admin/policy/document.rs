@@ -1,4 +1,4 @@
-//! What a policy's TOML means for one node (`policy.md`).
+//! Interprets a policy's TOML for one node (`policy.md`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,11 +21,11 @@ pub(crate) struct Rules {
     pub(crate) limits: Limits,
 }
 
-/// What the node's own file says.
+/// The settings in the node's own file.
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
     pub(crate) name: String,
-    /// Its code.
+    /// The code of the node's region.
     pub(crate) region: String,
     pub(crate) section: AdmissionSection,
     pub(crate) rules: Rules,
@@ -69,7 +69,7 @@ impl Document {
         self.admission.is_some()
     }
 
-    /// The keys of `[limits]` that it sets for one node.
+    /// The keys of `[limits]` that the policy sets for one node.
     pub(crate) fn limits_set_for(&self, local: &Local) -> Vec<String> {
         let overrides = self.regions.get(&local.region).into_iter().chain(self.nodes.get(&local.name));
         overrides.flat_map(|over| over.limits.keys()).chain(self.limits.keys()).cloned().collect()
@@ -144,7 +144,7 @@ pub(crate) fn unportable_lists(content: &Content) -> Vec<String> {
     warnings
 }
 
-/// `base` with the valid values of `table`, which stands at `at`.
+/// `base` with the valid values of `table`, whose path is `at`.
 fn with_limits(base: &Limits, table: &toml::Table, at: &str, check: &mut Check) -> Limits {
     let with = |limits: &Limits, key: &String, value: &toml::Value| {
         if Limits::DECLARATION.field(key).is_some_and(|field| !field.live) {

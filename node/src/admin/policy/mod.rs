@@ -1,4 +1,4 @@
-//! Puts the fleet's policy into force on this node, or else the node's own rules (`policy.md`).
+//! Enforces the fleet's policy on this node or, without one, the node's own rules (`policy.md`).
 //!
 //! [`document`] interprets a revision. `peers` exchanges approvals with other nodes and compares their rules, and `approval_file`
 //! keeps the approvals across a restart.
@@ -38,7 +38,7 @@ pub(crate) use peers::{PolicySyncService, sync_client};
 use sections::Sections;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Every so many ticks, what has failed is tried again.
+/// Failed steps are retried after this many ticks.
 const RETRY_TICKS: u32 = 5;
 /// How long a previewed draft is kept for its commit.
 const DRAFT_LIFETIME: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ const DRAFT_LIFETIME: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug)]
 pub(crate) struct Enforced {
     pub(crate) rules: Rules,
-    /// Has the number 0 without a policy.
+    /// The policy's revision. Its number is 0 if there is no policy.
     pub(crate) revision: Revision,
     local: Local,
     /// Whether admission follows the revision rather than the node's file.
@@ -55,16 +55,16 @@ pub(crate) struct Enforced {
     /// The keys of `[limits]` that follow the revision.
     set_limits: Vec<String>,
     pub(crate) sections: Sections,
-    /// Why the node has lost its policy. It then admits nobody, because its own rules may be open.
+    /// Why the node has lost its policy. It then admits no client, because its own rules may be open.
     lost: Option<String>,
-    /// Of the node's own key lists, when the revision came into force.
+    /// The stamps of the node's own key lists at the time when the revision was applied.
     list_stamps: Vec<FileStamp>,
-    /// The node's own sources were changed since.
+    /// Whether the node's own sources have changed since then.
     is_edited: bool,
 }
 
 impl Enforced {
-    /// Blocks.
+    /// Combines a revision with the node's own settings. Blocks.
     fn new(revision: Revision, local: Local) -> Result<Self, String> {
         let content = revision.content.clone().unwrap_or_default();
         let document = Document::parse(&content).map_err(|error| error.to_string())?;
@@ -92,7 +92,7 @@ impl Enforced {
         }
     }
 
-    /// Whether the policy takes the place of this field of the node's file, such as `limits.connections`.
+    /// Whether the policy overrides this field of the node's file, such as `limits.connections`.
     pub(crate) fn overrides(&self, field: &str) -> bool {
         // A node keeps its own deny list and the paths of its sockets. `admission_differs` reports other edits of these fields.
         const PARTLY_LOCAL: [&str; 5] = ["sources", "deny_file", "networks", "tailscaled_socket", "require_policy"];
@@ -113,13 +113,13 @@ impl Enforced {
         all.map(|settings| (settings.name.clone(), settings.key.clone())).collect()
     }
 
-    /// Why the node admits nobody.
+    /// Why the node admits no client, if that is so.
     fn closed_because(&self) -> Option<&str> {
         let is_waiting = self.local.section.require_policy && !self.sets_admission;
         self.lost.as_deref().or(is_waiting.then_some("`admission.require_policy` is set, and it has no policy with [admission]"))
     }
 
-    /// Whether somebody has edited rules that the policy overrides, and may believe that they count.
+    /// Whether an operator has edited rules that the policy overrides, and may believe that the edit applies.
     fn has_ignored_edit(&self) -> bool {
         let mut lists = self.local.section.overridable_lists().map(Path::new).zip(&self.list_stamps);
         self.sets_admission && (self.is_edited || lists.any(|(list, stamp)| list.exists() && FileStamp::of(list) != *stamp))
@@ -139,7 +139,7 @@ pub(crate) struct Enforcer {
     pub(crate) admission: Arc<Policy>,
     pub(crate) store: PolicyStore,
     pub(crate) others: OtherNodes,
-    /// Set later, because it starts with the limits in force.
+    /// Set later, because usage recording needs the enforced limits to start.
     pub(crate) usage: OnceLock<Arc<Usage>>,
     status: Status,
     clients: Arc<Registry>,
@@ -274,7 +274,7 @@ impl Enforcer {
 
     async fn blocking(self: &Arc<Self>, work: fn(&Self)) {
         let this = Arc::clone(self);
-        // It fails only when the runtime shuts down.
+        // This fails only when the runtime shuts down.
         drop(spawn_blocking(move || work(&this)).await);
     }
 
@@ -295,7 +295,7 @@ impl Enforcer {
         }
     }
 
-    /// Keeps the copy outside the log current. A stalled disk delays no revision.
+    /// Keeps the policy's copy outside the Raft log current. A stalled disk delays no revision.
     async fn keep_copy(self: &Arc<Self>) {
         let mut changes = self.subscribe();
         loop {
@@ -351,7 +351,7 @@ impl Enforcer {
         exceeded.map(|(name, .., new)| format!("limits.{name} = {new} is used up already")).collect()
     }
 
-    /// Waits until this revision or a later one is in force.
+    /// Waits until this revision or a later one is enforced.
     pub(crate) async fn reach(&self, number: u64) {
         let fleet_id = self.status.fleet_id();
         drop(self.subscribe().wait_for(|now| now.revision.number >= number && now.revision.fleet_id == fleet_id).await);
@@ -369,7 +369,7 @@ impl Enforcer {
     /// Whether a new node gets its admission rules from the fleet. If not, the fleet is open.
     ///
     /// # Errors
-    /// The rules are in this node's file, so the new node would admit everybody.
+    /// The rules are in this node's file, so the new node would admit every client.
     pub(crate) fn supplies_new_nodes(&self) -> Result<bool, &'static str> {
         let enforced = self.enforced();
         if enforced.sets_admission || enforced.rules.admission.is_open() {

@@ -1,6 +1,6 @@
 //! Admission between nodes: each fetches the others' approvals, and reports itself if its rules differ from theirs.
 //!
-//! Health reports carry a sequence number, so a node is asked only when it has news.
+//! Health reports carry a sequence number, so a node is asked only when it has changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(8);
 const STATE_LEN_MAX: usize = 128 << 20;
 /// Enough for 32 full sources.
 const PAGES_MAX: usize = 1_024;
-/// Nodes that are asked at a time.
+/// The most nodes that are queried concurrently.
 const PULLS_MAX: usize = 16;
 
 pub(crate) fn sync_client(channel: PeerChannel) -> PolicySyncClient<PeerChannel> {
@@ -46,7 +46,7 @@ impl Enforcer {
     /// Imports the approvals that `node` has added since `after`. Returns its sequence number and rules.
     async fn pull(&self, node: NodeId, after: u64) -> Option<(u64, RuleSummary)> {
         let mut client = sync_client(self.others.peers.channel(node, BULK.0).ok()?);
-        // What changes behind the cursor comes after the first page's sequence number, and so with the next pull.
+        // A change behind the cursor has a sequence number above the first page's, so the next pull fetches it.
         let AdmissionState { sequence, rules, mut next_page, .. } =
             self.pull_page(&mut client, after, AnswerCursor::default()).await?;
         for _ in 0..PAGES_MAX {
@@ -82,7 +82,7 @@ struct Peer {
     is_being_asked: bool,
 }
 
-/// Runs for as long as it is polled.
+/// Fetches the peers' approvals and compares their rules, for as long as it is polled.
 pub(super) async fn follow(enforcer: &Enforcer) {
     let (mut peers, mut pulls, mut agreed_at) = (BTreeMap::<NodeId, Peer>::new(), FuturesUnordered::new(), Instant::now());
     loop {

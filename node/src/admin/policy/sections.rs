@@ -4,20 +4,20 @@ use causeway_rpc::wire::v1::NodeRecord;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sections {
-    /// Their codes.
+    /// The codes of the regions that have a section.
     pub(super) regions: Vec<String>,
-    /// Their names.
+    /// The names of the nodes that have a section.
     pub(super) nodes: Vec<String>,
 }
 
 impl Sections {
-    /// The keys of those that apply to one node.
+    /// The keys of the sections that apply to one node.
     pub(crate) fn matching(&self, node: &str, region: &str) -> Vec<String> {
         let regions = self.regions.iter().filter(|code| *code == region).map(|code| format!("regions.{code}"));
         regions.chain(self.nodes.iter().filter(|name| *name == node).map(|name| format!("nodes.{name}"))).collect()
     }
 
-    /// A warning for each that applies to none of these nodes.
+    /// A warning for each section that applies to none of these nodes.
     pub(crate) fn unused(&self, nodes: &[&NodeRecord]) -> Vec<String> {
         let regions =
             self.regions.iter().filter(|code| !nodes.iter().flat_map(|node| &node.region).any(|region| region.code == **code));

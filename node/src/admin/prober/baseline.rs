@@ -1,5 +1,5 @@
-//! The checks that each node has ever passed from here. They tell an outage from a node that this one could never reach, and are
-//! stored, so that a restart does not turn the first into the second.
+//! The checks that each node has ever passed from here. They distinguish an outage from a node that this one could never reach,
+//! and are stored, so that a restart does not turn the first into the second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,7 +37,7 @@ enum Version {
 struct Passed {
     addresses: [String; 3],
     proofs: Vec<String>,
-    /// At these or any earlier addresses.
+    /// The checks that have passed at these or any earlier addresses.
     ever: BTreeSet<String>,
 }
 
@@ -47,13 +47,14 @@ impl Passed {
     }
 }
 
-/// A node that moves may be out of this one's reach without being broken. Another port or certificate has no such excuse.
+/// The addresses that results are tied to. A node that moves may be out of this node's reach without being broken, whereas a new
+/// port or certificate must still work.
 fn addresses(entry: &Node) -> [String; 3] {
     [&entry.host_name, &entry.ipv4, &entry.ipv6].map(Clone::clone)
 }
 
 impl Baseline {
-    /// Empty if the file is missing or unusable.
+    /// Loads the baseline. It is empty if the file is missing or unusable.
     pub(super) fn load(file: &Path) -> Self {
         input::read(file, input::SMALL).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(
             |error: io::Error| {

@@ -1,4 +1,4 @@
-//! `[prober]`.
+//! The `[prober]` section.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub struct ProberSettings {
 }
 
 impl Section for ProberSection {
-    /// `None` is off.
+    /// `None` if the prober is disabled.
     type Settings = Option<ProberSettings>;
 
     fn settings(&self, check: &mut Check) -> Self::Settings {

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::Prober;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two logins at a node that sends no reports.
+/// The interval between logins at a node that sends no reports.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps `Status::isolated` current, so that no question of an operator waits for a dead node. Never returns.
+/// Keeps `Status::isolated` current, so that no operator request has to wait for a dead node. Never returns.
 pub(super) async fn watch(prober: Arc<Prober>) {
     let mut next_logins: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {

@@ -1,4 +1,4 @@
-//! What is counted about probes.
+//! The prober's metrics.
 
 use causeway_proto::checks::Code;
 use prometheus_client::encoding::EncodeLabelSet;

@@ -1,6 +1,6 @@
 //! Logs in at the own ports of other nodes that are behind a proxy (`behind-a-proxy.md`).
 //!
-//! The target draws the conclusion from the logins that arrive, so no result is reported, and none affects a verdict.
+//! The target verifies its port from the logins that arrive, so no result is reported, and none affects a verdict.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,11 @@ use super::{Prober, targets};
 
 const TICK: Duration = Duration::from_secs(1);
 const PERIOD_UNVERIFIED: Duration = Duration::from_secs(5);
-/// Independent of `prober.interval_seconds`, because the target gives up a port at which no login arrives.
+/// The interval for a verified port. It is independent of `prober.interval_seconds`, because the target withdraws a
+/// port at which no login arrives.
 const PERIOD_VERIFIED: Duration = Duration::from_secs(30);
 
-/// Never returns.
+/// Dials each own port when it is due. Never returns.
 pub(super) async fn keep_dialling(prober: Arc<Prober>) {
     let status = &prober.status;
     let mut dialled_at: BTreeMap<(NodeId, u64), Instant> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What is reported of one target, and when it is probed again.
+//! Decides what to report about one target, and when to probe it again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use causeway_rpc::wire::v1::Proof;
 
 use super::steps::Outcome;
 
-/// Until a new failure is checked a second time.
+/// The delay before a new failure is checked a second time.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Between probes of a failing target, so that its repair shows soon.
+/// The interval between probes of a failing target, which is short so that a repair shows soon.
 const RECHECK_PAUSE: Duration = Duration::from_secs(5);
 
 /// A target that fails again within this many probes must then pass as many in a row.
@@ -20,9 +20,9 @@ const PASSES_TO_RECOVER: u8 = 3;
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) reported: Outcome,
-    /// Of the process that was probed. 0 if the outcome is out of date.
+    /// The epoch of the process that was probed, or 0 if the outcome is out of date.
     pub(super) epoch: u64,
-    /// In microseconds since the Unix epoch.
+    /// The time of the probe, in microseconds since the Unix epoch.
     pub(super) at_us: u64,
     /// The last probe found something new, which is not reported yet.
     pub(super) is_unconfirmed: bool,
@@ -32,13 +32,13 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// For a target that has not been probed yet, but has `passed` these checks in the past.
+    /// The record for a target that has not been probed yet, but has `passed` these checks in the past.
     pub(super) fn expecting(passed: BTreeSet<Proof>) -> Self {
         Self { reported: Outcome { passed, ..Outcome::default() }, ..Self::default() }
     }
 
-    /// A new failure is reported when the next probe has one too, and a pass at once, unless the target keeps relapsing. Returns the
-    /// time until the next probe, if that should come early.
+    /// Records an outcome. A new failure is reported once the next probe confirms it. A pass is reported at once, unless the
+    /// target is flapping. Returns the time until the next probe, if that should come early.
     pub(super) fn update(&mut self, outcome: Outcome, epoch: u64, at_us: u64) -> Option<Duration> {
         let is_new = outcome.failed.iter().any(|now| self.reported.failed.iter().all(|old| old.proof != now.proof));
         let is_outage = outcome.failed.iter().any(|check| check.passed_before && check.proof().is_essential());

@@ -19,7 +19,7 @@ use crate::base::lifecycle::clock::wall_clock_us;
 /// How often the targets are compared with the fleet.
 const PLAN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Up to this share is taken from each interval, so that nodes do not probe in step.
+/// Each interval is shortened by up to this fraction, so that nodes do not probe in lockstep.
 const JITTER: f64 = 0.2;
 
 pub(super) struct Schedule {
@@ -91,7 +91,7 @@ impl Schedule {
         all
     }
 
-    /// Discards the outcome if the target has stopped, closed or changed meanwhile.
+    /// Records an outcome, but discards it if the target has stopped, closed or changed meanwhile.
     fn record(&mut self, all: &[ProbeTarget], target: &ProbeTarget, outcome: Outcome) {
         let Some(slot) = self.slots.get_mut(&target.node).filter(|slot| slot.target == *target) else { return };
         let is_known = |node| all.iter().any(|known| known.node == node);

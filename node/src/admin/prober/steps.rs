@@ -1,4 +1,4 @@
-//! One probe of one node. While all is well, it does nothing that the target counts as a refusal.
+//! The steps of one probe of one node. A successful probe does nothing that the target counts as a refusal.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,9 +21,9 @@ use crate::ingress::derp::prober_keys::{ProberKeys, mailbox_key};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialled {
     LoggedIn,
-    /// It gets no TCP connection, and tries its next entry.
+    /// The client gets no TCP connection, and tries its next entry.
     Unreachable,
-    /// It gets a TCP connection but no login, and keeps trying this entry.
+    /// The client gets a TCP connection but no login, and keeps trying this entry.
     Failed,
 }
 
@@ -31,16 +31,17 @@ pub(crate) enum Dialled {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
     pub(super) passed: BTreeSet<Proof>,
-    /// The most fundamental first.
+    /// The failed checks, the most fundamental first.
     pub(super) failed: Vec<FailedCheck>,
-    /// Of the packet.
+    /// The round-trip time of the probe's packet.
     pub(super) rtt: Option<Duration>,
     /// The address families of the entry for which this node has no route.
     pub(super) unrouted: Vec<Proof>,
 }
 
 impl Outcome {
-    /// For a node's probe of itself: without a route to its own address, it has lost that family if it `used_to_pass`.
+    /// For a node's probe of itself: fails each address family that is in `used_to_pass` and now has no route to the node's own
+    /// address.
     pub(super) fn fail_unrouted(&mut self, used_to_pass: &BTreeSet<Proof>) {
         let check = Step::Port.found(Code::AddressUnreachable, "the node has no route to one of its own addresses");
         for family in std::mem::take(&mut self.unrouted).into_iter().filter(|family| used_to_pass.contains(family)) {
@@ -69,7 +70,7 @@ fn disproved(check: &Check) -> Option<Proof> {
     Some(match check.code? {
         Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable => Proof::Port,
         Code::CertificateUntrusted => Proof::TrustedCa,
-        // The clock is the prober's.
+        // These depend on the prober's clock, so they prove nothing about the target.
         Code::CertificateExpiring | Code::ClockWrong => Proof::Unspecified,
         _ => Proof::Tls,
     })
@@ -77,14 +78,14 @@ fn disproved(check: &Check) -> Option<Proof> {
 
 #[derive(Debug)]
 pub(super) struct Steps {
-    /// Has the trusted roots.
+    /// The client settings, with the trusted roots.
     pub(super) client: ClientBuilder,
     pub(super) keys: ProberKeys,
     pub(super) router: Arc<Router>,
 }
 
 impl Steps {
-    /// Every step has a time limit. If a node is `expected`, no other may answer.
+    /// Probes `entry`. Every step has a time limit. If a node is `expected`, no other may answer.
     pub(super) async fn run(&self, entry: &Node, may_log_in: bool, expected: Option<NodeId>) -> Outcome {
         let entry = without_needless_lookup(entry);
         let (dns, addresses) = probe::resolve(&entry).await;
@@ -218,7 +219,8 @@ impl Steps {
     }
 }
 
-/// A node at a loopback address is on this machine, as in `causeway dev`, and its name is in no DNS.
+/// Disables the DNS lookup for a loopback entry. A node at a loopback address is on this machine, as in `causeway dev`, and its
+/// name is in no DNS.
 fn without_needless_lookup(entry: &Node) -> Node {
     let mut entry = entry.clone();
     if [&entry.ipv4, &entry.ipv6].iter().any(|address| address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())) {

@@ -1,4 +1,4 @@
-//! Which nodes a node probes.
+//! Chooses which nodes a node probes.
 
 use std::net::IpAddr;
 
@@ -33,8 +33,8 @@ pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool 
 
 /// The positions that the node at `own` probes, in a ring of nodes that is sorted by their `regions`.
 ///
-/// All nodes take the same three steps, so each is probed by three. A step leaves every region that is no longer than the step,
-/// in either direction; within that limit the steps are spread, to reach several regions.
+/// All nodes take the same three steps, so each is probed by three. A step in either direction leaves any region that has no
+/// more nodes than the step is long. Within that limit the steps are spread, to reach several regions.
 fn opposite(regions: &[RegionId], own: usize) -> impl Iterator<Item = usize> + use<> {
     let (nodes, half) = (regions.len(), regions.len() / 2);
     let largest_region = regions.chunk_by(PartialEq::eq).map(<[_]>::len).max().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Counts that are not in the database yet.
+//! Usage counts that have not been written to the database yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use sha2::{Digest, Sha256};
 
 use crate::dataplane::networks::{Client, Machine, Meter, Reading};
 
-/// Entries kept while the database cannot be written. Further clients are added up as one for each network.
+/// The most entries kept while the database cannot be written. Further clients are added up as one for each network.
 const ENTRIES_MAX: usize = 500_000;
 
 /// A hash of the client, and the ID of its network. Stored, so it must never change.
 pub(super) type ClientId = (u64, u32);
 
-/// Stands for the clients that there is no room to record singly.
+/// The hash of the entry that aggregates the clients for which there is no room.
 pub(super) const OTHERS: u64 = 0;
 
 /// A DERP client's last disconnect from a node.
@@ -36,7 +36,7 @@ pub(super) fn hash_of(client: &Client) -> u64 {
     truncate(hasher)
 }
 
-/// The hash under which a DERP client's traffic counts while it belongs to another user than its first.
+/// The hash under which a DERP client's traffic counts while it belongs to a user other than its first.
 pub(super) fn hash_with_user(client: u64, user: &str) -> u64 {
     truncate(Sha256::new().chain_update(client.to_be_bytes()).chain_update(user))
 }
@@ -51,11 +51,11 @@ type EntryKey = (ClientId, u32, Box<str>);
 /// What one client did on one day.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// Any of its meters, for its identity.
+    /// Any of the client's meters, which identifies it.
     pub(super) meter: Arc<Meter>,
     /// Its names at the time.
     pub(super) machine: Option<Machine>,
-    /// Sent and received.
+    /// The bytes sent and received.
     pub(super) bytes: [u64; 2],
     /// DERP connections that it opened, less those that it closed.
     pub(super) connections: i64,
@@ -66,7 +66,7 @@ pub(super) struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) entries: BTreeMap<EntryKey, Entry>,
-    /// By day.
+    /// The node's egress by day.
     pub(super) egress: BTreeMap<u32, u64>,
 }
 

@@ -21,16 +21,16 @@ use crate::dataplane::limits::config::Limits;
 
 const WARNING_PERCENT: u128 = 80;
 
-/// The forecast extends the average of today and so many days before it.
+/// The forecast extrapolates the average of today and this many days before it.
 const FORECAST_DAYS: u32 = 7;
 
 /// A shorter history counts as this long, so that a node's first seconds do not dominate the forecast.
 const FORECAST_BASE_MIN: Duration = Duration::from_secs(3600);
 
-/// More than a billing period.
+/// The days of history that are kept, which exceed a billing period.
 pub(super) const DAYS_KEPT: u32 = 40;
 
-/// Tailscale clients show it as a health warning.
+/// The notice to clients. Tailscale shows it as a health warning.
 const CLIENT_NOTICE: &str =
     "this relay has spent its monthly traffic budget: relayed traffic is throttled, direct connections are not";
 
@@ -72,7 +72,7 @@ struct State {
     /// The process's total when it was last counted.
     counted: u64,
     since: SystemTime,
-    /// The throttle in force, in bytes per second; 0: none.
+    /// The current throttle in bytes per second, or 0 for none.
     throttle: u64,
     level: Level,
 }
@@ -82,7 +82,7 @@ pub(crate) struct Budget {
     clients: Arc<Registry>,
     state: Mutex<State>,
     is_spent: watch::Sender<bool>,
-    /// Limit, used and forecast.
+    /// The gauges for the limit, the used bytes and the forecast.
     gauges: [Gauge; 3],
 }
 
@@ -137,11 +137,11 @@ impl Budget {
 
     /// Waits until the budget is spent, or until it is not.
     pub(crate) async fn until_spent(&self, wanted: bool) {
-        // The sender lives as long as this.
+        // `self` owns the sender, so this cannot fail.
         drop(self.is_spent.subscribe().wait_for(|is_spent| *is_spent == wanted).await);
     }
 
-    /// Takes the egress of this process so far.
+    /// Records `total`, the egress of this process so far.
     pub(super) fn count(&self, total: u64, now: SystemTime) {
         self.update(now, |state| {
             let (today, new) = (day_of(now), total.saturating_sub(state.counted));
@@ -161,7 +161,7 @@ impl Budget {
     fn update(&self, now: SystemTime, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
-        // By count, not by date: a clock that jumps ahead and back must not erase the period.
+        // Prune by count, not by date, because a clock that jumps ahead and back must not erase the period.
         while state.days.len() > DAYS_KEPT as usize {
             state.days.pop_first();
         }
@@ -186,7 +186,7 @@ impl Budget {
         self.state.lock().status(now).0
     }
 
-    /// The message has no figures, because each new text is logged.
+    /// The warning about the budget. It has no figures, because each new text is logged.
     pub(crate) fn warning(&self, is_in_policy: bool) -> Option<Finding> {
         match self.state.lock().level {
             Level::Unlimited | Level::Ok => None,

@@ -25,7 +25,7 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 /// How many other nodes get each ledger.
 const COPIES: usize = 2;
 
-/// The longest time between two rounds, and so the most that is lost with a node.
+/// The longest time between two rounds, which bounds the usage that is lost with a node.
 const ROUND_PERIOD: Duration = Duration::from_secs(300);
 
 /// How often the node checks whether a round is due earlier.
@@ -41,7 +41,7 @@ const TRANSFER_DEADLINE: Duration = Duration::from_secs(300);
 const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Cheap to clone.
+/// Copies ledgers between this node and the others. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Handover {
     usage: Arc<Usage>,
@@ -100,13 +100,14 @@ impl Handover {
         }
     }
 
-    /// The node accepts clients again.
+    /// Records that the node accepts clients again.
     pub(crate) fn reopen(&self) {
         *self.usage.standing.lock() = Standing::default();
         self.usage.copy_soon();
     }
 
-    /// Learns what the others hold, and sends them what they should. Returns false if it is worth repeating soon.
+    /// Lists the ledgers that other nodes hold, and sends them the copies that they should have. Returns false if the
+    /// round should be repeated soon.
     async fn round(&self) -> bool {
         let (_turn, nodes) = (self.turn.lock().await, self.fleet.all());
         *self.usage.members.lock() = nodes.iter().map(|node| node.id().0).collect();
@@ -169,7 +170,7 @@ impl Handover {
         if version >= ledger.version {
             return Ok(());
         }
-        // After the clock was set back, times do not tell what has changed.
+        // After the clock was set back, timestamps do not show what has changed.
         let since_us = if written_us > ledger.written_us { 0 } else { written_us };
         let mut node = NetworksClient::new(self.fleet.peers.channel(NodeId(keeper.node_id), BULK.0)?);
         let ((chunks, stream), store, ledger) = (mpsc::channel(1), Arc::clone(store), ledger.clone());

@@ -31,7 +31,7 @@ pub(super) struct Standing {
 }
 
 impl Usage {
-    /// What is on the disk. `own` is absent until the database has been opened.
+    /// The ledgers on this node's disk. `own` is absent until the database has been opened.
     pub(crate) fn holdings(&self) -> Holdings {
         self.holdings.lock().clone()
     }
@@ -73,7 +73,7 @@ impl Usage {
         let Holdings { own: Some(own), members, copies, .. } = &mut *self.holdings.lock() else { return };
         // A node that was rolled back keeps counting, but no longer updates its copies.
         copies.values_mut().for_each(|copy| copy.closed &= !copy.node_ids.iter().any(|id| older.contains(id)));
-        // The nodes that are there when an older database gets its first members are probably as old as it is.
+        // The nodes that exist when an older database gets its first members are probably as old as it is.
         let first_day = if members.len() <= 1 { day_of_us(own.created_us) } else { today };
         for (id, name) in running {
             note_member(members, id, &Member { name, first_day, last_day: today });

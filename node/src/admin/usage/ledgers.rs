@@ -1,4 +1,5 @@
-//! What follows from the ledgers that the nodes hold: which copies a report needs, what it lacks, and who inherits a budget.
+//! Derives from the ledgers that the nodes hold which copies a report needs, what it lacks, and which node inherits a
+//! budget.
 //!
 //! Ledgers are never merged. A report reads each from one node, so that nothing counts twice however often it was copied.
 
@@ -145,12 +146,12 @@ mod tests {
 
     const DAY_US: u64 = DAY_SECONDS * 1_000_000;
 
-    /// Of the node with the same ID; written on day 10.
+    /// A ledger of the node with the same ID, written on day 10.
     fn ledger(id: u64, node: &str) -> Ledger {
         Ledger { id, version: 1, node_ids: vec![id], node: node.to_owned(), written_us: 10 * DAY_US, ..Ledger::default() }
     }
 
-    /// It has seen node 9 from day 5 to day 11.
+    /// The holdings of a node that has seen node 9 from day 5 to day 11.
     fn holder(own: &Ledger, copies: &[&Ledger]) -> Holdings {
         Holdings {
             node_id: own.node_ids[0],

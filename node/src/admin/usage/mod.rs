@@ -47,16 +47,16 @@ pub(crate) use wire::Wire;
 /// How often the budget is checked, and so how far the node can overshoot it.
 const BUDGET_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The sockets are measured between flushes if this many bytes for each byte of new payload would spend the budget.
+/// The sockets are measured between flushes if the new payload, multiplied by this factor, would spend the budget.
 const OVERHEAD_FACTOR: u64 = 8;
 
-/// The meters are read at every so many checks, which updates the metrics.
+/// The meters are read once per this many checks, which updates the metrics.
 const CHECKS_PER_READING: u32 = 5;
 
 /// How often the batch is written. A crash loses at most this much.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Old records are deleted at every so many flushes, and so never before a clock that was wrong at boot has been set.
+/// Old records are deleted once per this many flushes. The delay also lets a clock that was wrong at boot be set first.
 const FLUSHES_PER_PRUNING: u32 = 120;
 
 /// The database, while it can be used.
@@ -65,7 +65,7 @@ struct Database {
     store: Option<Arc<Store>>,
     /// Whether this process has opened it before.
     was_opened: bool,
-    /// The rosters by which its records were last named.
+    /// The rosters that were last applied to its records.
     named_by: Rosters,
 }
 
@@ -74,7 +74,7 @@ struct Database {
 struct Rosters(Vec<(String, Arc<Roster>)>);
 
 impl Rosters {
-    /// The current ones, if they differ.
+    /// The current rosters, if they differ from these.
     fn changed(&self, networks: &Networks) -> Option<Self> {
         let all = networks.all();
         let now = all.iter().flat_map(|network| network.rosters().into_iter().map(|roster| (network.key.clone(), roster)));
@@ -132,7 +132,7 @@ impl Usage {
         self.budget.reload(limits, wall_clock());
     }
 
-    /// What operators should know.
+    /// The warnings for operators.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let failure = self.failure.lock().clone();
         let failure = failure.map(|why| {
@@ -216,13 +216,13 @@ impl Usage {
         self.count_egress(now);
     }
 
-    /// After a change of the rosters, books the traffic so far under the old names.
+    /// After a change of the rosters, records the traffic so far under the old names.
     pub(crate) fn follow_rosters(&self) {
         let mut metered_by = self.metered_by.lock();
         if let Some(rosters) = metered_by.changed(&self.networks) {
             *metered_by = rosters;
             self.read_meters(wall_clock());
-            // A concurrent reading would hide the meters.
+            // A concurrent reading takes the meters out of their list, so exclude it.
             let _batch = self.batch.lock();
             self.networks.refresh_names();
         }
@@ -237,7 +237,7 @@ impl Usage {
         format!("{}: {error}", self.file.display())
     }
 
-    /// Blocks.
+    /// Returns the store, and opens it if necessary. Blocks.
     fn store(&self) -> Result<Arc<Store>, String> {
         self.open(&mut self.database.lock()).map_err(|error| self.describe(&error))
     }
@@ -309,7 +309,7 @@ impl Usage {
     pub(crate) fn visit_rows(&self, days: RangeInclusive<u32>, mut visit: impl FnMut(UsageRow)) -> Result<(), String> {
         let visit = &mut |row| visit(UsageRow { node: self.owner.name.clone(), ..row });
         self.flush(wall_clock())?.visit_rows(days, visit).map_err(|error| self.describe(&error))?;
-        // What a report has shown should outlast this node.
+        // Usage that a report has shown should survive the loss of this node.
         self.copy_soon();
         Ok(())
     }
@@ -334,7 +334,7 @@ impl Usage {
         found
     }
 
-    /// Blocks.
+    /// Measures the egress, and returns the state of the budget. Blocks.
     pub(crate) fn budget_now(&self, now: SystemTime) -> networks::Budget {
         self.measure_egress(now);
         self.copy_soon();

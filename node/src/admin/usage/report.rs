@@ -10,7 +10,8 @@ use causeway_rpc::wire::networks::{Grouping, UsageRow};
 pub(crate) struct Totals {
     by: Grouping,
     groups: HashMap<(String, String, String), UsageRow>,
-    /// A machine has a row for each of its users, and its latest name in all of them.
+    /// The latest name of each machine. A machine has a row for each of its users, and all of them
+    /// show this name.
     names: HashMap<(String, String), (u64, String)>,
 }
 

@@ -37,7 +37,7 @@ struct Connection {
 struct State {
     total: u64,
     listeners: HashSet<SocketAddr>,
-    /// By cookie.
+    /// The known connections, by cookie.
     connections: HashMap<u64, Connection>,
     /// While a dump runs: the connections that have closed, and whose entries in it are therefore stale.
     closed: Option<HashSet<u64>>,
@@ -57,7 +57,7 @@ impl Sockets {
     pub(super) fn new(metrics_port: Option<u16>) -> io::Result<Self> {
         let sockets =
             Self { metrics_port, closings: sock_diag::subscribe()?, foreign: Mutex::default(), state: Mutex::default() };
-        // Connections of the previous process may linger on the same ports, with all that they ever sent.
+        // Connections of the previous process may linger on the same ports, with counters that include everything they sent.
         sockets.measure()?;
         sockets.state.lock().total = 0;
         causeway_client::dialled::observe(|socket| {
@@ -108,7 +108,7 @@ impl Sockets {
             state.listeners.extend(is_own.then_some(local));
             return state.listeners.contains(&local);
         }
-        // Other loopback traffic counts, because a proxy on this host may send it on.
+        // Other loopback traffic counts, because a proxy on this host may forward it.
         let stays_on_host =
             local.ip() == remote.ip() && (!local.ip().to_canonical().is_loopback() || Some(local.port()) == self.metrics_port);
         let is_stale = state.closed.as_ref().is_some_and(|closed| closed.contains(&cookie));

@@ -21,7 +21,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, Tab
 use super::batch::{Batch, ClientId, Entry, LastSeen, OTHERS, hash_of, hash_with_user};
 use crate::dataplane::networks::{Client, Machine, Network};
 
-/// In the data directory.
+/// The database's name in the data directory.
 pub(super) const FILE: &str = "usage.redb";
 
 const FORMAT: u64 = 1;
@@ -40,7 +40,7 @@ const CACHE_BYTES: usize = 4 << 20;
 /// The bounds on the size of the file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capacity {
-    /// Further clients are added up as one for each network.
+    /// The most client records. Further clients are aggregated into one record per network.
     pub(super) clients: u64,
     /// Beyond this many rows of traffic, the oldest days are deleted early.
     pub(super) rows: u64,
@@ -97,14 +97,15 @@ impl Record {
         let mut record = Self { network, protocol, client, user, ..Self::default() };
         if hash != OTHERS {
             record.name(machine.clone(), now_us);
-            // A name that no roster has any more must not pass for the machine's latest.
+            // A name that no roster has any more must not be mistaken for the machine's latest.
             record.named_us = 0;
             record.name(meter.machine(), now_us);
         }
         record
     }
 
-    /// Keeps the old names if there are no new ones: a control plane forgets a key as soon as it is replaced.
+    /// Updates the names. The old ones stay if there are no new ones, because a control plane forgets a key as soon as it is
+    /// replaced.
     fn name(&mut self, machine: Option<Machine>, now_us: u64) {
         let Some(Machine { id, name, user, .. }) = machine else { return };
         self.machine_id = id.into();
@@ -152,7 +153,7 @@ impl Names {
     }
 }
 
-/// What the budget needs of earlier runs.
+/// The egress of earlier runs, for the budget.
 #[derive(Debug, Default)]
 pub(super) struct EgressHistory {
     pub(super) days: BTreeMap<u32, u64>,
@@ -209,7 +210,7 @@ impl Store {
             opened => opened?,
         };
         let store = Self { database: Arc::new(database), tables: ["clients", "traffic"].map(str::to_owned), capacity: CAPACITY };
-        // Tells a database that was emptied or deleted from that of a new node.
+        // The marker distinguishes an emptied or deleted database from that of a new node.
         let marker = file.with_extension("created");
         match store.meta("format")? {
             Some(FORMAT) => {}
@@ -447,7 +448,8 @@ fn open_checked(file: &Path) -> std::result::Result<Database, redb::Error> {
     Ok(Database::builder().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create(file)?)
 }
 
-/// redb writes its magic number last, so a crash would leave a file that looks damaged.
+/// Creates the database under a temporary name. redb writes its magic number last, so a crash would leave a file that looks
+/// damaged.
 fn create_atomically(file: &Path) -> std::result::Result<(), redb::Error> {
     let partial = file.with_added_extension("new");
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;

@@ -12,12 +12,12 @@ use crate::dataplane::networks::Egress;
 #[derive(Debug, Default)]
 struct Measured {
     payload: u64,
-    /// All that was sent besides the payload.
+    /// The bytes sent in addition to the payload.
     overhead: u64,
     failure: Option<String>,
 }
 
-/// Payload and datagrams are always up to date. The overhead of TCP is that of the last measurement.
+/// Counts the bytes sent. Payload and datagrams are always up to date. The overhead of TCP is that of the last measurement.
 #[derive(Debug)]
 pub(crate) struct Wire {
     accounting: Arc<Accounting>,
@@ -53,7 +53,7 @@ impl Wire {
         self.payload().saturating_sub(self.measured.lock().payload)
     }
 
-    /// Blocks.
+    /// Reads the sockets' counters from the kernel. Blocks.
     pub(super) fn measure(&self) {
         let Some(sockets) = &self.sockets else { return };
         let (sent, payload) = (sockets.measure(), self.payload());

@@ -9,20 +9,21 @@ use super::{EventLog, info};
 
 /// Clients that return sooner are not recorded.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Between two recorded starts, so that a client that comes and goes does not fill the log.
+/// The minimum interval between two recorded starts, so that a client that comes and goes does not
+/// fill the log.
 const START_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Guests {
-    /// What the last event says.
+    /// Whether the node has displaced clients, according to the last event.
     has_any: bool,
-    /// Since when that has been wrong.
+    /// Since when the actual state has differed from `has_any`.
     differs_since: Option<Instant>,
     started_at: Option<Instant>,
 }
 
 impl Guests {
-    /// Takes the present number of displaced clients.
+    /// Processes the current number of displaced clients.
     pub(super) fn look(&mut self, log: &EventLog, count: u64, now: Instant) {
         let has_any = count > 0;
         if has_any == self.has_any {

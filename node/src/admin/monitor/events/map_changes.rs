@@ -19,7 +19,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct MapChanges {
-    /// When this node has recorded one, within the last hour.
+    /// The times at which this node recorded such events within the last hour.
     recorded: VecDeque<Instant>,
 }
 
@@ -40,7 +40,7 @@ impl MapChanges {
     }
 }
 
-/// A full log has forgotten the events before its first.
+/// Whether to record `event`. A full log has dropped the events before its first, and must not add them again.
 fn is_new(log: &EventLog, event: &Event) -> bool {
     let events = log.events.borrow();
     lacks(&events.cursor, event) && (events.all.len() < EVENTS_MAX || events.all[0].at_us < event.at_us)

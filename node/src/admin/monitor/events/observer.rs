@@ -1,7 +1,7 @@
 //! Turns changes of the fleet into events.
 //!
-//! Every node watches, because any of them may be the one that fails. They take turns in the order of their IDs, and a node
-//! records a change only if the log does not have it yet.
+//! Every node observes, because any of them may be the one that fails. The nodes take turns in the order of their IDs, and
+//! a node records a change only if the log does not have it yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,14 +19,15 @@ use crate::admin::monitor::Monitor;
 use crate::admin::monitor::health::Snapshot;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has just started or joined is not connected yet, and lacks the events of the others.
+/// The delay before a node starts observing. One that has just started or joined is not connected yet, and lacks the events
+/// of the others.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// Shorter changes, such as the handover of the leadership, are not recorded.
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);
-/// Between the turns of two nodes. All nodes after the first few share the last turn.
+/// The delay between the turns of two nodes. All nodes after the first few share the last turn.
 const TURN: Duration = Duration::from_secs(2);
 const TURNS_MAX: usize = 4;
-/// A finding in the log that is older than this is an earlier occurrence, whose end no node lived to see.
+/// A finding in the log that is older than this is an earlier occurrence, whose end no running node observed.
 const SAME_OCCURRENCE_US: u64 = 60_000_000;
 
 /// The event that describes the present state of each subject. Absent: the empty state.
@@ -65,14 +66,14 @@ pub(super) struct Observer<'a> {
 }
 
 impl<'a> Observer<'a> {
-    /// Begins with what the log says, so that changes during a restart of all nodes are recorded too.
+    /// Starts from the state in the log, so that changes during a restart of all nodes are recorded too.
     pub(super) fn resuming(log: &'a EventLog) -> Self {
         let mut facts: Facts = log.events.borrow().all.iter().map(|event| (event.subject.clone(), event.clone())).collect();
         facts.retain(|_, event| !event.state.is_empty());
         Self { log, facts, pending: BTreeMap::new() }
     }
 
-    /// Takes the present facts, and records the changes that have lasted for `delay`.
+    /// Processes the current facts, and records the changes that have lasted for `delay`.
     pub(super) fn look(&mut self, facts: Facts, delay: Duration, now: Instant) {
         let gone = self.facts.values().filter(|fact| !facts.contains_key(&fact.subject)).filter_map(ended);
         let changed = facts.values().filter(|fact| self.facts.get(&fact.subject).is_none_or(|old| old.state != fact.state));
@@ -143,14 +144,14 @@ fn ended(fact: &Event) -> Option<Event> {
     Some(Event { code: code.clone(), node: node.clone(), subject: fact.subject.clone(), ..event })
 }
 
-/// Says that a finding has ended.
+/// The message for a finding that has ended.
 fn resolution(code: &str, node: &str) -> String {
     match Code::named(code) {
         Some(Code::NoQuorum) => "the fleet has a quorum again".to_owned(),
         Some(Code::NodeMaintenance) => format!("node `{node}` is no longer in maintenance"),
         known => {
             let cause = known.map_or(code, |code| code.entry().cause);
-            // Without its consequences.
+            // Keep only the cause, and cut off its consequences.
             let end = [";", ", so "].iter().filter_map(|mark| cause.find(mark)).min().unwrap_or(cause.len());
             format!("resolved: {}", &cause[..end])
         }

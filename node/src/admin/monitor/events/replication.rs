@@ -1,4 +1,4 @@
-//! Brings the copies of the event log into agreement.
+//! Synchronises the nodes' copies of the event log.
 
 use causeway_control::PeerChannel;
 use causeway_rpc::wire::monitor::EventPage;

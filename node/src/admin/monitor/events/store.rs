@@ -1,4 +1,5 @@
-//! Keeps the event log in the data directory. Other nodes have copies, so a file that is lost or damaged stops nothing.
+//! Keeps the event log in the data directory. Other nodes have copies, so the node still runs if the file is lost or
+//! damaged.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 
 pub(super) const FILE_NAME: &str = "events";
 const FORMAT: u32 = 1;
-/// Between two writes, each of which replaces the whole file.
+/// The minimum interval between writes, each of which replaces the whole file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -51,7 +52,7 @@ impl EventLog {
             let next = async {
                 sleep(if is_failing { RETRY_INTERVAL } else { SAVE_INTERVAL }).await;
                 if !is_failing {
-                    // The sender is this log's own.
+                    // This log owns the sender, so the wait cannot fail.
                     drop(changes.changed().await);
                 }
             };

@@ -1,4 +1,5 @@
-//! Which connection a sender uses for a receiver. Pure, and independent of the order of the connections.
+//! Decides which of its connections a sender uses for a receiver. The decision does no I/O, and is independent of the order of
+//! the connections.
 //!
 //! A Tailscale client has at most one connection to each region. It sends through the one to the receiver's home region. Without
 //! one, it answers where it last received a packet from the receiver, or else dials that region.
@@ -35,7 +36,7 @@ pub(super) struct Region {
 #[derive(Debug, Clone)]
 pub(super) struct Hidden {
     pub(super) relay: Relay,
-    /// The mesh is broken in both directions, so its clients' packets cannot arrive either.
+    /// Whether the mesh is broken in both directions, so that its clients' packets cannot arrive either.
     pub(super) is_isolated: bool,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Hidden {
 pub(super) struct Facts {
     pub(super) sender: Vec<Connection>,
     pub(super) receiver: Vec<Connection>,
-    /// Other software uses the connections that it has.
+    /// Whether the sender may be Tailscale. Other software uses only the connections that it already has.
     pub(super) is_tailscale: bool,
     pub(super) regions: BTreeMap<RegionId, Region>,
     pub(super) hidden: Vec<Hidden>,
@@ -53,9 +54,9 @@ pub(super) struct Facts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Node(NodeId),
-    /// It enters at no node from which it could reach the receiver.
+    /// The packet enters at no node from which it could reach the receiver.
     Nowhere,
-    /// That depends on this node, which cannot be asked.
+    /// The origin depends on this node, which cannot be asked.
     Unknown(NodeId),
 }
 

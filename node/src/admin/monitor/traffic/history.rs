@@ -7,9 +7,9 @@ use causeway_rpc::wire::monitor::TrafficSample;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// All nodes take their samples at multiples of this on the wall clock, so that they can be added.
+/// All nodes take their samples at multiples of this period on the wall clock, so that they can be added.
 pub(super) const PERIOD_US: u64 = 2_000_000;
-/// Five minutes.
+/// The most samples per node, which cover five minutes.
 const SAMPLES_MAX: u64 = 150;
 /// After this long, every node has taken a sample that was due.
 const SETTLED_US: u64 = 500_000;
@@ -19,7 +19,7 @@ const NODES_MAX: usize = 512;
 #[derive(Debug)]
 pub(in crate::admin::monitor) struct History {
     own: NodeId,
-    /// By node, and then by the time on this node's clock.
+    /// The samples by node, and then by their time on this node's clock.
     samples: Mutex<BTreeMap<NodeId, BTreeMap<u64, TrafficSample>>>,
     latest: watch::Sender<Latest>,
 }
@@ -28,7 +28,7 @@ pub(in crate::admin::monitor) struct History {
 #[derive(Debug, Default)]
 pub(super) struct Latest {
     sample: TrafficSample,
-    /// How many samples had clients or traffic. An idle node has nothing to tell its peers.
+    /// How many samples had clients or traffic. An idle node sends nothing to its peers.
     pub(super) busy_samples: u64,
 }
 
@@ -42,7 +42,7 @@ impl History {
         self.latest.borrow().sample
     }
 
-    /// Oldest first.
+    /// The samples of `node`, oldest first.
     pub(in crate::admin::monitor) fn of(&self, node: NodeId) -> Vec<TrafficSample> {
         self.samples.lock().get(&node).into_iter().flat_map(BTreeMap::values).copied().collect()
     }

@@ -1,4 +1,5 @@
-//! Who started this node's drain, and which rollout holds the lock. Both live in memory, as the drain itself does.
+//! Tracks who started this node's drain, and which rollout holds the lock. Both live in memory, as the drain itself
+//! does.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ pub(super) struct Ownership {
     who: String,
     /// The drain was started by a rollout that held the lock.
     by_rollout: bool,
-    /// With the time of its last renewal.
+    /// The rollout's lock, with the time of its last renewal.
     lock: Option<(v1::RolloutLock, Instant)>,
 }
 

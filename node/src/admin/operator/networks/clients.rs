@@ -40,7 +40,7 @@ impl NetworksService {
         report
     }
 
-    /// Blocks if the request asks when clients were last seen.
+    /// The matching clients. Blocks if the request asks when clients were last seen.
     pub(super) fn clients(&self, request: &FindClientsRequest) -> Vec<Client> {
         let keys: Vec<NodePublic> =
             request.keys.iter().filter_map(|key| Some(NodePublic::from_bytes(key[..].try_into().ok()?))).collect();
@@ -77,7 +77,7 @@ impl NetworksService {
         clients
     }
 
-    /// Only the client's own network can name it.
+    /// Describes a connected client, with the names from its own network only.
     fn connected(&self, key: &NodePublic) -> Option<Client> {
         let meter =
             self.registry.with_active(key, |connection| (!connection.facts().is_derper).then(|| connection.meter.clone()))??;

@@ -12,7 +12,7 @@ use crate::admin::usage::ledgers::{Catalogue, Response};
 use crate::admin::usage::report;
 
 impl NetworksService {
-    /// This node's part. Blocks.
+    /// This node's part of the report. Blocks.
     pub(super) fn own_usage(&self, request: &GetUsageRequest) -> Result<Report, Status> {
         let (days, is_own) = (request.first_day..=request.last_day, request.copies.is_empty());
         let mut totals = report::Totals::new(request.by());
@@ -37,7 +37,7 @@ impl NetworksService {
 
     pub(super) async fn fleet_usage(&self, fleet: &OtherNodes, request: GetUsageRequest) -> Result<Report, Status> {
         let (nodes, by) = (fleet.all(), request.by());
-        // Between nodes, a network goes by its key.
+        // Between nodes, a network is identified by its key.
         let network = self.registry.networks().find(&request.network).map_or(request.network, |network| network.key.clone());
         let request = GetUsageRequest { network, with_holdings: false, copies: Vec::new(), ..request };
         let mut all = self.ask_usage(nodes.own(), |_| Some(GetUsageRequest { with_holdings: true, ..request.clone() })).await;

@@ -19,7 +19,8 @@ use crate::server::listener::refusal::RefusalReason;
 /// How often the certificate of an open connection is verified again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the connection may still read after that has failed. A command that replaces its own CA then reads the result.
+/// How long the connection may still read after verification has failed, so that a command that replaces its own CA can
+/// read the result.
 const READ_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the connection then stays open, so that the caller receives the reason.
@@ -44,7 +45,7 @@ pub(super) struct Access {
     intermediates: Vec<CertificateDer<'static>>,
     fleet: ControlStatus,
     permit: ConnectionPermit,
-    /// The answer to every call, once the connection may do nothing.
+    /// The status for every call, once access has ended.
     ended: SetOnce<Status>,
 }
 
@@ -78,7 +79,7 @@ impl Access {
         Err(Status::unauthenticated(format!("{cause}: get a new certificate from `causeway operator-ca issue`")))
     }
 
-    /// Why the connection may do nothing any more.
+    /// Why access has ended, if it has.
     pub(super) fn ended(&self) -> Option<Status> {
         self.ended.get().cloned()
     }

@@ -112,7 +112,8 @@ where
     }
 }
 
-/// Changes are refused from the moment at which the certificate is no longer valid. With any delay, its holder could put its CA back.
+/// Checks that the caller may make a change. Changes are refused from the moment at which the certificate is no longer valid.
+/// With any delay, its holder could put its CA back.
 fn may_change(caller: &Caller, access: &Access, method: &str) -> Result<(), Status> {
     if caller.role != Role::Operator {
         return Err(Status::permission_denied(format!("{method} requires a certificate with the role operator")));

@@ -1,4 +1,4 @@
-//! Who has sent a request.
+//! Identifies the sender of an operator request.
 
 use std::sync::Arc;
 
@@ -6,22 +6,23 @@ use causeway_control::identity::Role;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 
-/// Characters of a claimed name. With it, a caller's description still fits into a request that is forwarded to another node.
+/// The most characters of a claimed name. With this limit, a caller's description still fits into a request that is forwarded
+/// to another node.
 const CLAIM_LEN_MAX: usize = 80;
 
-/// Who calls, as every request's extensions tell.
+/// The sender of a request, which is stored in the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// What they may do.
+    /// The caller's role.
     pub role: Role,
-    /// By the Unix socket.
+    /// Whether the caller uses the Unix socket.
     pub local: bool,
-    /// The account of this machine, or the certificate's name and where it comes from; for the audit log.
+    /// The local account, or the certificate's name and the remote address, for the audit log.
     pub who: Arc<str>,
 }
 
 impl Caller {
-    /// Who sent a request; every request has a caller.
+    /// The sender of `request`. An unknown sender is a viewer.
     #[must_use]
     pub fn of<T>(request: &tonic::Request<T>) -> Self {
         let unknown = || Self { role: Role::Viewer, local: false, who: "unknown".into() };

@@ -20,7 +20,7 @@ use super::caller::Caller;
 #[derive(Clone)]
 pub(super) struct Peer {
     pub(super) caller: Caller,
-    /// `None` at the socket, whose users may do everything.
+    /// `None` on the Unix socket, whose users have full access.
     pub(super) access: Option<Arc<Access>>,
 }
 

@@ -1,4 +1,4 @@
-//! The limits of the operator port. Each caller has its own, so that none can lock out another. The socket has none.
+//! The limits of the operator port. They apply per caller, so that no caller can lock out another. The Unix socket has no limits.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use crate::dataplane::limits::slots::{Slot, Slots, source_of};
 /// Open connections of one certificate.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Further connections of one certificate that stay open for a moment, to be told why they are refused.
+/// Further connections of one certificate that stay open briefly, so that they can receive the reason for their refusal.
 const REFUSALS_MAX: usize = 32;
 
-/// Calls of one certificate at the same time, over all of its connections.
+/// The most concurrent calls of one certificate, over all of its connections.
 pub(super) const CALLS_MAX: usize = 512;
 
-/// New calls of one certificate.
+/// The rate of new calls per certificate.
 const CALL_RATE: Rate = Rate { per_second: 10, burst: 100 };
 
-/// TLS handshakes at the same time.
+/// The most concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 128;
 
-/// Log lines about refused handshakes, which anybody can cause.
+/// The rate of log lines about refused handshakes, which any remote host can cause.
 const LOG_RATE: Rate = Rate { per_second: 1, burst: 10 };
 
 /// Identifies a caller by its certificate's public key. The certificate's own bytes would not do: its holder can vary the signature.
@@ -45,7 +45,7 @@ impl Holder {
     }
 }
 
-/// A connection's share of the limits. Dropping it returns that.
+/// A connection's share of the limits. Dropping it releases the share.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     pub(super) holder: Holder,
@@ -87,7 +87,7 @@ impl Limits {
         self.log_rate.lock().take(1, now())
     }
 
-    /// `None` if there is not even room to refuse the connection with a reason.
+    /// Admits a connection. Returns `None` if there is not even room to refuse the connection with a reason.
     pub(super) fn admit_connection(&self, holder: Holder, role: Role) -> Option<ConnectionPermit> {
         let reserve = match role {
             Role::Viewer => &self.reserved_for_viewers,
@@ -106,7 +106,7 @@ impl Limits {
         Some(ConnectionPermit { holder, _slot: slot, _reserved: reserved, _descriptor: descriptor, refusal })
     }
 
-    /// The slot must be kept until the call has ended.
+    /// Admits a call. The slot must be kept until the call has ended.
     pub(super) fn admit_call(&self, holder: Holder) -> Result<Slot<Holder>, Status> {
         if !self.call_rates.take(holder, now()) {
             return Err(Status::resource_exhausted(format!(
@@ -126,7 +126,7 @@ impl Limits {
 pub(super) struct Handshakes(Mutex<Vec<(IpAddr, CancellationToken)>>);
 
 impl Handshakes {
-    /// The token is cancelled if the handshake must make room. Cancel it when the handshake has ended.
+    /// Registers a handshake. The token is cancelled if the handshake is evicted. Cancel it when the handshake has ended.
     pub(super) fn begin(&self, remote: IpAddr) -> CancellationToken {
         let mut pending = self.0.lock();
         pending.retain(|(_, ended)| !ended.is_cancelled());

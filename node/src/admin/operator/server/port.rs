@@ -27,14 +27,14 @@ use crate::server::listener::refusal::RefusalReason;
 /// How long a TLS handshake may take.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The operator's TCP listener leads here.
+/// Handles the connections of the operator TCP listener.
 #[derive(Clone, Debug)]
 pub struct OperatorPort {
     /// The server behind it.
     pub server: Arc<OperatorServer>,
     /// The node's own certificate.
     pub tls: Arc<MeshTls>,
-    /// Knows the operators' CA.
+    /// Provides the operator CAs.
     pub status: ControlStatus,
     /// Where handshakes run.
     pub runtime: Handle,
@@ -43,7 +43,7 @@ pub struct OperatorPort {
 }
 
 impl OperatorPort {
-    /// Takes an accepted socket.
+    /// Serves an accepted socket.
     pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
         let Ok(socket) = adopt(&self.runtime, socket) else {
             return self.server.metrics.refused(LABEL, RefusalReason::Reactor);

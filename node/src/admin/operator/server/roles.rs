@@ -7,7 +7,7 @@ pub(super) fn can_carry_change(method: &str) -> bool {
     method == "/causeway.v1.Operator/GetDrain"
 }
 
-/// Which role a method needs; `None`: nobody may call it over TLS.
+/// The role that a method needs. `None` if it may not be called over TLS at all.
 pub(super) fn role_needed(method: &str) -> Option<Role> {
     const READS: [&str; 15] = [
         "GetDrain",

@@ -25,18 +25,18 @@ pub enum SocketError {
     /// The path is too long for a Unix socket.
     #[error("operator.socket: {} is longer than {SOCKET_PATH_LEN_MAX} bytes: choose a shorter path", .0.display())]
     PathTooLong(PathBuf),
-    /// Somebody answers on it.
+    /// Another process is listening on the socket.
     #[error("operator.socket: {}: another process is listening on this socket: stop it, or choose another path", .0.display())]
     InUse(PathBuf),
-    /// Something else is there.
+    /// The path exists, but is not a socket.
     #[error("operator.socket: {} exists and is not a socket: remove it, or choose another path", .0.display())]
     NotASocket(PathBuf),
-    /// The system refuses.
+    /// A system call failed.
     #[error("operator.socket: {}: {source}", path.display())]
     Io {
         /// The path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -63,7 +63,7 @@ impl OperatorSocket {
         let bind = || {
             let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
             socket.bind(&SockAddr::unix(path)?)?;
-            // Nobody can connect before `listen`.
+            // Setting the mode after `bind` is safe, because no client can connect before `listen`.
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
             socket.listen(BACKLOG)?;
             UnixListener::from_std(std::os::fd::OwnedFd::from(socket).into())
@@ -71,7 +71,7 @@ impl OperatorSocket {
         Ok(Self { listener: bind().map_err(failed)?, path: path.to_owned() })
     }
 
-    /// Finds what would keep any socket from being bound there; one that is in use now does not count.
+    /// Checks that a socket could be bound at `path`. A socket that is in use there now is not an error.
     ///
     /// # Errors
     /// [`SocketError`].
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         assert!(matches!(OperatorSocket::bind(&path), Err(SocketError::InUse(_))));
         drop(socket);
-        // As a killed process leaves it.
+        // Leave a stale socket, as a killed process does.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         OperatorSocket::bind(&path).unwrap();
     }

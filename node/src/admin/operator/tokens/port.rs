@@ -1,4 +1,4 @@
-//! Answers the holders of tokens, on the DERP port (`enrolment.md`).
+//! Serves the holders of join and link tokens on the DERP port (`enrolment.md`).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +52,7 @@ pub(crate) struct TokenPort {
     mesh_keys: MeshKeys,
     runtime: Handle,
     tls: Arc<ServerConfig>,
-    /// By the hash of the token.
+    /// The requests in progress, by the hash of their token.
     requests: Slots<[u8; 32]>,
 }
 
@@ -179,7 +179,7 @@ impl TokenPort {
         let settings = self.parts.admin.map_settings();
         answer.regions_with_mode.extend(settings.regions.iter().filter(|region| region.mode.is_some()).map(|region| region.id));
         let (fleet, findings) = self.parts.status.cluster_with_findings();
-        // `plain` is also the mode of settings that name none.
+        // `plain` is also the default for settings that name no mode.
         if settings.mode() != DerpMapMode::Plain {
             answer
                 .regions_with_mode
@@ -189,7 +189,7 @@ impl TokenPort {
         Ok(answer)
     }
 
-    /// Checks all that could stop the machine from joining, before a use is recorded.
+    /// Checks everything that could stop the machine from joining, before a use is recorded.
     async fn offer(&self, join: &Join, mut wanted: Use, secret: &[u8], caller: &Caller, sender: IpAddr) -> Result<Offer, Status> {
         if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
             return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));

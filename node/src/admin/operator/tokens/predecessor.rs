@@ -1,4 +1,4 @@
-//! Finds the node that had a joining server's address and DERP port, and gives the server its place (`membership.md`).
+//! Finds the node that had a joining server's address and DERP port, so that the server can replace it (`membership.md`).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::admin::policy::Enforcer;
 use crate::admin::prober::Probes;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// DNS lookups at a time.
+/// The most concurrent DNS lookups.
 const LOOKUPS_MAX: usize = 32;
 
 /// Where clients and other nodes reach a server.
@@ -49,7 +49,8 @@ impl Location {
         self.shares_address(other) && self.mesh_port == other.mesh_port
     }
 
-    /// Given equal DERP ports. A reverse proxy may send two names at one address to different servers.
+    /// Whether both locations are the same listener, given equal DERP ports. A reverse proxy may send two names at one
+    /// address to different servers.
     fn shares_listener(&self, other: &Self) -> bool {
         let has_no_name = self.host.parse::<IpAddr>().is_ok() || other.host.parse::<IpAddr>().is_ok();
         self.host.eq_ignore_ascii_case(&other.host) || (has_no_name && self.shares_address(other)) || self.shares_mesh_port(other)
@@ -66,14 +67,14 @@ async fn resolve(host: &str) -> Vec<IpAddr> {
 /// The nodes that have, or had, the listener of a joining server.
 #[derive(Default)]
 pub(super) struct Predecessors {
-    /// As messages name it.
+    /// The listener's address, as shown in messages.
     listener: String,
-    /// The request has come from its address.
+    /// Whether the request came from that address.
     is_from_there: bool,
-    /// By name. There are several if an earlier replacement has failed halfway.
+    /// The members, ordered by name. There are several if an earlier replacement has failed halfway.
     members: Vec<(NodeRecord, MemberState)>,
     departed: Vec<NodeRecord>,
-    /// Of the other members.
+    /// The names of the other members.
     taken_names: Vec<String>,
 }
 
@@ -112,7 +113,8 @@ impl Predecessors {
         found
     }
 
-    /// Changes `wanted` to a predecessor's place, and returns its region. That of a departed node is only a default.
+    /// Makes `wanted` replace a predecessor, and returns that node's region. The name and region of a departed node are only
+    /// defaults.
     pub(super) fn pass_on_place(&self, wanted: &mut Use) -> Result<Option<Region>, Status> {
         self.check_replaceable()?;
         wanted.replaces = self.ids();
@@ -145,7 +147,7 @@ impl Predecessors {
         Status::failed_precondition(format!("the fleet has node {} at {}, {why}", member.name, self.listener))
     }
 
-    /// For a member that only an operator may remove.
+    /// The refusal for a member that only an operator may remove.
     fn needs_eviction(&self, member: &NodeRecord, why: &str) -> Status {
         let id = NodeId(member.node_id);
         let remedy =
@@ -167,7 +169,7 @@ impl Predecessors {
         Ok(())
     }
 
-    /// The refusal for a member that is not fenced. That takes some seconds after its server has stopped.
+    /// The refusal for a member that is not fenced. Fencing takes some seconds after its server has stopped.
     pub(super) fn not_fenced(&self) -> Option<Status> {
         let (member, state) = self.members.iter().find(|(_, state)| *state != MemberState::Dead)?;
         let why = if *state == MemberState::Running {
@@ -207,7 +209,7 @@ impl Predecessors {
     }
 }
 
-/// What applies to a new node because of its name and region.
+/// The settings that apply to a new node because of its name and region.
 pub(super) fn inheritance(parts: &OperatorParts, place: &Use) -> Result<Vec<String>, Status> {
     let enforced = parts.handle::<Arc<Enforcer>>()?.enforced();
     let sections = enforced.sections.matching(&place.node, &place.region_code);

@@ -1,4 +1,4 @@
-//! What a link learns about each member, beyond the map.
+//! Describes each member to a link, with the facts that the map lacks.
 
 use std::time::Duration;
 
@@ -71,7 +71,8 @@ async fn refuses_network(
     matches!(state, Ok(Ok(state)) if state.closed_networks.contains(&network.0))
 }
 
-/// The result has exactly one `clients`, which distinguishes a relay without clients from one that reports nothing.
+/// Restricts `facts` to one network. The result has exactly one entry in `clients`, which distinguishes a relay without
+/// clients from one that reports nothing.
 fn for_network(mut facts: RelayFacts, network: NetworkId) -> RelayFacts {
     facts.clients.retain(|clients| clients.network == network.0);
     facts.clients.resize(1, NetworkClients { network: network.0, ..NetworkClients::default() });

@@ -17,7 +17,8 @@ const HOLDINGS_FORMAT: u32 = 1;
 const CLIENTS_PER_CHUNK: usize = 2_000;
 const ROWS_PER_CHUNK: usize = 10_000;
 
-/// Changes overlap by this much, for counts that were read before midnight and written after it, and for clock corrections.
+/// Successive exports overlap by this much, for counts that were read before midnight and written after it, and for clock
+/// corrections.
 const OVERLAP_US: u64 = 60_000_000;
 
 pub(super) fn save_holdings(transaction: &WriteTransaction, holdings: &Holdings) -> Result<()> {
@@ -66,7 +67,7 @@ impl Store {
         Ok(Some(chunk))
     }
 
-    /// Stores a chunk together with the holdings. A repeated or outdated chunk lowers no figure and adds to none.
+    /// Stores a chunk together with the holdings. A repeated or outdated chunk changes no figure.
     pub(crate) fn import(&self, chunk: &LedgerChunk, holdings: &Holdings) -> Result<()> {
         self.change(|transaction| {
             let (mut clients, mut traffic) = (transaction.open_table(self.clients())?, transaction.open_table(self.traffic())?);
