@@ -1,4 +1,5 @@
-//! Bytes of stock software, and bytes written by hand from the specification: see `vectors/README.md`.
+//! Checks the codecs against bytes recorded from upstream software, and bytes written from the
+//! specification. See `vectors/README.md`.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -21,7 +22,7 @@ use causeway_proto::stun::message;
 use data_encoding::HEXLOWER;
 
 const MESH_KEY: &str = "6d6573686d6573686d6573686d6573686d6573686d6573686d6573686d657368";
-/// What the recorded server was told of everybody's address.
+/// The remote address that the recorded server saw for every client.
 const REMOTE: &str = "203.0.113.7:41641";
 
 struct Vectors(BTreeMap<&'static str, Vec<u8>>);

@@ -1,4 +1,4 @@
-//! Two sessions joined by pipes, in a time that the tests move.
+//! Tests of two sessions that are connected by pipes, with a paused clock.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -23,7 +23,7 @@ use super::*;
 
 const PIPE_LEN: usize = 64 * 1024;
 
-/// Both ends of a session, and whatever runs.
+/// Both ends of a session, and their tasks.
 struct Pair {
     client: Session,
     server: Session,
@@ -50,7 +50,8 @@ fn config() -> SessionConfig {
 }
 
 impl Pair {
-    /// A session that was opened by a stream, on one carrier, which ends with the task; the server's end of that stream echoes.
+    /// Creates a session with one stream and one carrier. The carrier ends with the returned task, and the server
+    /// echoes the stream.
     async fn new(config: SessionConfig) -> (Self, Stream, JoinHandle<()>) {
         let (client, driver) = Session::client(config.clone());
         let (tasks, polls) = (TaskTracker::new(), Arc::<AtomicUsize>::default());
@@ -86,7 +87,7 @@ impl Pair {
         (Self { client, server, tasks, polls }, stream, first)
     }
 
-    /// Another carrier, through `middle`, which has an end of each side's pipe.
+    /// Adds a carrier that runs through `middle`, which gets one end of each side's pipe.
     fn carry<F: Future<Output = ()> + Send + 'static>(&self, middle: impl FnOnce(DuplexStream, DuplexStream) -> F) -> Carrying {
         let ((near, a), (b, far)) = (duplex(PIPE_LEN), duplex(PIPE_LEN));
         self.tasks.spawn(middle(a, b));
@@ -97,7 +98,7 @@ impl Pair {
 
 type Carrying = [JoinHandle<Carried>; 2];
 
-/// Passes on so many bytes from the client, and all that comes back until then.
+/// Forwards `len` bytes from the client, and all replies until then.
 async fn cut_after(len: u64, client: DuplexStream, server: DuplexStream) {
     let ((from_client, mut to_client), (mut from_server, mut to_server)) = (tokio::io::split(client), tokio::io::split(server));
     let mut from_client = from_client.take(len);
@@ -124,7 +125,7 @@ async fn an_idle_session_announces_a_new_stream_before_its_first_write() {
     assert_eq!(pair.server.0.0.lock().smux.streams().count(), 2);
 }
 
-/// Items 3 and 13, for both versions of smux.
+/// Covers both versions of smux.
 #[tokio::test(start_paused = true)]
 async fn an_echo_is_whole_however_its_carriers_are_cut() {
     for version in [Version::V1, Version::V2] {
@@ -157,7 +158,7 @@ async fn an_echo_is_whole_however_its_carriers_are_cut() {
     }
 }
 
-/// Item 15: the old carrier neither ends nor carries.
+/// The old carrier neither closes nor delivers data.
 #[tokio::test(start_paused = true)]
 async fn a_new_carrier_gets_what_is_sent_while_the_old_one_stands_still() {
     let (pair, mut stream, first) = Pair::new(config()).await;
@@ -165,7 +166,7 @@ async fn a_new_carrier_gets_what_is_sent_while_the_old_one_stands_still() {
         let _both = (client, server);
         std::future::pending().await
     });
-    // Nothing is heard on it, so the first one serves on.
+    // Nothing arrives on the new carrier, so the first one stays in use.
     stream.write_all(b"a").await.unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), b'a');
     first.abort();
@@ -176,7 +177,7 @@ async fn a_new_carrier_gets_what_is_sent_while_the_old_one_stands_still() {
     assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
 }
 
-/// Items 14 and 17: what was written meanwhile is there at once when a carrier is.
+/// Data written during an outage arrives as soon as there is a carrier again.
 #[tokio::test(start_paused = true)]
 async fn an_outage_costs_nothing_but_its_time() {
     let (pair, mut stream, first) = Pair::new(config()).await;
@@ -193,7 +194,7 @@ async fn an_outage_costs_nothing_but_its_time() {
     assert!(started.elapsed() < Duration::from_millis(300), "{:?}", started.elapsed());
 }
 
-/// Each time with another stream, as its users come and go.
+/// Each outage has a different stream, as users come and go.
 #[tokio::test(start_paused = true)]
 async fn one_outage_may_follow_another() {
     let (pair, _held, first) = Pair::new(config()).await;
@@ -236,7 +237,7 @@ async fn a_session_that_the_server_has_lost_ends_after_15_s_on_working_carriers(
     let carriers = pair.client.carriers();
     let dial = async {
         loop {
-            // Takes everything and says nothing, as a node does that does not know the session.
+            // Reads everything and never responds, like a node that does not know the session.
             let (near, mut far) = duplex(PIPE_LEN);
             let swallow = async { tokio::io::copy(&mut far, &mut tokio::io::sink()).await };
             let (_, _) = tokio::join!(carriers.carry(near, BytesMut::new(), BytesMut::new()), swallow);

@@ -118,7 +118,7 @@ async fn pings_are_answered_on_both_sides() {
     let (sender, mut receiver) = connection.split();
     let pong = async {
         let Some(Frame::Ping { data }) = session.next().await else { panic!("no ping") };
-        // One that nobody waits for is surfaced, ours is not.
+        // An unsolicited pong is reported as an event, and the awaited one is not.
         session.send(Frame::Pong { data: *b"nobody's" }).await;
         session.send(Frame::Pong { data }).await;
         session.send(Frame::KeepAlive).await;
@@ -279,7 +279,7 @@ async fn dropping_the_receiver_or_cancelling_ends_the_connection_and_its_tasks()
     }
 }
 
-/// How the connection ended, twice: the reason sticks.
+/// Returns why the connection ended, and checks that a second call gives the same reason.
 async fn end_of(mut connection: Connection) -> Arc<ConnectionError> {
     let first = loop {
         if let Err(error) = connection.recv().await {
@@ -331,7 +331,7 @@ async fn silence_ends_a_connection_after_two_minutes_and_any_byte_postpones_that
     let mut f = Fixture::new(Options { tls: false, ..Options::default() }).await;
     let (mut connection, session) = f.plain_pair().await;
     let start = tokio::time::Instant::now();
-    // From here on the clock jumps whenever everybody waits.
+    // From here on, the clock advances whenever all tasks are idle.
     tokio::time::pause();
     tokio::time::advance(READ_TIMEOUT - Duration::from_secs(1)).await;
     session.send(Frame::KeepAlive).await;

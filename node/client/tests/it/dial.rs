@@ -53,7 +53,7 @@ async fn nodes_of_a_region_are_tried_in_order_and_a_substitute_is_told_the_ideal
     assert_eq!(connection.info().node, "1b");
     assert_eq!(second.accept().await.head.ideal_node(), Some("dead"));
 
-    // A node that refuses the login is passed over as well.
+    // A node that refuses the login is skipped as well.
     first.refuse(true);
     let both = map_of(vec![(1, vec![first.node("1a", 1), second.node("1b", 1)])]);
     let connection = builder.clone().region(both, RegionId(1)).connect(&tasks, &cancel).await.expect("second node");
@@ -110,7 +110,8 @@ struct Silent {
 }
 
 impl Silent {
-    /// Fills the backlog of a listener: what comes then is dropped without a word. `None` where the address cannot be had.
+    /// Fills a listener's backlog, so that further connection attempts are silently dropped. Returns `None` if the
+    /// address cannot be bound.
     async fn at(addr: SocketAddr) -> Option<Self> {
         let socket = if addr.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }.ok()?;
         socket.bind(addr).ok()?;
@@ -182,7 +183,7 @@ async fn a_fixed_address_needs_no_dns() {
     let (connection, _session) = f.connect(&builder).await;
     assert_eq!(connection.info().remote_addr, f.server.addr);
 
-    // And it is the fixed address that an error is about.
+    // The error names the fixed address.
     endpoint.port = refused_addr().await.port();
     let error = f.try_connect(&f.builder().endpoint(endpoint)).await.expect_err("nobody there");
     assert!(matches!(error, ConnectError::Dial { .. }), "{error}");

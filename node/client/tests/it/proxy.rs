@@ -1,4 +1,4 @@
-//! Servers behind an HTTP proxy: a real one, which passes connections on, over TCP or TLS.
+//! Tests of connecting through a real HTTP proxy, over TCP or TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ fn tls_of(ca: &Ca) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config.unwrap()))
 }
 
-/// To the server under a name that only the proxy can resolve: nothing gets there without it.
+/// A client for the server under a name that only the proxy can resolve.
 fn through(f: &Fixture, proxy: Proxy) -> ClientBuilder {
     let mut endpoint = Endpoint::new(&target(f)).unwrap();
     endpoint.name = "900a".to_owned();
@@ -152,11 +152,11 @@ async fn what_the_proxy_refuses_is_told_without_the_password() {
 
     let error = connect(&format!("http://{}", crate::server::refused_addr().await)).await;
     assert!(matches!(error, ConnectError::Dial { .. }), "{error}");
-    // Its certificate is not for nothing.
+    // The proxy's certificate is verified.
     let stranger = ConnectProxy::start(Some(tls_of(&Ca::new()))).await;
     let error = connect(&stranger.url("https")).await;
     assert!(matches!(&error, ConnectError::Tls { server_name, .. } if server_name == "127.0.0.1"), "{error}");
-    // Something that is no proxy.
+    // A server that is not a proxy.
     let error = connect(&format!("http://{}", f.server.addr)).await;
     assert!(matches!(error, ConnectError::Proxy { .. }), "{error}");
 }

@@ -221,7 +221,7 @@ async fn a_much_nearer_region_is_connected_to_before_the_old_connection_ends() {
 
     first.delay_stun(Duration::from_millis(100));
     second.delay_stun(Duration::ZERO);
-    // A new map, here the same, has everything measured anew.
+    // A map update, even with the same map, triggers a full measurement.
     client.handle().update_map(map);
     let mut saw_cut = false;
     let generation = loop {

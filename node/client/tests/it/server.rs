@@ -1,4 +1,5 @@
-//! A DERP server that does what a test tells it: real sockets, real TLS, the login of `causeway_proto`, then scripted frames.
+//! A scripted DERP server: real sockets, real TLS and the login of `causeway_proto`, then the frames that a test
+//! specifies.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ impl Ca {
         self.0.as_ref().der().clone()
     }
 
-    /// What a client that believes this CA trusts.
+    /// A client's trust in this CA.
     pub(crate) fn trust(&self) -> Trust {
         let mut roots = RootCertStore::empty();
         roots.add(self.der()).unwrap();
@@ -160,7 +161,7 @@ impl Server {
         if options.stun {
             tasks.spawn(cancel.clone().run_until_cancelled_owned(answer_stun(stun, Arc::clone(&state), tasks.clone())));
         } else {
-            // Holds the port without a word.
+            // Holds the port open without answering.
             let hold = cancel.clone();
             tasks.spawn(async move {
                 hold.cancelled().await;
@@ -182,7 +183,7 @@ impl Server {
         self.sessions.recv().await.expect("the server runs")
     }
 
-    /// Whether a client logged in that nobody took yet.
+    /// Whether a logged-in client is waiting to be accepted by the test.
     pub(crate) fn has_waiting(&self) -> bool {
         !self.sessions.is_empty()
     }
@@ -270,7 +271,7 @@ pub(crate) fn map_of(regions: Vec<(u64, Vec<Node>)>) -> Arc<DerpMap> {
 /// What the test does to a connection.
 enum Command {
     Send(Vec<u8>),
-    /// End of stream, politely.
+    /// Closes the stream gracefully.
     Close,
     /// Stops reading, so that the client's writes stall.
     StopReading,

@@ -1,4 +1,5 @@
-//! A server whose key is known before: no round trip to ask for it, and no other server is taken for it.
+//! Tests of a server key that is known in advance: it saves a round trip, and no other server is
+//! accepted.
 
 use causeway_client::{ClientBuilder, ConnectError, Connection};
 use causeway_proto::derp::handshake::client::HandshakeError;

@@ -81,7 +81,7 @@ fn spawn(program: &Path, dir: &Path, addr: SocketAddr, stun_port: u16) -> Option
         .stderr(Stdio::piped())
         .spawn()
         .expect("derper runs");
-    // It says so right before it listens; a client's dial is tried again until then.
+    // Derper logs this just before it listens, and the client retries its dial until then.
     let lines = BufReader::new(process.stderr.take().unwrap()).lines();
     let mut lines = lines.map_while(Result::ok);
     if !lines.any(|line| line.contains("serving on")) {
@@ -130,7 +130,7 @@ impl Fixture {
     }
 }
 
-/// The next event that is no keep-alive.
+/// The next event other than a keepalive.
 async fn next(connection: &mut Connection) -> Event {
     let next = async {
         loop {

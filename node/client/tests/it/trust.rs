@@ -1,4 +1,4 @@
-//! Whom a client believes.
+//! Tests of certificate verification.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ async fn a_pinned_certificate_needs_no_ca_but_hash_name_and_being_alone() {
     connect(server.endpoint().cert_name(&pin(&server.leaf)), nobody()).await.expect("the pinned one, MetaCert or not");
     let why = tls_error(connect(server.endpoint().cert_name(&pin(b"another")), nobody()).await);
     assert!(why.contains("does not match the pinned hash"), "{why}");
-    // The pin holds even where anybody is trusted.
+    // A pin is enforced even if verification is otherwise disabled.
     tls_error(connect(server.endpoint().cert_name(&pin(b"another")), Trust::insecure_for_tests().unwrap()).await);
 
     let elsewhere = Server::start(&ca, Options { host_name: "other.test", ..Options::default() }).await;
@@ -106,7 +106,7 @@ async fn a_post_quantum_key_exchange_is_offered_and_servers_without_it_are_serve
         let (client, server) = tokio::join!(client, server);
         let (client, server) = (client.unwrap(), server.unwrap());
         assert_eq!(client.get_ref().1.negotiated_key_exchange_group().unwrap().name(), group);
-        // Its share comes with the first message: no round trip is lost.
+        // The key share is in the first message, so no round trip is lost.
         let kind = server.get_ref().1.handshake_kind();
         assert_eq!(kind == Some(HandshakeKind::Full), group != NamedGroup::secp256r1, "{group:?}: {kind:?}");
     }
@@ -156,7 +156,7 @@ async fn a_server_certificate_that_is_its_own_root_is_taken_from_the_file_for_it
     let good = own_root(HOST_NAME, 4000, &key);
     outcome(good.clone(), &good).await.expect("the very certificate of the file");
 
-    // Neither one that it could have signed, nor any other of its key.
+    // Neither a certificate that it could have signed nor another one with its key is accepted.
     let why = tls_error(outcome(own_root(HOST_NAME, 4001, &key), &good).await);
     assert!(why.contains("CA:TRUE") && why.contains("CA:FALSE"), "{why}");
     let other = own_root("other.test", 4000, &key);

@@ -1,4 +1,4 @@
-//! Peers of tx3 among themselves: directly, and through a relay that does what a test tells it.
+//! Tests of tx3 peers, connected directly and through a scripted relay.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ fn peer() -> Peer {
     Peer::new(Identity::generate().unwrap()).unwrap()
 }
 
-/// The next caller's stream.
+/// Accepts the next incoming stream.
 async fn accepted(inbound: &mut Inbound) -> Result<Stream, ConnectError> {
     match timeout(DEADLINE, inbound.recv()).await.unwrap() {
         Event::Incoming(caller) => caller.accept().await,
@@ -35,7 +35,8 @@ async fn accepted(inbound: &mut Inbound) -> Result<Stream, ConnectError> {
     }
 }
 
-/// Both send, one after the other ends, and the other one goes on meanwhile.
+/// Both sides send and then close, one after the other. The second keeps sending after the first has
+/// closed.
 async fn talk(mut one: Stream, mut other: Stream) {
     let mut text = String::new();
     one.write_all(b"question").await.unwrap();
@@ -58,7 +59,7 @@ async fn peers_connect_directly_and_know_each_other() {
     assert_eq!((out.peer(), incoming.peer()), (server.digest(), client.digest()));
     talk(out, incoming).await;
 
-    // Somebody else answers: nothing of the application is sent.
+    // A different peer answers, so no application data is sent.
     let other = peer().digest();
     let wrong = address.with_digest(other);
     let (out, incoming) = tokio::join!(client.connect(&wrong), accepted(&mut inbound));
@@ -79,7 +80,7 @@ async fn who_is_not_admitted_gets_nothing() {
     let address = inbound.address().clone();
     let (out, incoming) = tokio::join!(stranger.connect(&address), accepted(&mut inbound));
     assert!(incoming.is_err());
-    // It learns so when it first reads.
+    // The initiator learns of the refusal on its first read.
     let mut out = out.unwrap();
     let error = out.read_u8().await.unwrap_err().to_string();
     assert!(error.contains("AccessDenied"), "{error}");
@@ -99,7 +100,7 @@ async fn several_services_share_an_address() {
     }
     let (out, incoming) = tokio::join!(client.connect_to(&address, Some("mail"), DEADLINE), accepted(&mut inbound));
     assert!(matches!(out, Err(ConnectError::NoService)) && incoming.is_err(), "{out:?}");
-    // One that offers none by name.
+    // A peer that offers no named service.
     let mut plain = peer().listen("127.0.0.1:0".parse().unwrap(), "127.0.0.1").await.unwrap();
     let address = plain.address().clone();
     let (out, _) = tokio::join!(client.connect_to(&address, Some("web"), DEADLINE), accepted(&mut plain));
@@ -128,7 +129,7 @@ async fn no_session_is_resumed() {
     }
 }
 
-/// A relay for one target. It hands over each control stream, before anything was said on it.
+/// A relay for one target. It hands each control stream to the test before sending anything on it.
 struct Relay {
     address: Address,
     controls: mpsc::Receiver<TlsStream<TcpStream>>,
@@ -269,7 +270,8 @@ async fn a_target_registers_again_by_itself_and_tells_so() {
     assert!(matches!(event, Event::Regained), "{event:?}");
     assert_eq!(*inbound.address(), address);
 
-    // Another process with the same certificate: the two would drive each other away for ever.
+    // Another process has the same certificate. Without a pause, the two would displace each other
+    // forever.
     tell(&mut control, Dialect::C, &Record::Refused(RefusalCode::REPLACED)).await;
     match inbound.recv().await {
         Event::Lost { why: LostReason::Refused(RefusalCode::REPLACED), retry_in } => assert!(retry_in >= Duration::from_secs(30)),
@@ -285,7 +287,7 @@ async fn a_relay_with_another_certificate_is_not_bound_to() {
     let direct = Place::new(Stack::Direct, "127.0.0.1", 1).unwrap();
     let direct = Address::new(relay.address.digest, direct);
     assert!(matches!(target.bind(&direct).await, Err(ConnectError::NoRelay)));
-    // Another server stands in the relay's place, and takes whatever comes first for its own digest.
+    // An impostor of the relay, which accepts any opening bytes as its own digest.
     let other = Identity::generate().unwrap();
     let found = other.digest();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -69,7 +69,7 @@ async fn presence_is_told_unpaired_and_all_who_are_left_are_gone_when_the_server
         session.send(present(peer)).await;
         assert!(matches!(next(&mut watch).await, WatchEvent::Present { peer: told, addr: None, .. } if told == peer));
     }
-    // Any reason counts, and one who was never present is told as well.
+    // Every reason is reported, also for a peer that was never present.
     for (peer, reason) in [(a, PeerGoneReason::NotHere), (some_key(), PeerGoneReason::Disconnected)] {
         session.send(Frame::PeerGone { peer, reason }).await;
         assert!(matches!(next(&mut watch).await, WatchEvent::Gone { peer: told, reason: why } if told == peer && why == reason));
@@ -97,7 +97,7 @@ async fn presence_is_told_unpaired_and_all_who_are_left_are_gone_when_the_server
     expected.sort_unstable();
     assert_eq!(left, expected);
 
-    // Five seconds later it is back, and asks for everybody again.
+    // Five seconds later the watch reconnects, and subscribes again.
     let failed = Instant::now();
     tokio::time::pause();
     assert!(matches!(next(&mut watch).await, WatchEvent::Connected { .. }));

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
-//! Clients and stock derpers against a node without a mesh, over real sockets (or, where time is not the real one, over pipes in
-//! memory), byte for byte.
+//! Tests clients and upstream derpers against a node without a mesh, byte for byte. Connections are real sockets, or
+//! in-memory pipes where the clock is paused.
 
 mod admission;
 mod backlog;
@@ -165,7 +165,7 @@ impl TestNode {
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Bytes on their way over a connection in memory.
+/// The buffer size of an in-memory connection.
 const PIPE_LEN: usize = 64 * 1024;
 
 trait Io: AsyncRead + AsyncWrite + Unpin + Send {}

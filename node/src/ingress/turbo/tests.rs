@@ -1,4 +1,5 @@
-//! The door without TLS, its connections pipes, in a time that the tests move. Clients are those of our own library.
+//! Tests the Turbo Tunnel listener without TLS, over pipes and with a paused clock. The clients are those of
+//! `causeway_client`.
 
 mod elsewhere;
 
@@ -40,7 +41,7 @@ const PIPE_LEN: usize = 64 * 1024;
 /// On a busy machine anything may take this long.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A door that serves until it is dropped.
+/// A listener that serves until it is dropped.
 struct Open {
     sessions: Arc<Sessions>,
     gate: Arc<ConnectionGate>,
@@ -86,7 +87,7 @@ impl Open {
         Self { sessions, gate: ConnectionGate::new(connections()), accepting, tasks }
     }
 
-    /// A connection of that client, behind its greeting.
+    /// Opens a connection of that client, positioned after its hello.
     fn connect(&self, session: SessionId, client: Option<ClientId>) -> (DuplexStream, JoinHandle<Result<(), Refused>>) {
         let (near, far) = duplex(PIPE_LEN);
         let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
@@ -97,7 +98,7 @@ impl Open {
         (near, self.tasks.spawn_on(&Handle::current(), carried))
     }
 
-    /// A client's session that nothing carries yet.
+    /// A client session without a carrier.
     fn client(&self) -> Session {
         let mut config = SessionConfig::default();
         config.smux.half_close = true;
@@ -163,7 +164,7 @@ async fn until(is_so: impl Fn() -> bool) {
     timeout(DEADLINE, looking).await.expect("it becomes so in time");
 }
 
-/// Asks for a service that is not there, and is told so: the session works.
+/// Checks that the session works, by requesting an unknown service and getting the refusal.
 async fn works(session: &Session) {
     assert_eq!(ask(session, "nothing").await, Some(Answer::Unknown));
 }
@@ -182,7 +183,6 @@ fn client() -> Option<ClientId> {
     Some(ClientKey::generate().id())
 }
 
-/// Item 25.
 #[tokio::test(start_paused = true)]
 async fn a_session_is_its_clients_alone() {
     let door = Open::new(TurboSection::default());
@@ -203,7 +203,7 @@ async fn a_session_is_its_clients_alone() {
     works(&session).await;
 }
 
-/// Items 25 and 30: a packet from the middle of another conversation changes nothing, its first packet begins anew.
+/// A packet from the middle of another conversation changes nothing, but its first packet opens a new session.
 #[tokio::test(start_paused = true)]
 async fn a_client_may_begin_anew_under_its_old_name() {
     let door = Open::new(TurboSection::default());
@@ -241,7 +241,6 @@ fn packet_from_the_middle() -> BytesMut {
     second
 }
 
-/// Item 30.
 #[tokio::test(start_paused = true)]
 async fn a_packet_of_a_session_that_is_not_here_gets_no_answer() {
     let door = Open::new(TurboSection::default());
@@ -253,7 +252,7 @@ async fn a_packet_of_a_session_that_is_not_here_gets_no_answer() {
     assert_eq!((within(carried).await.expect("joined"), door.sessions.count()), (Err(Refused::UnknownSession), 0));
 }
 
-/// Item 18: what waits for a client is kept for longer than any of its connections.
+/// Data that waits for a client outlives any one of its connections.
 #[tokio::test(start_paused = true)]
 async fn a_session_outlives_its_connections() {
     let door = Open::new(TurboSection::default());
@@ -270,7 +269,6 @@ async fn a_session_outlives_its_connections() {
     assert_eq!((door.sessions.count(), door.sessions.metrics().ends("closed")), (1, 0));
 }
 
-/// Item 26: sessions of a client and of all.
 #[tokio::test(start_paused = true)]
 async fn sessions_are_counted_by_client_and_all_together() {
     let door = Open::new(TurboSection { sessions: 3, sessions_per_client: 2, ..TurboSection::default() });
@@ -288,21 +286,20 @@ async fn sessions_are_counted_by_client_and_all_together() {
     let _stream = fourth.open().expect("room");
     assert_eq!(within(refused).await.expect("joined"), Err(Refused::Sessions));
 
-    // A client that has ended its session has its place again.
+    // Closing a session frees the client's slot.
     drop(held);
     until(|| door.sessions.count() == 1).await;
     let (again, _carried) = door.session(SessionId::generate(), many);
     works(&again).await;
 }
 
-/// Item 26: a session in which nothing is said.
 #[tokio::test(start_paused = true)]
 async fn a_session_without_a_frame_ends_after_10_s() {
     let door = Open::new(TurboSection::default());
     let (mut near, _carried) = door.connect(SessionId::generate(), client());
     let now = Instant::now().into_std();
     let (mut kcp, mut packet) = (Kcp::new(7, Default::default(), now), BytesMut::new());
-    // The half of a frame's header.
+    // Half of a frame's header.
     assert_eq!(kcp.send(&[2, 0, 0, 0]), 4);
     assert!(encode(&mut packet, |out| kcp.poll_transmit(now, out)));
     near.write_all(&packet).await.expect("taken");
@@ -313,7 +310,6 @@ async fn a_session_without_a_frame_ends_after_10_s() {
     assert_eq!(door.sessions.metrics().ends("no_answer"), 1);
 }
 
-/// Item 26: streams of one session.
 #[tokio::test(start_paused = true)]
 async fn a_session_has_so_many_streams() {
     let door = Open::new(TurboSection { streams_per_session: 2, ..TurboSection::default() });
@@ -322,7 +318,8 @@ async fn a_session_has_so_many_streams() {
     assert_eq!(ask(&session, "third").await, None);
 }
 
-/// Item 26: 8 bytes within 5 s, so many connections of a source, and so many new ones in a second.
+/// A connection must send its 8-byte ID within 5 s. Each source has a limit on connections, and on new ones per
+/// second.
 #[tokio::test(start_paused = true)]
 async fn connections_of_a_source_are_counted_and_must_say_whose_they_are() {
     let door = Open::new(TurboSection { dialect: Dialect::Stock, ..TurboSection::default() });
@@ -403,7 +400,7 @@ async fn a_node_that_ends_lets_streams_end_and_takes_no_new_sessions() {
         let (late, refused) = door.session(SessionId::generate(), owner);
         let _stream = late.open().expect("room");
         assert_eq!(within(refused).await.expect("joined"), Err(Refused::Ending));
-        // A connection of a session that is here is as welcome as ever.
+        // A carrier of an existing session is still accepted.
         let (near, _carried) = door.connect(id, owner);
         door.carry(&session, near);
         sleep(Duration::from_secs(10)).await;
@@ -414,7 +411,7 @@ async fn a_node_that_ends_lets_streams_end_and_takes_no_new_sessions() {
     assert_eq!((end, door.sessions.count()), (0, 0));
     assert!((29..=32).contains(&took.as_secs()), "{took:?}");
 
-    // It was only drained.
+    // After a drain, the node can accept sessions again.
     door.accepting.set_for_clients(true);
     door.sessions.take_again();
     let (again, _carried) = door.session(SessionId::generate(), owner);

@@ -1,4 +1,5 @@
-//! The relay with real sockets: our own peers, and stock ones written by hand. Sources are told apart as 127.0.0.1, 127.0.0.2 and so on.
+//! Tests the relay over real sockets, with Causeway's peers and emulated upstream ones. The sources are 127.0.0.1,
+//! 127.0.0.2 and so on.
 
 mod callers;
 mod elsewhere;
@@ -90,7 +91,7 @@ impl Open {
         Self { relay, digest, listens, derp_port, tasks }
     }
 
-    /// Where our peers bind.
+    /// The address at which Causeway's peers register.
     fn address(&self) -> Address {
         Address::new(Some(self.digest), Place::new(Stack::Relay, "127.0.0.1", self.listens.port()).expect("a place"))
     }
@@ -111,7 +112,7 @@ impl Open {
         stream
     }
 
-    /// TLS as a stock target has it, up to the handshake.
+    /// Opens a control stream as an upstream target does, up to the end of the TLS handshake.
     async fn control(&self, source: u8, identity: &Identity) -> std::io::Result<TlsStream<TcpStream>> {
         self.control_of(source, identity, &[]).await
     }
@@ -122,14 +123,14 @@ impl Open {
         TlsConnector::from(config).connect(ServerName::try_from(SERVER_NAME).expect("a name"), socket).await
     }
 
-    /// A stock target that is registered.
+    /// Registers an upstream target.
     async fn target(&self, source: u8, identity: &Identity) -> TlsStream<TcpStream> {
         let mut control = self.control(source, identity).await.expect("TLS");
         assert_eq!(control.read_u8().await.expect("the all-clear"), ALL_CLEAR);
         control
     }
 
-    /// Waits until so many were refused for this reason.
+    /// Waits until `times` connections have been refused for this reason.
     async fn refused(&self, why: Refused, times: u64) {
         until(|| self.relay.metrics().refusals(why) == times).await;
     }
@@ -141,7 +142,7 @@ impl Drop for Open {
     }
 }
 
-/// Lets everybody else do something until it is so.
+/// Waits until the condition holds, while other tasks run.
 async fn until(is_so: impl Fn() -> bool) {
     let looking = async {
         while !is_so() {

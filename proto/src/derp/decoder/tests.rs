@@ -229,7 +229,7 @@ fn encoded(frames: &[Frame]) -> Vec<u8> {
     out.to_vec()
 }
 
-/// Headers that look real in front of bytes that do not.
+/// Plausible headers followed by arbitrary bytes.
 fn hostile_bytes() -> impl Strategy<Value = Vec<u8>> {
     let frame = (0_u8..0x18, 0_u32..1200, vec(any::<u8>(), 0..200)).prop_map(|(frame_type, len, body)| {
         let mut bytes = header(frame_type, len as usize).to_vec();

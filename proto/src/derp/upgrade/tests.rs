@@ -233,7 +233,7 @@ proptest! {
                 got = RequestHead::take(&mut buf);
             }
         }
-        // Of two faults the first to arrive is told.
+        // With two faults, the first to arrive is reported.
         prop_assert_eq!(got.is_err(), want.is_err());
         if want.is_ok() {
             prop_assert_eq!(got, want);

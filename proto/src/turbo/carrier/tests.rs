@@ -1,4 +1,4 @@
-//! Numbers in brackets are those of the conformance checklist.
+//! Tests of the packet framing on carriers.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -23,7 +23,6 @@ fn decode(bytes: &[u8], cuts: &[usize]) -> (Vec<Bytes>, BytesMut) {
     (packets, rest)
 }
 
-/// [1]
 #[test]
 fn a_connection_starts_with_the_identifier_and_then_has_big_endian_lengths() {
     let id: SessionId = "00112233aabbccdd".parse().unwrap();
@@ -51,7 +50,6 @@ fn an_identifier_is_read_when_it_is_whole_and_never_shown() {
     assert_eq!(format!("{id:?}"), "SessionId(redacted)");
 }
 
-/// [3]
 #[test]
 fn an_empty_packet_is_passed_over_and_one_that_is_cut_off_is_none() {
     assert_eq!(
@@ -75,7 +73,6 @@ fn a_packet_that_nobody_sends_is_passed_over_without_being_kept() {
     assert_eq!((decoder.take_skipped(), decoder.take_skipped()), (1, 0));
 }
 
-/// [6]
 #[test]
 fn nothing_is_written_for_no_packet_and_for_one_that_peers_would_cut() {
     let mut out = BytesMut::from(&b"before"[..]);
@@ -86,7 +83,6 @@ fn nothing_is_written_for_no_packet_and_for_one_that_peers_would_cut() {
     assert!(put(&mut out, &[0; TURBO_PACKET_LEN_MAX]));
 }
 
-/// [2]
 #[test]
 fn a_packet_may_be_split_at_every_byte() {
     let packets = [vec![1; 300], vec![2], vec![3; 40]];
@@ -100,7 +96,6 @@ fn a_packet_may_be_split_at_every_byte() {
 }
 
 proptest! {
-    /// [2]
     #[test]
     fn any_split_of_any_bytes_gives_the_same_packets((bytes, cuts) in with_cuts(vec(0..4_u8, 0..200))) {
         prop_assert_eq!(decode(&bytes, &cuts), decode(&bytes, &[]));

@@ -1,4 +1,4 @@
-//! Numbers in brackets are those of the conformance checklist.
+//! Tests of KCP: the wire format, loss recovery, flow control and migration.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -60,7 +60,6 @@ fn transfer(link: &mut Link, a: &mut Ours, b: &mut Ours) {
     assert!(a.inbox == to_a && b.inbox == to_b, "other bytes arrived");
 }
 
-/// [4]
 #[test]
 fn a_segment_of_each_command_is_written_and_read_as_on_the_wire() {
     let written = [
@@ -85,7 +84,6 @@ fn a_segment_of_each_command_is_written_and_read_as_on_the_wire() {
     }
 }
 
-/// [5]
 #[test]
 fn segments_before_a_faulty_one_count() {
     let started = |config| {
@@ -115,7 +113,6 @@ fn segments_before_a_faulty_one_count() {
     }
 }
 
-/// [25], [30]
 #[test]
 fn only_the_first_segment_of_a_stream_opens_a_session() {
     let opens = |segment| opens_session(&packet_of(&[segment, segment]));
@@ -127,7 +124,8 @@ fn only_the_first_segment_of_a_stream_opens_a_session() {
     }
     assert_eq!(opens_session(b""), None);
 
-    // Our own client begins with it, also if the first carrier is gone before anything was sent, and repeats it.
+    // Our client starts with that segment, even if the first carrier is lost before anything was sent, and
+    // retransmits it.
     let mut client = Kcp::new(CONVERSATION, SMALL, at(0));
     client.carrier_changed();
     assert!(transmit(&mut client, 0).is_empty());
@@ -138,7 +136,6 @@ fn only_the_first_segment_of_a_stream_opens_a_session() {
     }
 }
 
-/// [25]
 #[test]
 fn a_packet_of_another_conversation_changes_nothing() {
     let mut kcp = Kcp::new(CONVERSATION + 1, SMALL, at(0));
@@ -147,7 +144,6 @@ fn a_packet_of_another_conversation_changes_nothing() {
     assert!(kcp.recv().is_empty() && transmit(&mut kcp, 0).is_empty());
 }
 
-/// [7]
 #[test]
 fn numbers_wrap() {
     let start = |outbox| Ours::of(Kcp::starting_at(u32::MAX - 9, CONVERSATION, SMALL, at(0)), outbox);
@@ -157,7 +153,6 @@ fn numbers_wrap() {
     assert_eq!(a.kcp.receiver.next(), 90);
 }
 
-/// [9]
 #[test]
 fn a_stream_survives_loss_duplicates_and_disorder_without_sending_all_again_and_again() {
     for seed in 0..5 {
@@ -183,7 +178,7 @@ fn what_is_not_lost_is_sent_once() {
 
 const STALLED_LEN: usize = 2 * RECEIVED_MAX;
 
-/// An end that wants to send more than the other, whose program does not read, has room for.
+/// A sender with more data than fits in the window of a receiver whose application does not read.
 fn stalled() -> (Link, Ours, Ours) {
     let (mut a, mut b) = (Ours::new(SMALL, some_bytes(1, STALLED_LEN)), Ours::new(SMALL, Vec::new()));
     b.reads = false;
@@ -194,7 +189,6 @@ fn stalled() -> (Link, Ours, Ours) {
     (link, a, b)
 }
 
-/// [10], [17], [26]
 #[test]
 fn a_window_that_is_closed_stops_the_sender_and_is_asked_for_in_growing_pauses() {
     let (mut link, mut a, mut b) = stalled();
@@ -212,12 +206,12 @@ fn a_window_that_is_closed_stops_the_sender_and_is_asked_for_in_growing_pauses()
     let pauses: Vec<_> = asked_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(pauses.windows(2).all(|pair| pair[1] == pair[0] * 3 / 2), "{pauses:?}");
 
-    // On a new carrier it begins anew.
+    // The probe backoff restarts on a new carrier.
     a.kcp.carrier_changed();
     transmit(&mut a.kcp, link.now);
     assert_eq!(a.wakes_at(link.now), Some(link.now + 500));
 
-    // The word that it is open again is lost, so only the next question helps.
+    // The window update is lost, so only the next probe helps.
     b.reads = true;
     assert_eq!(segments_of(&b.act(link.now)[0])[0].command, Command::Tell);
     while b.inbox.len() < STALLED_LEN {
@@ -226,7 +220,6 @@ fn a_window_that_is_closed_stops_the_sender_and_is_asked_for_in_growing_pauses()
     assert_eq!(b.inbox, some_bytes(1, STALLED_LEN));
 }
 
-/// [10]
 #[test]
 fn a_window_that_opens_is_told_at_once() {
     let (mut link, mut a, mut b) = stalled();
@@ -238,7 +231,6 @@ fn a_window_that_opens_is_told_at_once() {
     assert!(link.now - opened < STALLED_LEN as u64 / 76 * 3, "{} ms", link.now - opened);
 }
 
-/// [17]
 #[test]
 fn a_queue_that_drops_everything_blocks_nothing() {
     let (mut a, mut b) = (Ours::new(Config::default(), some_bytes(1, 900_000)), Ours::new(Config::default(), Vec::new()));
@@ -256,7 +248,6 @@ fn a_queue_that_drops_everything_blocks_nothing() {
     assert_eq!(b.inbox, some_bytes(1, 900_000));
 }
 
-/// [3], [14]
 #[test]
 fn a_new_carrier_gets_at_once_what_the_old_one_lost() {
     let (mut a, mut b) = (Ours::new(SMALL, some_bytes(1, 1000)), Ours::new(SMALL, Vec::new()));
@@ -275,7 +266,7 @@ fn a_new_carrier_gets_at_once_what_the_old_one_lost() {
     let numbers: Vec<_> = packets.iter().flat_map(|packet| segments_of(packet)).map(|segment| segment.number).collect();
     assert_eq!(packets.len(), 4);
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "{numbers:?}");
-    // The other end has nothing to send, and is heard all the same.
+    // The other end has no data, but still sends a packet on a new carrier.
     b.kcp.carrier_changed();
     assert_eq!(segments_of(&transmit(&mut b.kcp, link.now)[0])[0].command, Command::Tell);
     link.loss = 0;
@@ -317,7 +308,7 @@ fn a_session_moves_to_another_process_and_loses_no_byte() {
             link.step(&mut a, &mut b);
             steps += 1;
             assert!(steps < 100_000, "seed {seed} does not end");
-            // Its program reads now and then only, so there is something of each kind to take along.
+            // The application reads only occasionally, so that every buffer has data to migrate.
             b.reads = steps % 5 == 0;
             match steps % 40 {
                 20 => hand_over(&mut a, link.now),
@@ -345,7 +336,7 @@ fn a_state_that_is_cut_off_or_beyond_its_limits_is_refused() {
     let is_malformed = |state: &[u8]| Kcp::restore(state, at(0)).err() == Some(StateError::Malformed);
     assert!((0..state.len()).all(|len| is_malformed(&state[..len])));
     assert!(is_malformed(&[&state[..], &[0]].concat()));
-    // A send window of so many segments holds less than there is, or is none; so is a receive window.
+    // A send window that is too small for the saved segments or zero, and a receive window that is too small.
     for (place, segments) in [(10, 3), (10, 0), (12, 3)] {
         let mut state = state.clone();
         state[place + 1] = segments;
@@ -354,7 +345,7 @@ fn a_state_that_is_cut_off_or_beyond_its_limits_is_refused() {
     assert_eq!(Kcp::restore(&[2], at(0)).err(), Some(StateError::Version(2)));
 }
 
-/// Numbers and times where something could break.
+/// Sequence numbers and timestamps near the wrap-around points.
 fn number() -> impl Strategy<Value = u32> {
     let special = prop::sample::select(vec![0, 1 << 31, u32::MAX]);
     prop_oneof![0..8_u32, any::<u32>(), (special, 0..3_u32).prop_map(|(number, more)| number.wrapping_add(more).wrapping_sub(1))]
@@ -374,7 +365,6 @@ fn hostile_packet() -> impl Strategy<Value = BytesMut> {
 }
 
 proptest! {
-    /// [8]
     #[test]
     fn no_packet_breaks_a_session_or_fills_more_than_its_window(
         start in number(), packets in vec((hostile_packet(), 0..100_000_u64), 1..30),
@@ -391,7 +381,6 @@ proptest! {
         }
     }
 
-    /// [6]
     #[test]
     fn no_packet_is_longer_than_asked_for_or_than_peers_take(
         send_window in 0..50_u16, receive_window in 0..50_u16, mtu in any::<u16>(), seed in any::<u64>(),
@@ -404,7 +393,6 @@ proptest! {
     }
 }
 
-/// [29]
 #[test]
 fn ten_thousand_streams_to_and_from_the_original_arrive() {
     for seed in 0..10_000 {

@@ -1,4 +1,4 @@
-//! The items of the conformance list that concern smux, by their numbers, and what else a session promises.
+//! Tests of smux: the wire format, flow control, closing and keepalives.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -32,7 +32,7 @@ fn feed(session: &mut Session, frames: &[(Frame, &[u8])]) {
     assert_eq!(session.input(&bytes), Ok(bytes.len()));
 }
 
-/// All that a session has to say, frame by frame, each with its data.
+/// All pending output of a session, as frames with their data.
 fn output(session: &mut Session, now: Instant) -> Vec<(Frame, Vec<u8>)> {
     let (mut out, mut decoder, mut frames) = (BytesMut::new(), Decoder::new(session.version()), Vec::new());
     session.poll_output(now, 64 << 20, &mut out);
@@ -75,7 +75,6 @@ fn fill(session: &mut Session, id: StreamId) -> usize {
     }
 }
 
-/// Conformance item 19.
 #[test]
 fn item_19_streams_have_the_published_numbers() {
     let now = Instant::now();
@@ -96,7 +95,6 @@ fn item_19_streams_have_the_published_numbers() {
     assert_eq!(server.input(&syn), Err(SessionError::Stream(2)), "only a server opens even ones");
 }
 
-/// Conformance item 20.
 #[test]
 fn item_20_no_more_is_under_way_than_the_peer_takes() {
     let mut client = Session::client(Config { stream_buffer: 1, ..Config::default() }, Instant::now());
@@ -130,7 +128,6 @@ fn counters_of_a_stream_wrap() {
     assert_eq!((stream.sendable(), stream.write(b"a")), (0, Err(Finished)), "the peer has read what was never sent");
 }
 
-/// Conformance item 21.
 #[test]
 fn item_21_the_peer_hears_of_the_first_read_and_of_each_half_buffer() {
     let now = Instant::now();
@@ -146,7 +143,6 @@ fn item_21_the_peer_hears_of_the_first_read_and_of_each_half_buffer() {
     assert_eq!(told, [upd(1), vec![], upd(501), vec![], upd(1500), upd(2000)]);
 }
 
-/// Conformance item 21.
 #[test]
 fn item_21_who_does_not_read_stalls_only_his_own_stream() {
     let now = Instant::now();
@@ -170,7 +166,6 @@ fn item_21_who_does_not_read_stalls_only_his_own_stream() {
     assert_eq!(got, 3_000_000);
 }
 
-/// Conformance item 22.
 #[test]
 fn item_22_the_end_comes_behind_all_data() {
     let now = Instant::now();
@@ -182,7 +177,7 @@ fn item_22_the_end_comes_behind_all_data() {
         assert_eq!(client.write(id, b"more"), Err(Finished));
         let question = (Frame::Psh(id, 8), b"question".to_vec());
         let fin = (Frame::Fin(id), Vec::new());
-        // A peer that would take FIN for the end of both directions gets it when there is nothing more to read.
+        // A peer without half-close gets FIN only when there is nothing more to read.
         let expected = [(Frame::Syn(id), Vec::new()), question].into_iter().chain(half_close.then(|| fin.clone()));
         assert_eq!(output(&mut client, now), expected.collect::<Vec<_>>());
 
@@ -228,7 +223,6 @@ fn a_closed_stream_whose_peer_takes_nothing_is_given_up() {
     assert_eq!(commands(&mut client, Instant::now()), [Frame::Nop, Frame::Fin(id)]);
 }
 
-/// Conformance item 23.
 #[test]
 fn item_23_an_idle_session_gives_signs_of_life_and_needs_them() {
     let start = Instant::now();
@@ -247,13 +241,12 @@ fn item_23_an_idle_session_gives_signs_of_life_and_needs_them() {
     assert_eq!(over, (70 * SECOND, SessionError::Silent), "the first time it had been heard");
 }
 
-/// Conformance item 24.
 #[test]
 fn item_24_a_client_without_an_answer_is_told() {
     let start = Instant::now();
     let mut client = Session::client(Config::default(), start);
     let id = client.open().unwrap();
-    // It says nothing before there is a connection, and that may take its time.
+    // The client sends nothing until it has a connection, which may take a while.
     client.handle_timeout(start + 20 * SECOND).unwrap();
     let asked = start + 21 * SECOND;
     assert_eq!(commands(&mut client, asked), [Frame::Nop, Frame::Syn(id)]);

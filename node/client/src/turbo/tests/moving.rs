@@ -1,4 +1,4 @@
-//! Sessions that go on in another process.
+//! Tests of migrating a session to another process.
 
 use super::*;
 
@@ -10,7 +10,8 @@ async fn echo(stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite) {
     }
 }
 
-/// The service of the first stream stays where it was, and all bytes pass by there; a second stream is the new process's own.
+/// The first stream's service stays in the old process, and its bytes pass through there. A second stream belongs to
+/// the new process.
 #[tokio::test(start_paused = true)]
 async fn a_session_moves_again_and_again_while_data_flows() {
     let (mut pair, stream, first) = Pair::new(config()).await;
@@ -36,7 +37,7 @@ async fn a_session_moves_again_and_again_while_data_flows() {
         while sent.load(Ordering::Relaxed) < round * 400_000 {
             sleep(Duration::from_millis(1)).await;
         }
-        // Once it is refused, and goes on as if nothing had been.
+        // A refused migration resumes the session unchanged.
         drop(pair.server.carriers().stand_still().await.unwrap());
         let standing = pair.server.carriers().stand_still().await.unwrap();
         assert!(pair.server.carriers().stand_still().await.is_none(), "once at a time");

@@ -127,7 +127,7 @@ async fn a_newly_blocked_client_is_closed_whatever_else_is_in_the_file() {
     let (path, list) = file(&dir, &[&blocked_before]);
     let (node, policy) = node(vec![AdmissionSource::DenyFile(list)], Duration::from_secs(3_600)).await;
     let (mut stays, mut goes) = (node.try_login(&stays).await.unwrap(), node.try_login(&blocked).await.unwrap());
-    // Saved by Notepad, and the older line slipped.
+    // Saved by Notepad, with a truncated key on the second line.
     let text = format!("\u{feff}\"{}\", Ada\r\nnodekey:12\r\n", blocked.public().to_text());
     fs::write(&path, text).unwrap();
     assert_eq!(goes.next().await, None);

@@ -1,8 +1,9 @@
-//! Several connections of one key on one node (`derp.md` section 7, `stock-clients.md` section 2), and what stock servers get wrong.
+//! Tests several connections of one key on one node (`derp.md` section 7, `stock-clients.md` section 2), and cases that
+//! upstream servers get wrong.
 
 use super::*;
 
-/// What a stock client's connections to one node may see beside packets.
+/// The only frames besides packets that an upstream client's connections to one node may receive.
 fn is_keep_alive(frame: &Frame) -> bool {
     matches!(frame, Frame::KeepAlive)
 }
@@ -38,8 +39,8 @@ impl Client {
     }
 }
 
-/// A stock client keeps up to one connection per home region of its peers, and with a cross-listed map several of them end on one
-/// node; it writes on them in turn.
+/// An upstream client keeps up to one connection for each home region of its peers, and writes on them in turn. With a
+/// cross-listed map, several of them reach the same node.
 #[tokio::test(start_paused = true)]
 async fn home_side_and_substitute_connections_of_a_stock_client_live_side_by_side() {
     let node = TestNode::start().await;
@@ -74,7 +75,7 @@ async fn home_side_and_substitute_connections_of_a_stock_client_live_side_by_sid
     assert_eq!(node.server.metrics.ended_for("closed"), 0);
 }
 
-/// `derp.md` section 7: the old connection of a client whose machine went away without a word stays open for a while.
+/// `derp.md` section 7: the old connection of a client whose machine vanished stays open for a while.
 #[tokio::test(start_paused = true)]
 async fn a_half_open_connection_costs_its_client_nothing() {
     let node = TestNode::start().await;
@@ -127,7 +128,7 @@ async fn a_flapping_connection_harms_neither_its_key_nor_its_peers() {
     let gone = Some(Frame::PeerGone { peer: key.public(), reason: PeerGoneReason::Disconnected });
     assert_eq!(peer.next_but_keep_alive().await, gone);
     assert_eq!(present_and_gone(&mut watcher, key.public()).await, (201, 1));
-    // Alone: it comes and goes a hundred times, and nothing is left of it.
+    // As the only connection of its key, it connects and disconnects a hundred times, and leaves no state behind.
     for _ in 0..100 {
         let mut flapping = node.connect(&key, None, true).await;
         flapping.send_packet(peer.key, &b"x"[..]).await;
@@ -150,7 +151,7 @@ impl TestNode {
     }
 }
 
-/// Counts what a watcher was told of `key`, up to its departure.
+/// Counts a watcher's notices about `key`, up to its departure.
 async fn present_and_gone(watcher: &mut Client, key: NodePublic) -> (usize, usize) {
     let mut present = 0;
     loop {
@@ -163,7 +164,7 @@ async fn present_and_gone(watcher: &mut Client, key: NodePublic) -> (usize, usiz
     }
 }
 
-/// `derp.md` section 3.1: stock servers write such a packet without a source, which no client can read.
+/// `derp.md` section 3.1: upstream servers write such a packet without a source, which no client can read.
 #[tokio::test]
 async fn a_forwarded_packet_without_a_source_is_dropped_and_counted() {
     let node = TestNode::start().await;
@@ -176,7 +177,7 @@ async fn a_forwarded_packet_without_a_source_is_dropped_and_counted() {
     assert_eq!(node.totals_at_rest().await.dropped_for(DropReason::BadHeader), 1);
 }
 
-/// `derp.md` section 3: stock servers skip an unknown frame however long it says it is.
+/// `derp.md` section 3: upstream servers skip an unknown frame of any length.
 #[tokio::test]
 async fn unknown_frames_are_skipped_up_to_a_bound() {
     let node = TestNode::start().await;
@@ -190,7 +191,7 @@ async fn unknown_frames_are_skipped_up_to_a_bound() {
     node.until("counted", |node| node.server.metrics.ended_for("frame_too_long") == 1).await;
 }
 
-/// `derp.md` section 5.6: stock servers tell only the first departure.
+/// `derp.md` section 5.6: upstream servers report only the first departure.
 #[tokio::test]
 async fn each_departure_of_a_peer_is_told_also_after_a_second_visit() {
     let node = TestNode::start().await;

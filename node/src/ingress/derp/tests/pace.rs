@@ -52,7 +52,7 @@ async fn a_client_is_told_its_rate_and_one_that_sends_faster_waits_and_loses_not
     assert_eq!((totals.accepted[0], totals.delivered[0]), (10, 10));
     assert!(node.server.parts.registry.metrics().rate_pauses() >= 8);
 
-    // Another client is not held up, and other limits hold without a restart.
+    // Another client is not delayed, and new limits apply without a restart.
     let mut other = node.client_in_memory().await;
     assert!(send_all(&mut other, &mut to, 1).await < Duration::from_millis(100));
     node.server.parts.registry.set_limits(ClientLimits::default());

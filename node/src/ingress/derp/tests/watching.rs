@@ -1,9 +1,9 @@
-//! What is counted about stock derpers that watch.
+//! Tests the metrics about upstream derpers that watch connections.
 
 use super::*;
 use crate::base::telemetry::exporter::{Exporter, registry};
 
-/// Sum and count of one of the door's histograms.
+/// The sum and count of one of the DERP server's histograms.
 fn histogram(node: &TestNode, name: &str) -> (f64, f64) {
     let mut registry = registry();
     node.server.metrics().register(&mut registry);
@@ -28,7 +28,7 @@ async fn changes_that_watchers_are_told_are_counted_by_write_and_by_burst() {
     drop(client);
     assert_eq!(stock.next().await, Some(Frame::PeerGone { peer: key, reason: PeerGoneReason::Disconnected }));
     node.until("the departure to be told", |node| histogram(node, "causeway_derp_mesh_update_batches").1 == 2.0).await;
-    // An answer is no change.
+    // A reply to an undeliverable packet does not count as a presence change.
     stock.send(&Frame::SendPacket { dst: key, payload: disco() }).await;
     assert_eq!(stock.next().await, Some(Frame::PeerGone { peer: key, reason: PeerGoneReason::NotHere }));
     let (changes, writes) = histogram(&node, "causeway_derp_mesh_update_batch_changes");

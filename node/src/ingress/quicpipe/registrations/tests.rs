@@ -80,13 +80,13 @@ fn ids_follow_a_peer_as_it_uses_newer_ones_and_stay_few() {
     assert_eq!(pair.to_b(2000 - IDS_BEHIND - 1), Err(Lost::UnknownId));
     let ids = pair.table.table.read().ids.len();
     assert!(ids <= 2 * (IDS_BEHIND + IDS_AHEAD + 1) as usize, "{ids} ids");
-    // Who moves goes on where he was.
+    // A peer that moves keeps its window of ids.
     pair.register(&pair.b, grant("b", pair.now), 5).expect("registered");
     assert_eq!(pair.to_b(2001), Ok(at(5)));
     assert_eq!(pair.route(2, &pair.a.id(1)), Err(Lost::UnknownSource));
 }
 
-/// After a restart, say.
+/// For example, after the relay has restarted.
 #[test]
 fn who_comes_with_many_ids_behind_him_is_taken_where_he_is() {
     let pair = Pair::new();
@@ -182,7 +182,8 @@ fn registrations_and_rates_have_limits() {
     assert!((4900..=5300).contains(&sent), "{sent} packets in 5 s at 1,000 in a second");
 }
 
-/// How many packets of 1,200 bytes go from `a` to `b` in 5 s, `run` at once and twice as many as may.
+/// Counts the 1,200-byte packets that get from `a` to `b` in 5 s, sent in batches of `run` at twice
+/// the allowed rate.
 fn sent(pair: &mut Pair, per_second: usize, run: usize) -> usize {
     let (mut sent, to) = (0, pair.b.id(1));
     for _ in 0..10 * per_second / run {
@@ -206,7 +207,7 @@ fn a_rate_holds_however_packets_come() {
         let first = sent(&mut pair, 1000, run);
         assert!((4900..=5250 + run).contains(&first), "{first} packets in 5 s at 1,000 in a second, {run} at once");
         while pair.to_b(1).is_ok() {}
-        // Whoever registers again has spent what he has spent.
+        // Registering again does not refill the budget.
         pair.register(&pair.b, Grant { rates, ..grant("b", pair.now) }, 2).expect("registered");
         assert_eq!(pair.to_b(1), Err(Lost::Rate));
     }
@@ -220,14 +221,14 @@ fn a_tenant_has_limits_for_all_its_peers_together() {
         ..grant(subject, now)
     };
     pair.register(&PeerKey::generate(), limited("c", Some(3), Some(1000), pair.now), 3).expect("the third");
-    // Whose token does not say is bound by what others' say.
+    // A token without tenant limits is bound by those that other tokens have set.
     assert_eq!(pair.register(&PeerKey::generate(), grant("d", pair.now), 4), Err(Refusal::TenantFull));
     pair.register(&pair.b, grant("b", pair.now), 2).expect("he has a place");
     let other = Grant { tenant: NameId::of("u"), peers: Arc::new([NameId::of("t")]), ..grant("e", pair.now) };
     let third = PeerKey::generate();
     pair.register(&third, other, 5).expect("another tenant");
 
-    // Both ends are of one tenant, which pays once.
+    // Both peers have the same tenant, which is charged once.
     let went = sent(&mut pair, 1000, 1);
     assert!((4900..=5300).contains(&went), "{went} packets in 5 s at 1,000 in a second");
     while pair.to_b(1).is_ok() {}
@@ -251,7 +252,8 @@ fn whoever_opens_his_door_is_reached_by_everybody_at_his_node() {
     assert_eq!((pair.to_b(1), pair.route(3, &pair.b.id(1))), (Ok(at(2)), Err(Lost::UnknownSource)));
 }
 
-/// The kernel knows ways that packets have gone, and none that they may not go any more.
+/// The XDP map has entries for flows that were forwarded, and none for flows that are no longer
+/// allowed.
 #[test]
 fn the_kernel_follows_peers_that_come_move_and_end() {
     let kernel = match KernelWays::create(100, 0) {
@@ -283,7 +285,7 @@ fn the_kernel_follows_peers_that_come_move_and_end() {
         assert_eq!(leave(&pair, 1, b), 0);
     }
 
-    // A limit of the tenant holds for those who are there, too.
+    // A new tenant limit also applies to peers that are already registered.
     pair.register(&pair.b, grant("b", pair.now), 5).expect("registered");
     assert_eq!(leave(&pair, 1, b), 1);
     let limit = |packets| {
@@ -294,7 +296,7 @@ fn the_kernel_follows_peers_that_come_move_and_end() {
     assert_eq!([pair.table.ways(), leave(&pair, 1, b)], [0, 0]);
     limit(0);
 
-    // Whoever sends by the kernel is not silent, though nothing of it comes here.
+    // A peer whose packets XDP forwards is not idle, although user space sees none of them.
     pair.register(&pair.b, grant("b", pair.now), 5).expect("registered");
     assert_eq!((pair.to_b(199), leave(&pair, 1, b)), (Ok(at(5)), 1));
     pair.now += IDLE;
@@ -312,7 +314,7 @@ fn ways_that_nothing_goes_make_room() {
     let (key, from) = (PeerKey::generate(), at(1).address);
     let fresh = ways.way(from, OURS, at(2)).expect("one family");
     let mut old = fresh;
-    // Before the machine has started.
+    // Last used at boot time.
     old[72..80].copy_from_slice(&0u64.to_ne_bytes());
     (1..=7).for_each(|counter| ways.add_unmetered(from, key.id(counter), old));
     ways.add_unmetered(from, key.id(8), fresh);
@@ -322,7 +324,7 @@ fn ways_that_nothing_goes_make_room() {
     assert!(ways.silence(&from).is_some_and(|silence| silence < IDLE) && ways.silence(&at(2).address).is_none());
 }
 
-/// One socket, two keys: neither takes the other's place.
+/// Two keys on one socket do not displace each other.
 #[test]
 fn a_program_may_register_several_keys_at_one_socket() {
     let pair = Pair::new();
@@ -332,7 +334,7 @@ fn a_program_may_register_several_keys_at_one_socket() {
     assert_eq!(pair.to_b(1), Ok(at(2)));
 }
 
-/// Nodes `a` and `b` with a peer each, and a third where the second one goes.
+/// Nodes `a` and `b` each have a peer, and the second peer moves to a third node.
 #[test]
 fn nodes_find_a_peer_once_and_follow_it() {
     let now = Instant::now();
@@ -345,7 +347,7 @@ fn nodes_find_a_peer_once_and_follow_it() {
     let id = register(&b, &called, 2);
     let from_a = |counter| a.route(at(1).address, &called.id(counter), 1, 1200, now);
 
-    // The first packet goes everywhere, and where the peer is they tell.
+    // The first packet goes to all nodes, and the peer's node replies with its key.
     assert_eq!(from_a(40), Ok(Route::Anywhere(party)));
     assert_eq!(
         (b.arrive(&party, &called.id(40), 1, 1200, 1, now), c.arrive(&party, &called.id(40), 1, 1200, 1, now)),
@@ -359,7 +361,7 @@ fn nodes_find_a_peer_once_and_follow_it() {
     }
     assert!(c.tell(&called.id(40)).is_none() && a.tell(&called.id(136)).is_none(), "who has it tells");
 
-    // It moves: nobody else may take it, and what is on its way follows it.
+    // The peer moves. No other subject may take it over, and packets in flight follow it.
     assert_eq!(b.give(&id, NameId::of("thief"), now), Record::Refused);
     assert_eq!(b.give(&id, NameId::of("s"), now), Record::Taken { newest: 136 });
     c.learn(called.clone(), 136, now);
@@ -369,11 +371,12 @@ fn nodes_find_a_peer_once_and_follow_it() {
     assert_eq!((b.count(), c.count()), (0, 1));
     assert_eq!(b.give(&id, NameId::of("s"), now), Record::Taken { newest: 0 });
 
-    // A node that did not hear of it finds out.
+    // A node that missed the handover finds out from the claims.
     register(&b, &called, 2);
     assert_eq!((b.leave(|_| false, now), b.leave(|peer| *peer == id, now), b.count()), (vec![], vec![id], 0));
 
-    // From there it goes no further, and whoever says that it has come far is not believed.
+    // A packet that has reached the hop limit is not forwarded again, and one beyond the limit is
+    // dropped.
     let after = |table: &Registrations, hops| table.arrive(&party, &called.id(140), 1, 1200, hops, now);
     assert_eq!((after(&b, 2), after(&c, 2), after(&c, 3)), (Err(Lost::Hops), Ok(Route::Here(at(3))), Err(Lost::Hops)));
 
@@ -383,7 +386,7 @@ fn nodes_find_a_peer_once_and_follow_it() {
     assert!(a.table.read().ids.len() == 0);
 }
 
-/// Whoever makes up ids does not make the fleet work for it.
+/// A peer that sends to random ids cannot make the whole fleet search for them.
 #[test]
 fn other_nodes_are_asked_a_few_times_in_a_second() {
     let pair = Pair::new();
@@ -391,7 +394,7 @@ fn other_nodes_are_asked_a_few_times_in_a_second() {
         |now| (0..100).filter(|_| pair.table.route(at(1).address, &PeerKey::generate().id(1), 1, 1200, now).is_ok()).count();
     assert_eq!((asked(pair.now), asked(pair.now + Duration::from_secs(1))), (10, 10));
 
-    // Nor does he get further with many keys, or from many addresses side by side.
+    // Many keys, or many neighbouring addresses, do not raise that limit.
     let table = Registrations::new(1000, pair.now);
     let from = |host| Place { address: SocketAddr::from(([198, 51, 100, host], 1)), ours: Some(OURS) };
     for host in 0..100 {

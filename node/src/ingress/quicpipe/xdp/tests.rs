@@ -27,12 +27,12 @@ const NETWORK: [&str; 8] = [
 const PORT: u16 = 7443;
 const ID: [u8; 12] = [0x11; 12];
 
-/// What the kernel does with a frame.
+/// The XDP verdicts `XDP_PASS` and `XDP_TX`.
 const PASS: u32 = 2;
 const SEND_BACK: u32 = 3;
 const REDIRECT: u32 = 4;
 
-/// Runs `test` in a network of its own.
+/// Runs `test` in its own network namespace.
 fn in_a_network(test: impl FnOnce() + Send) {
     if Command::new("ip").arg("-V").output().is_err() {
         return skip("ip is not installed (package iproute2)");
@@ -54,7 +54,7 @@ fn in_a_network(test: impl FnOnce() + Send) {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
-/// The sum by which IP and UDP check: 0xffff if all is well.
+/// The internet checksum of IP and UDP, which is 0xffff for valid data.
 fn sum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|word| u32::from(word[0]) << 8 | word.get(1).map_or(0, |low| u32::from(*low)));
     let sum: u32 = words.sum();
@@ -62,7 +62,7 @@ fn sum(bytes: &[u8]) -> u16 {
     ((sum & 0xffff) + (sum >> 16)) as u16
 }
 
-/// What UDP sums up beside itself.
+/// The pseudo-header that the UDP checksum covers.
 fn pseudo_header(addresses: &[u8], len: usize) -> Vec<u8> {
     [addresses, &[0, 17], &(len as u16).to_be_bytes()].concat()
 }
@@ -74,7 +74,7 @@ fn octets(ip: IpAddr) -> Vec<u8> {
     }
 }
 
-/// A frame, from Ethernet to a QUIC packet with a short header. Class of service 46, congestion 1, 64 more hops.
+/// An Ethernet frame with a short-header QUIC packet. It has DSCP 46, ECN 1 and a TTL of 64.
 fn frame(from: &str, to: &str) -> Vec<u8> {
     let [from, to] = [from, to].map(|address| address.parse::<SocketAddr>().expect("an address"));
     let quic = [&[0x41][..], &ID, &[7; 40]].concat();
@@ -104,7 +104,8 @@ fn tagged(mut frame: Vec<u8>, vlan: u8) -> Vec<u8> {
     frame
 }
 
-/// The program with a way for each family, from port 1000 of somebody far away to port 2000 of a neighbour.
+/// The loaded program, with a flow for each address family from port 1000 of a remote host to port 2000 of a
+/// neighbour.
 struct Site {
     ebpf: Ebpf,
     exits: KernelMap<MapData, u32, [u32; 2]>,
@@ -127,14 +128,14 @@ impl Site {
         site
     }
 
-    /// Only one of these can be written down for an id.
+    /// Sets the flow entry. An id can have only one.
     fn way(&mut self, from: &str, at: &str, to: &str) {
         let [from, at, to] = [from, at, to].map(|address| address.parse::<SocketAddr>().expect("an address"));
         let way = self.ways.way(from, at.ip(), Place { address: to, ours: Some(at.ip()) }).expect("one family");
         self.ways.add_unmetered(from, ConnectionId::from_bytes(ID), way);
     }
 
-    /// Frames that go by `out` leave by interface `by` (0: itself) in this VLAN.
+    /// Makes frames that are routed via `out` leave by interface `by` (0 for `out` itself) in this VLAN.
     fn exit(&mut self, by: u32, vlan: u32) {
         let out = if_nametoindex("out").expect("an interface");
         self.exits.insert(out, [if by == 0 { out } else { by }, vlan], 0).expect("room");
@@ -148,7 +149,7 @@ impl Site {
     }
 }
 
-/// Items 22 to 26 of the protocol's checklist.
+/// Checks the forwarding behaviour of a compiled program.
 fn behaves(object: &[u8]) {
     let mut site = Site::new(object);
     for (family, ip_len) in [(0, 20), (1, 40)] {
@@ -158,7 +159,8 @@ fn behaves(object: &[u8]) {
         let (action, left) = site.run(&sent);
         assert_eq!(action, REDIRECT, "{}", FAR[family]);
 
-        // Card, addresses and ports are the neighbour's and ours, all sums are right, and nothing else has changed.
+        // The MAC addresses, IP addresses and ports are rewritten, all checksums are valid, and nothing else has
+        // changed.
         let mut expected = frame(OURS[family], NEXT[family]);
         expected[..12].copy_from_slice(&[2, 0, 0, 0, 0, 9, 2, 0, 0, 0, 0, 1]);
         let (ip, udp) = left[14..].split_at(ip_len);
@@ -184,12 +186,12 @@ fn behaves(object: &[u8]) {
         passes_on_to_the_node(&mut site, family, ip_len);
     }
     let counts: Vec<u64> = (0..4).map(|at| site.counts.get(&at, 0).expect("a counter").iter().sum()).collect();
-    // Three of each family, and one without a sum.
+    // Three of each family, and one without a checksum.
     assert_eq!(counts[..2], [7, 7 * 53], "{counts:?}");
     assert!(counts[2] >= 4 && counts[3] >= 4, "{counts:?}");
 }
 
-/// Everything that the program has no business with arrives as if there were none.
+/// Frames that the program does not handle reach the node unchanged.
 fn passes_on_to_the_node(site: &mut Site, family: usize, ip_len: usize) {
     let good = frame(FAR[family], OURS[family]);
     let (ip, udp) = (14, 14 + ip_len);
@@ -239,7 +241,7 @@ fn passes_on_to_the_node(site: &mut Site, family: usize, ip_len: usize) {
     assert_eq!(site.run(&good), (PASS, good.clone()), "a neighbour whose card is not known");
 }
 
-/// `xdp/forward.c` as it is now; `None`, with a line that says so, where it cannot be compiled.
+/// Compiles the current `xdp/forward.c`. Prints a notice and returns `None` if the tools are missing.
 fn compiled() -> Option<Vec<u8>> {
     let has_headers = Path::new("/usr/include/bpf/bpf_helpers.h").exists();
     if !has_headers || ["clang", "llvm-objcopy"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
@@ -258,7 +260,7 @@ fn compiled() -> Option<Vec<u8>> {
 fn the_program_passes_on_what_goes_a_known_way_and_leaves_all_else_to_the_node() {
     in_a_network(|| {
         behaves(PROGRAM);
-        // What is in the repository does as its source says.
+        // The source must behave like the committed object.
         if let Some(object) = compiled() {
             behaves(&object);
         }

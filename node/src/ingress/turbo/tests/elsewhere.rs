@@ -1,4 +1,4 @@
-//! Doors of several nodes, joined by real connections.
+//! Tests Turbo Tunnel across several nodes that have real mesh connections.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use crate::ingress::turbo::elsewhere::CARRIER;
 use crate::ingress::turbo::moving::{SESSION, STREAM};
 use crate::testing::LinkedNode;
 
-/// A door on a node that others know.
+/// A Turbo Tunnel listener on a node of a fleet.
 struct Node {
     linked: LinkedNode,
     door: Open,
@@ -55,7 +55,6 @@ impl Node {
     }
 }
 
-/// Item 27, in little.
 #[tokio::test]
 async fn a_carrier_finds_its_session_at_another_node_also_if_it_is_faster_than_the_news() {
     let (a, b) = Node::two();
@@ -75,7 +74,7 @@ async fn a_carrier_finds_its_session_at_another_node_also_if_it_is_faster_than_t
     connection.abort();
     assert_eq!(within(carried).await.expect("joined"), Ok(()));
 
-    // `b` has not heard of its end.
+    // `b` does not know yet that the session has ended.
     drop((session, _stream));
     until(|| a.door.sessions.count() == 0).await;
     let (new, _carried) = b.door.session(id, owner);
@@ -100,7 +99,7 @@ async fn a_session_that_two_nodes_opened_stays_where_it_was_opened_last() {
     until(|| a.door.sessions.metrics().ends("replaced") == 1).await;
     assert_eq!((a.door.sessions.count(), b.door.sessions.count()), (0, 1));
 
-    // Once the others know it, a first packet opens nothing.
+    // Once the other nodes know the session, a first packet opens no new one.
     let (mut near, _carried) = a.door.connect(id, owner);
     near.write_all(&first).await.expect("taken");
     until(|| a.door.sessions.metrics().carriers.get() == 2).await;
@@ -116,7 +115,7 @@ async fn reach(session: &Session, service: &TcpListener) -> (Stream, TcpStream) 
     (stream, socket)
 }
 
-/// Whoever drains a node cuts nobody off.
+/// A drain does not disconnect any stream.
 #[tokio::test]
 async fn a_session_goes_to_another_node_and_its_stream_still_reaches_the_service_of_the_first() {
     let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
@@ -158,7 +157,7 @@ async fn a_session_goes_to_another_node_and_its_stream_still_reaches_the_service
     within(letting_go).await.expect("all have gone");
 }
 
-/// A node that has no time to wait tells the service, and passes on its last words.
+/// A node that cannot wait closes its connection to the service, and still forwards the service's last output.
 #[tokio::test]
 async fn a_stream_ends_in_good_order_when_its_node_cannot_wait() {
     let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");

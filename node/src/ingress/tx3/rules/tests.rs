@@ -47,7 +47,7 @@ fn who_waits_too_long_is_closed_and_cannot_be_claimed() {
     let first = rules.call(digest(1), from("192.0.2.1"), 1, now + WAIT).expect("waits");
     let second = rules.call(digest(1), from("192.0.2.1"), 2, now + 2 * WAIT).expect("waits");
     assert_eq!(rules.next_deadline(), Some(now + WAIT));
-    // Even if nobody has looked at the clock yet.
+    // The claim fails even before `expired` has been called.
     assert!(rules.claim(&first, now + WAIT).is_err());
     assert!(rules.expired(now + WAIT).is_empty());
     assert_eq!((rules.next_deadline(), rules.expired(now + 2 * WAIT)), (Some(now + 2 * WAIT), vec![2]));
@@ -61,7 +61,7 @@ fn the_newest_registration_wins_and_the_late_end_of_the_old_one_changes_nothing(
     let token = rules.call(digest(1), from("192.0.2.1"), 7, now + WAIT).expect("waits");
     let second = rules.register(digest(1), from("192.0.2.9").ip(), "second").expect("registered");
     assert_eq!(second.replaced, Some("first"));
-    // The new one hears of who waits already.
+    // The new registration is notified of the initiators that already wait.
     assert_eq!(second.missed, [Notice { token: token.clone(), origin: Some(from("192.0.2.1")) }]);
     assert!(rules.ended(&digest(1), first.generation).is_empty());
     assert_eq!((rules.told(&digest(1)), rules.counts()), (Some(&"second"), (1, 1)));
@@ -128,7 +128,7 @@ fn targets_are_counted_by_source_and_all_together() {
         register(&mut rules, n, &format!("2001:db8::{n}")).expect("registered");
     }
     assert_eq!(register(&mut rules, 4, "2001:db8::4"), Err(Refusal::TargetsOfSource));
-    // One that comes back takes no second place, from wherever.
+    // A target that registers again needs no second slot, from any address.
     register(&mut rules, 3, "2001:db8::9").expect("replaced");
     rules.ended(&digest(0), first);
     register(&mut rules, 4, "2001:db8::4").expect("there is room again");
@@ -175,7 +175,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever happens in whatever order, every caller is handed back exactly once, and all that is counted comes back to zero.
+    /// In any order of events, every initiator is returned exactly once, and all counts return to zero.
     #[test]
     fn nobody_is_lost_and_nothing_stays(steps in prop::collection::vec(step(), 0..120)) {
         let limits = Limits { targets: 3, targets_per_source: 2, waiting_per_target: 4, waiting_per_source: 1, splices_per_target: 2 };

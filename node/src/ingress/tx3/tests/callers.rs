@@ -1,4 +1,4 @@
-//! Callers: how they wait, and are joined with their targets.
+//! Tests how initiators wait for their targets and are spliced to them.
 
 use causeway_client::tx3::{Event, LostReason, Peer};
 use tokio::time::Instant;
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::super::rules::Refusal;
 use super::*;
 
-/// What a stock target is told.
+/// Reads the notice that an upstream target receives.
 async fn notice(control: &mut TlsStream<TcpStream>) -> [u8; 32] {
     let mut token = [0; 32];
     control.read_exact(&mut token).await.expect("a notice");
@@ -134,7 +134,7 @@ async fn a_relay_that_ends_sends_targets_away_and_lets_streams_end() {
     };
     tokio::join!(open.relay.let_go(crate::server::protocol::contract::DrainPlan::default()), talk);
 
-    // It was only drained.
+    // After a drain, the relay can accept targets again.
     open.relay.take_again();
     let mut control = open.target(1, &target).await;
     let mut caller = open.dial(2, target.digest().as_bytes()).await;

@@ -1,4 +1,4 @@
-//! Callers and targets at different nodes.
+//! Tests initiators and targets on different nodes.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::ingress::tx3::fleet::{HANDOVER, LEGACY_HANDOVER};
 use crate::testing::LinkedNode;
 
-/// A relay on a node that others know.
+/// A relay on a node of a fleet.
 struct Node {
     linked: LinkedNode,
     open: Open,
@@ -93,13 +93,13 @@ async fn a_caller_reaches_a_target_at_another_node_and_is_closed_when_that_has_g
     assert!(answer == payload, "{} bytes", answer.len());
     until(|| a.open.relay.connections() == 0 && b.open.relay.connections() == 1).await;
 
-    // The claim is stale: `a` has not heard of its end.
+    // The claim is stale: `a` does not know that the registration has ended.
     drop(control);
     until(|| b.open.relay.connections() == 0).await;
     let mut caller = a.open.dial(2, target.digest().as_bytes()).await;
     closed_in_silence(&mut caller).await;
     b.open.refused(Refused::Unknown, 1).await;
-    // `b` has told.
+    // `b` has reported that the claim is stale.
     let mut caller = a.open.dial(2, target.digest().as_bytes()).await;
     closed_in_silence(&mut caller).await;
     a.open.refused(Refused::Unknown, 2).await;

@@ -1,4 +1,4 @@
-//! Targets: how they register, and how that ends.
+//! Tests how targets register, and how their registrations end.
 
 use causeway_client::tx3::{ConnectError, Event, LostReason, Peer, RefusalCode};
 use causeway_proto::tx3::control::ALPN;
@@ -73,7 +73,7 @@ async fn a_target_that_speaks_is_closed_with_those_who_wait_for_it() {
     let started = Instant::now();
     closed_in_silence(&mut control).await;
     closed_in_silence(&mut caller).await;
-    // Long before it would have waited long enough.
+    // The initiator is closed long before its deadline.
     assert!(started.elapsed() < Duration::from_secs(10));
     let mut late = open.dial(2, target.digest().as_bytes()).await;
     closed_in_silence(&mut late).await;
@@ -90,7 +90,7 @@ async fn one_source_has_so_many_targets_and_room_again_when_one_ends() {
     closed_in_silence(&mut fifth).await;
     open.refused(Refused::Rule(Refusal::TargetsOfSource), 1).await;
     let _elsewhere = open.target(2, &identity()).await;
-    // Ours hear why.
+    // Causeway's targets receive the reason.
     let ours = Peer::new(identity()).expect("a peer");
     match ours.bind(&open.address()).await {
         Err(ConnectError::Refused { code, .. }) => assert_eq!(code, RefusalCode::SOURCE),
@@ -106,7 +106,7 @@ async fn one_source_that_stalls_keeps_nobody_else_from_registering() {
     let open = Open::of(Tx3Section::default(), Dialect::A, |connections| connections.unauthenticated = 8);
     let mut stalled = Vec::new();
     for _ in 0..20 {
-        // As somebody who begins to register, and never shakes hands.
+        // A client that begins to register, but never performs the TLS handshake.
         stalled.push(open.dial(1, open.digest.as_bytes()).await);
     }
     for source in 2..6 {
@@ -126,7 +126,7 @@ async fn the_newest_registration_of_a_certificate_is_the_one_that_is_reached() {
     let _caller = open.dial(2, target.digest().as_bytes()).await;
     second.read_exact(&mut [0; 32]).await.expect("the new one hears of callers");
 
-    // Ours stays away then, or two processes would go on for ever.
+    // A replaced Causeway target pauses, or two processes would displace each other forever.
     let ours = Peer::new(target.clone()).expect("a peer");
     let mut inbound = ours.bind(&open.address()).await.expect("registered");
     closed_in_silence(&mut second).await;
@@ -159,7 +159,7 @@ async fn each_target_is_told_in_its_own_dialect() {
         Event::Incoming(incoming) => assert_eq!(incoming.origin(), Some(caller.local_addr().expect("an address"))),
         other => panic!("{other:?}"),
     }
-    // Who is not interested any more has gone at once.
+    // A target that drops its registration is removed at once.
     drop(inbound);
     until(|| open.relay.metrics().targets.get() == 1).await;
 }

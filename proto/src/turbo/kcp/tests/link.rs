@@ -1,4 +1,5 @@
-//! Two ends, and between them a way that loses, doubles and delays packets as a seed says. The clock jumps from event to event.
+//! A simulated link between two ends, which loses, duplicates and delays packets according to a seed. The clock jumps
+//! from event to event.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,10 +22,10 @@ pub(super) fn at(ms: u64) -> Instant {
     *START + Duration::from_millis(ms)
 }
 
-/// One end, and the program above it.
+/// One end of the link, with its application.
 pub(super) trait End {
     fn input(&mut self, now: u64, packet: &[u8]);
-    /// Lets the program read and write what it can, and gives the packets to send.
+    /// Lets the application read and write what it can, and returns the packets to send.
     fn act(&mut self, now: u64) -> Vec<Vec<u8>>;
     fn wakes_at(&self, now: u64) -> Option<u64>;
 }
@@ -32,9 +33,9 @@ pub(super) trait End {
 /// Our end.
 pub(super) struct Ours {
     pub(super) kcp: Kcp,
-    /// What the program has still to send.
+    /// Bytes that the application has still to send.
     pub(super) outbox: Vec<u8>,
-    /// What it got.
+    /// Bytes that the application has received.
     pub(super) inbox: Vec<u8>,
     pub(super) reads: bool,
 }
@@ -80,18 +81,18 @@ pub(super) fn transmit(kcp: &mut Kcp, now: u64) -> Vec<Vec<u8>> {
     packets
 }
 
-/// The way between two ends.
+/// The simulated link between two ends.
 pub(super) struct Link {
     pub(super) now: u64,
     /// Shares of the packets, in percent.
     pub(super) loss: u32,
     doubled: u32,
-    /// Milliseconds under way; packets overtake each other if it varies.
+    /// The delay in milliseconds. Packets are reordered if it varies.
     delay: Range<u64>,
     /// How many were lost.
     pub(super) lost: u64,
     rng: StdRng,
-    /// By arrival and order of sending: to which end.
+    /// The packets in flight with their destination end, by arrival time and order of sending.
     under_way: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
     count: u64,
 }
@@ -107,7 +108,7 @@ impl Link {
         Self { now: 0, loss, doubled, delay, lost: 0, rng, under_way: BTreeMap::new(), count: 0 }
     }
 
-    /// Everything under way is lost.
+    /// Drops all packets in flight.
     pub(super) fn cut(&mut self) {
         self.lost += self.under_way.len() as u64;
         self.under_way.clear();

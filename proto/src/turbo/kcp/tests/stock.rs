@@ -34,7 +34,7 @@ pub(super) struct Stock {
     kcp: kcp::Kcp<Packets>,
     packets: Packets,
     send_window: usize,
-    /// Whether something arrived that it has not answered yet: it does so at its next interval.
+    /// Whether an acknowledgement is pending, which the crate sends at its next interval.
     owes_answer: bool,
     pub(super) outbox: Vec<u8>,
     pub(super) inbox: Vec<u8>,

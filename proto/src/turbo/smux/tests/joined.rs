@@ -21,7 +21,7 @@ struct Side {
     session: Session,
     config: Config,
     streams: BTreeMap<StreamId, Traffic>,
-    /// On its way here.
+    /// Bytes in flight to this side.
     wire: Vec<u8>,
 }
 
@@ -30,7 +30,7 @@ enum Step {
     Open,
     Write(usize, usize),
     Read(usize, usize),
-    /// The session says as much as fits the first, and the other gets so many bytes of it.
+    /// The session outputs at most the first number of bytes, and its peer receives the second.
     Carry(usize, usize),
     Move,
 }
@@ -54,7 +54,7 @@ impl Side {
         self.streams.keys().copied().nth(index % self.streams.len().max(1))
     }
 
-    /// Writes bytes that differ from stream to stream and from place to place; `false` if not all were taken.
+    /// Writes bytes that vary with the stream and the offset. Returns `false` if not all were accepted.
     fn write(&mut self, id: StreamId, len: usize) -> bool {
         let traffic = self.streams.get_mut(&id).unwrap();
         let at = traffic.written.len();
@@ -74,7 +74,7 @@ impl Side {
         !traffic.is_ended && read.is_some_and(|read| read > 0)
     }
 
-    /// Gives the session `len` bytes of what is on its way; how many it took.
+    /// Feeds the session up to `len` bytes in flight, and returns how many it consumed.
     fn take(&mut self, len: usize) -> usize {
         let taken = self.session.input(&self.wire[..len.min(self.wire.len())]).unwrap();
         self.wire.drain(..taken);
@@ -143,7 +143,7 @@ fn play(sides: &mut [Side; 2], actor: usize, step: Step) {
     }
 }
 
-/// From here on nobody does anything but what events call for.
+/// Runs both sides to completion, driven only by their events.
 fn finish(sides: &mut [Side; 2], left: usize) {
     for side in sides.iter_mut() {
         for id in side.streams.keys().copied().collect::<Vec<_>>() {
@@ -178,12 +178,13 @@ fn finish(sides: &mut [Side; 2], left: usize) {
     }
 }
 
-/// Each side's writers wait for windows, and news of those come behind the other's data: the buffer of the session must not fill up with it.
+/// Each side's writers wait for window updates, which are queued behind the peer's data. That data must not fill the
+/// session's buffer.
 #[test]
 fn many_streams_through_an_echo_do_not_lock_each_other_up() {
     const LEN: usize = 1_000_000;
     let now = Instant::now();
-    // The client's windows are those of stock peers, and much is under way to the server.
+    // The client has the windows of upstream peers, and much data is in flight to the server.
     let mut client = Session::client(Config { stream_buffer: 65_536, ..Config::default() }, now);
     let mut server = Session::server(Config::default(), now);
     let mut streams: Vec<_> = (0..20).map(|_| (client.open().unwrap(), 0, 0, Vec::new())).collect();
@@ -196,7 +197,7 @@ fn many_streams_through_an_echo_do_not_lock_each_other_up() {
         for (id, written, read, echo) in &mut streams {
             *written += client.write(*id, &vec![0; LEN - *written]).unwrap();
             *read += client.read(*id, &mut buf).unwrap_or(0);
-            // The echo reads no more before it could write what it has.
+            // The echo reads more only after it has written what it has.
             if echo.is_empty() {
                 let len = server.read(*id, &mut buf).unwrap_or(0);
                 echo.extend_from_slice(&buf[..len]);

@@ -1,4 +1,4 @@
-//! Conformance item 26: each limit is reached.
+//! Tests that each limit of an smux session is enforced.
 
 use super::*;
 use crate::turbo::smux::stream::UNSENT_LEN_MAX;

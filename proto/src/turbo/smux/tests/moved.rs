@@ -1,4 +1,4 @@
-//! A session goes on in another process.
+//! Tests of saving a session and resuming it in another process.
 
 use super::*;
 
@@ -58,7 +58,8 @@ fn what_is_no_session_is_refused() {
     }
     assert_eq!(read(&[&saved[..], &[0]].concat()), Err(SavedError::Damaged));
     assert_eq!(read(&[2]), Err(SavedError::Format(2)));
-    // The name of the last stream opened here: one that is the peer's to open, and one that was opened after it.
+    // Invalid values for the last local stream ID: one with the peer's parity, and one below that of an open
+    // stream.
     for last in [4, 1] {
         let mut saved = saved.clone();
         saved[6] = last;
