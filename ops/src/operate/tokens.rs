@@ -65,7 +65,7 @@ pub(crate) async fn ticket(operator: &mut Operator, kind: Kind, secret: [u8; SEC
     Ok(Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?)
 }
 
-/// A shell would expand the brackets of an IPv6 address.
+/// Quotes a token if it has an IPv6 address, whose brackets a shell would expand.
 pub(crate) fn quote(token: &str) -> String {
     if token.contains('[') { format!("'{token}'") } else { token.to_owned() }
 }

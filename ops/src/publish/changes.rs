@@ -47,7 +47,7 @@ fn relays_in(map: &Map, id: RegionId) -> Vec<&Entry> {
     map.entries_of(id).iter().filter(|entry| !entry.is_stun_copy()).collect()
 }
 
-/// What a fault has done to `new[at]`.
+/// Describes how a fault has changed the entry `new[at]`.
 fn fault_edit(old: &[&Entry], new: &[&Entry], at: usize, faults: &[Fault]) -> Option<String> {
     let (entry, name) = (new[at], &new[at].relay);
     let old_at = old.iter().position(|old| old.is_version_of(entry))?;

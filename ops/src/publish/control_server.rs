@@ -26,7 +26,7 @@ pub(super) enum ControlServer<'a> {
 /// Whether clients get a region's entries in the written order.
 pub(super) enum Order<'a> {
     Kept,
-    /// With the reason and the remedy.
+    /// The control server shuffles the entries. Holds the explanation and the remedy.
     Shuffled(&'a str),
     /// The manager has not started yet.
     Unknown,
@@ -72,7 +72,7 @@ impl<'a> ControlServer<'a> {
         }
     }
 
-    /// A tailnet policy is checked when it is written.
+    /// The regions that the server has from other maps. Empty for a tailnet policy, which is checked when it is written.
     pub(super) fn other_regions(&self) -> &[OtherRegion] {
         match self {
             Self::Tailscale | Self::Managed { status: None, .. } => &[],
@@ -81,7 +81,8 @@ impl<'a> ControlServer<'a> {
         }
     }
 
-    /// Whether it serves `written`, and the entries that it is known to serve. `in_policy` are those read in a tailnet policy.
+    /// Whether the server serves `written`, and the entries that it is known to serve. `in_policy` has the regions read from a
+    /// tailnet policy.
     pub(super) fn delivery(&self, written: &Map, in_policy: Option<&DerpMap>) -> (Delivery, Option<Map>) {
         let served = match self {
             Self::Tailscale => in_policy.map(Map::parse),

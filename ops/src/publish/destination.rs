@@ -21,7 +21,7 @@ use crate::base::map_file::MapFile;
 use crate::base::output::note;
 use crate::base::text;
 
-/// How often a policy that somebody edits at the same time is read again.
+/// How often the update is attempted if the policy is being edited concurrently.
 const POLICY_ATTEMPTS: usize = 3;
 
 pub(super) enum Destination<'a> {
@@ -31,9 +31,9 @@ pub(super) enum Destination<'a> {
 
 pub(super) struct Tailnet<'a> {
     pub(super) api: Api,
-    /// Marks the fleet's regions.
+    /// The name that marks the fleet's regions in the policy.
     pub(super) fleet: &'a str,
-    /// A region whose ID is in use is left out. Otherwise it is an error, and nothing is published.
+    /// Whether a region whose ID is in use is left out. Otherwise that is an error, and nothing is published.
     pub(super) skips_conflicts: bool,
     pub(super) observed: Observed,
 }
@@ -52,7 +52,7 @@ pub(super) struct Written {
 #[derive(Debug, Serialize)]
 pub(super) struct Published {
     destination: String,
-    /// With `dry_run`: whether it would change.
+    /// Whether the destination has changed or, with `dry_run`, would change.
     pub(super) changed: bool,
     dry_run: bool,
     regions: Vec<u64>,
@@ -87,7 +87,7 @@ impl Destination<'_> {
         }
     }
 
-    /// `None` for a file.
+    /// What was read in the tailnet policy. `None` for a file.
     pub(super) fn observed(&self) -> Option<&Observed> {
         match self {
             Self::Headscale(_) => None,

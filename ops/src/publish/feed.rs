@@ -12,9 +12,9 @@ use crate::base::failure::Failure;
 
 pub(super) struct Feed<'a> {
     pub(super) sources: Sources<'a>,
-    /// `None` with `--no-verify`.
+    /// The roots for verifying entries. `None` with `--no-verify`.
     pub(super) roots: Option<&'a Roots>,
-    /// Only a link learns of the relays' own ports.
+    /// Whether this process is a link. Only a link learns of the relays' own ports.
     pub(super) is_link: bool,
 }
 

@@ -29,9 +29,9 @@ pub(crate) struct Map {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Region {
-    /// Its ID, names, position and flags. `nodes` is empty.
+    /// The region's ID, names, position and flags. `nodes` is empty.
     pub(crate) labels: derpmap::Region,
-    /// In the order in which clients try them.
+    /// The entries, in the order in which clients try them.
     pub(crate) entries: Vec<Entry>,
 }
 
@@ -98,7 +98,7 @@ impl Map {
         self.regions.values().flat_map(|region| &region.entries)
     }
 
-    /// Empty if there is no such region.
+    /// The entries of a region. Empty if there is no such region.
     pub(crate) fn entries_of(&self, id: RegionId) -> &[Entry] {
         self.regions.get(&id).map_or(&[], |region| &region.entries)
     }
@@ -169,7 +169,8 @@ impl Region {
         }
     }
 
-    /// It has no node of its own. The fleet keeps such a region in its map for a while, with the nodes of others.
+    /// Whether the region has no node of its own. The fleet keeps such a region in its map for a while, with the nodes
+    /// of others.
     pub(crate) fn is_retired(&self) -> bool {
         self.entries.iter().all(|entry| entry.role != Role::Own)
     }
@@ -184,7 +185,7 @@ impl Region {
         (!is_moved_by_outage && before.iter().any(|entry| entry.relay > last.relay)).then_some(last)
     }
 
-    /// It has both own nodes and substitutes.
+    /// Whether the region has both own nodes and substitutes.
     pub(crate) fn is_cross_listed(&self) -> bool {
         self.entries.iter().any(|entry| entry.role == Role::Substitute) && !self.is_retired()
     }

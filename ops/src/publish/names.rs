@@ -29,7 +29,7 @@ pub(super) struct NamePusher<'a> {
     pub(super) headscale: Api,
     pub(super) network: &'a str,
     pub(super) settings: &'a Settings,
-    /// If set, it replaces the connected node, and decides the network.
+    /// The link token. If set, it is used instead of the connected node, and determines the network.
     pub(super) token: Option<&'a TokenClient>,
 }
 

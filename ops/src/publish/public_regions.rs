@@ -19,7 +19,7 @@ use crate::base::output::News;
 
 const TIMES_VERSION: u32 = 1;
 
-/// In seconds since 1970. The regions themselves are stored only in the published map.
+/// Times in seconds since the Unix epoch. The regions themselves are stored only in the published map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Times {
     version: u32,

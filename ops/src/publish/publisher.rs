@@ -29,7 +29,7 @@ pub(super) struct Publisher<'a> {
     server: ControlServer<'a>,
     wants_failover: bool,
     written: Written,
-    /// The latest that this process has published, oldest first.
+    /// The latest changes that this process has published, oldest first.
     changes: Vec<MapChange>,
     /// Only for a managed Headscale, as is `forbids_fault_restarts`.
     pub(super) public_regions: Option<PublicRegions<'a>>,

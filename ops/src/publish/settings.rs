@@ -1,11 +1,11 @@
-//! How the DERP map is made, as a TOML file: `docs/operations/derp-map.toml` documents every field.
+//! The DERP map settings as a TOML file. `docs/operations/derp-map.toml` documents every field.
 
 use std::collections::BTreeMap;
 
 use causeway_rpc::wire::v1;
 use serde::{Deserialize, Serialize};
 
-/// The file. What is left out has its default.
+/// The settings file. Omitted fields have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct MapSettings {
@@ -17,7 +17,7 @@ pub(crate) struct MapSettings {
     merge_default_regions: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     single_region: Option<SingleRegion>,
-    /// By id.
+    /// The settings of each region, by ID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     regions: BTreeMap<String, RegionSettings>,
 }
@@ -94,12 +94,12 @@ impl Mode {
 }
 
 impl MapSettings {
-    /// Reads the file; what the values mean is checked by the node.
+    /// Parses the file. The node validates the values.
     ///
     /// # Errors
-    /// Naming line or field.
+    /// A message that names the line or field.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // A failed command leaves this in a pipe or a file.
+        // A failed command leaves empty input in a pipe or a file.
         if text.trim().is_empty() {
             return Err("the input is empty: to reset all settings, pass a comment such as `# defaults`".to_owned());
         }
@@ -116,7 +116,7 @@ impl MapSettings {
         settings.checked()
     }
 
-    /// Whether a file says `mode = "plain"`, which the fleet cannot tell from the default.
+    /// Whether a file says `mode = "plain"`, which the fleet cannot distinguish from the default.
     pub(crate) fn names_plain_mode(text: &str) -> bool {
         #[derive(Deserialize)]
         struct Named {
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(MapSettings::from_message(settings.to_message()), settings);
         let printed = toml::to_string(&settings).expect("TOML");
         assert_eq!(MapSettings::parse(&printed), Ok(settings.clone()));
-        // With everything in it that can be left out.
+        // Set every optional field.
         let mut all = settings;
         all.single_region =
             Some(SingleRegion { id: 1, code: "a".into(), name: "A".into(), latitude: Some(1.5), longitude: Some(1.5) });

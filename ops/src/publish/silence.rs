@@ -36,7 +36,7 @@ const ASK_PERIOD: Duration = Duration::from_secs(30);
 /// After a silence, the fleet's verdict on a node lags for up to this many probes: its admission sources must first pass their tests again.
 const VERDICT_LAG: u32 = 20;
 
-/// What the probes of all nodes amount to.
+/// The combined result of the probes of all nodes.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Probed {
     pub(super) faults: Vec<Fault>,
@@ -44,14 +44,14 @@ pub(super) struct Probed {
     pub(super) answering: Vec<String>,
 }
 
-/// What the probes of one node amount to. No I/O.
+/// The state derived from the probes of one node. No I/O.
 pub(super) struct History {
     misses: u32,
     /// The probes in a row that were accepted, and then failed.
     failures: u32,
-    /// `None` if it works.
+    /// The node's current symptom. `None` if it works.
     symptom: Option<Symptom>,
-    /// Those of the present outage, which lasts until the node answers the link.
+    /// The regions affected by the present outage, which lasts until the node answers the link.
     regions: Option<BTreeSet<RegionId>>,
     /// The number of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
     number: u32,

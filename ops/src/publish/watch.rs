@@ -22,7 +22,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
 use crate::client::token::TokenClient;
 
-/// Between two looks at the control server.
+/// Interval between observations of the control server.
 const OBSERVE_PERIOD: Duration = Duration::from_secs(2);
 /// The least time from a poll to one that a changed report causes.
 const REPORT_PAUSE: Duration = Duration::from_millis(250);
@@ -30,7 +30,7 @@ const REPORT_PAUSE: Duration = Duration::from_millis(250);
 /// What the three tasks share.
 struct Link {
     interval: Duration,
-    /// `None` before the first map.
+    /// The fleet's latest answer. `None` before the first map.
     fleet: watch::Sender<Option<Fleet>>,
     /// `None` until every node has been probed. Otherwise a restarted link would move a failing node back to the front.
     probed: watch::Sender<Option<Probed>>,

@@ -29,7 +29,7 @@ pub enum Target {
     },
 }
 
-/// Everything flags, environment and configuration file decide.
+/// The settings that result from flags, environment variables and the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The node to connect to, or an error for the commands that need one.

@@ -20,7 +20,7 @@ pub mod fleet {
     #[cfg(target_os = "linux")]
     pub use crate::sandbox::{dev, sweeper};
 
-    /// Where the files of a fleet on this machine are, and how they are written.
+    /// The directory layout of a fleet that runs on this machine.
     pub mod layout {
         pub use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
         pub use crate::base::layout::{FleetDir, NodeDir, check_node_name};

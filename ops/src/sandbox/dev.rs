@@ -1,7 +1,7 @@
-//! A whole fleet under one foreground process: `causeway dev`, and the demo where Terraform is not there.
+//! Runs a whole fleet under one foreground process, for `causeway dev` and for the demo without Terraform.
 //!
-//! All state is in files, so that `causeway dev stop|start|kill` act from other processes. The leash ties every node to the process
-//! that holds this value; a sweeper process removes what is left if that process is killed.
+//! All state is in files, so that `causeway dev stop|start|kill` can act from other processes. The nodes exit when this process
+//! releases a lock file, the leash. If this process is killed, a sweeper process removes what is left.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -35,34 +35,34 @@ pub use crate::released::dev::specs;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
 const FIRST_REGION_ID: u64 = 901;
-/// Most nodes of a fleet: a full mesh of links.
+/// Maximum number of nodes, because they form a full mesh on one machine.
 const NODES_MAX: usize = 64;
 /// How long a node may take from its start until it serves.
 const SERVE_WAIT: Duration = Duration::from_secs(60);
 /// How long a fleet may take to form.
 const INIT_WAIT: Duration = Duration::from_secs(30);
-/// How long a formed fleet may take until every node is well.
+/// How long a formed fleet may take until every node is healthy.
 const HEALTHY_WAIT: Duration = Duration::from_secs(60);
 /// How long a node of a healthy fleet may take until it has all its addresses.
 const ADDRESSES_WAIT: Duration = Duration::from_secs(20);
-/// So many nodes start together, and the others join in groups. Each pair of nodes makes eight TLS handshakes, all on this machine.
+/// How many nodes start together. The others join in groups. Each pair of nodes makes eight TLS handshakes, all on this machine.
 const FOUNDERS_MAX: usize = 24;
 const JOINING_MAX: usize = 2;
-/// How often the watch over an ended node looks whether it was started again.
+/// Interval between checks of whether a stopped node has been restarted.
 const RESTART_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What `dev start` of another process needs to know.
+/// The state that `dev start` needs when it runs in another process.
 #[derive(Debug, Serialize, Deserialize)]
 struct DevState {
     version: u32,
     causewayd: PathBuf,
 }
 
-/// A fleet that runs as long as this value is kept; end it with [`DevFleet::down`].
+/// A fleet that runs for as long as this value lives. Stop it with [`DevFleet::down`].
 #[derive(Debug)]
 pub struct DevFleet {
     dir: FleetDir,
-    /// Whether the directory was made here.
+    /// Whether this process created the directory.
     made_dir: bool,
     nodes: Vec<(NodeDir, NodeSpec)>,
     derp_mesh_key_file: Option<PathBuf>,
@@ -71,7 +71,7 @@ pub struct DevFleet {
     watches: TaskTracker,
     stop_watching: CancellationToken,
     progress: Progress,
-    /// Last, so that it is freed last.
+    /// The last field, so that the lock is released last.
     _leash: FileLock,
 }
 
@@ -158,10 +158,10 @@ pub(crate) fn node_specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
 }
 
 impl DevFleet {
-    /// Lays the fleet out and takes its leash; starts nothing yet.
+    /// Creates the fleet's files and locks its leash. Starts no node.
     ///
     /// # Errors
-    /// If the directory is in use or not empty, or a file cannot be made.
+    /// If the directory is in use or not empty, or a file cannot be created.
     pub(crate) fn lay_out_nodes(args: &DevRunArgs, specs: Vec<NodeSpec>, progress: Progress) -> anyhow::Result<Self> {
         if let Some(file) = &args.derp_mesh_key_file
             && !file.is_file()
@@ -207,10 +207,10 @@ impl DevFleet {
     /// Starts all nodes, forms the fleet, waits until it is healthy, and writes the ready file.
     ///
     /// # Errors
-    /// Naming the node and the end of its log, or what is not healthy.
+    /// If a node does not start or the fleet is not healthy. The error has the end of that node's log, or the problems.
     ///
     /// # Cancel safety
-    /// May be dropped at any point; [`DevFleet::down`] then ends what was started.
+    /// The future may be dropped at any point. [`DevFleet::down`] then stops the nodes that were started.
     pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         self.progress.say(&format!("starting {} nodes in {}", self.nodes.len(), self.dir.path().display()));
         let specs: Vec<NodeSpec> = self.nodes.iter().map(|(_, spec)| spec.clone()).collect();
@@ -259,7 +259,7 @@ impl DevFleet {
         futures::future::try_join_all(starts).await
     }
 
-    /// Where everything is now.
+    /// The fleet's current addresses and paths.
     ///
     /// # Errors
     /// If a node has no ready file.
@@ -267,7 +267,7 @@ impl DevFleet {
         describe(&self.dir, &self.nodes, self.derp_mesh_key_file.clone().unwrap_or_default())
     }
 
-    /// Reports nodes that end, and keeps the ready file true when they come back.
+    /// Reports nodes that exit, and updates the ready file when they come back.
     fn watch_nodes(&self) {
         for (node, _) in &self.nodes {
             let watch = NodeWatch {
@@ -283,10 +283,10 @@ impl DevFleet {
         }
     }
 
-    /// Ends every node and removes everything that was made.
+    /// Stops every node and removes all files that were created.
     ///
     /// # Errors
-    /// If a node cannot be ended or a file not removed.
+    /// If a node cannot be stopped or a file cannot be removed.
     pub async fn down(self) -> anyhow::Result<()> {
         self.stop_watching.cancel();
         self.watches.close();
@@ -388,7 +388,7 @@ fn publish(ready: &FleetReady, file: Option<&Path>) -> anyhow::Result<()> {
 
 fn choose_dir(asked: Option<&Path>) -> anyhow::Result<(FleetDir, bool)> {
     let Some(path) = asked else {
-        // Kept by name, because it is removed by whoever outlives the other: this process or the sweeper.
+        // Not deleted on drop, because either this process or the sweeper removes it, whichever lives longer.
         let made =
             tempfile::Builder::new().prefix("causeway-dev-").tempdir().context("failed to create a temporary directory")?.keep();
         return Ok((FleetDir::new(&made)?, true));
@@ -431,7 +431,8 @@ pub fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
     }
 }
 
-/// Starts a node of a fleet that another process runs, and waits until it serves. One that runs is fine.
+/// Starts a node of a fleet that another process runs, and waits until it serves. Also succeeds if the node is already
+/// running.
 ///
 /// # Errors
 /// If the fleet is gone or the node does not start.

@@ -1,4 +1,5 @@
-//! Takes a fleet down and removes its files: at the end of whoever ran it, or, as a process of its own, when that one was killed.
+//! Stops a fleet and removes its files. The process that ran the fleet does this when it exits. If that process is killed, a
+//! separate sweeper process does it instead.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -27,10 +28,10 @@ pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Res
     Identity::of(child.id().context("the cleanup process exited immediately")?)
 }
 
-/// What that process does.
+/// The main function of the sweeper process.
 ///
 /// # Errors
-/// If a node cannot be ended or a file not removed.
+/// If a node cannot be stopped or a file cannot be removed.
 pub async fn run(leash: &Path, dir: &Path, remove_dir: Option<&Path>) -> anyhow::Result<()> {
     let dir = FleetDir::new(dir)?;
     leash::watch(leash)?.cancelled().await;
@@ -38,20 +39,20 @@ pub async fn run(leash: &Path, dir: &Path, remove_dir: Option<&Path>) -> anyhow:
     remove(&dir, remove_dir)
 }
 
-/// Ends all nodes, also ones started by other processes, and their supervisors.
+/// Stops all nodes and their supervisors, including those that other processes have started.
 ///
 /// # Errors
-/// If a node cannot be ended.
+/// If a node cannot be stopped.
 pub async fn end_nodes(dir: &FleetDir) -> anyhow::Result<()> {
     let nodes = dir.nodes()?;
     futures::future::try_join_all(nodes.iter().map(background::stop)).await.map(drop)
 }
 
-/// Removes everything the fleet made, and the directory `whole` with all that is in it. Without one, the fleet's own directory, which
-/// somebody else made, is given back without the fleet's files.
+/// Removes all files of the fleet, and the directory `whole` with its contents. Without `whole`, the fleet's directory belongs to
+/// the user and stays.
 ///
 /// # Errors
-/// Naming the file.
+/// If a file cannot be removed. The error names it.
 pub fn remove(dir: &FleetDir, whole: Option<&Path>) -> anyhow::Result<()> {
     if let Some(whole) = whole {
         return remove_dir(whole);

@@ -107,7 +107,7 @@ async fn serve(remote: &impl Remote, listen: SocketAddr) -> Result<(), Failure> 
     }
 }
 
-/// With a backlog for bursts.
+/// Binds a listener with a backlog that is large enough for bursts.
 fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     // On Windows, this would let another program take the port.
@@ -131,7 +131,7 @@ async fn forward_stdio(remote: &impl Remote, signals: Signals) -> Result<(), Fai
     let channel = remote.open().await?;
     let is_plain = matches!(channel, Channel::Plain(_));
     let mut output = Output { stdout: tokio::io::stdout(), is_empty: true, closed: CancellationToken::new() };
-    // At a terminal, nobody should have to end the input of a service that has finished.
+    // At a terminal, the user should not have to close the input after the service has finished.
     let ends_input = if io::stdin().is_terminal() { output.closed.clone() } else { CancellationToken::new() };
     let chunks = ReceiverStream::new(complete_input(signals).map_err(anyhow::Error::new)?).map(|chunk| chunk.map(Bytes::from));
     let input = pin!(StreamReader::new(chunks.take_until(ends_input.cancelled())));

@@ -1,4 +1,4 @@
-//! Tells a user when the invitation expires.
+//! Warns a user before the invitation expires.
 
 use std::time::{Duration, SystemTime};
 

@@ -69,7 +69,7 @@ pub(crate) struct ExposeServiceArgs {
     pub(crate) guests: bool,
 }
 
-/// It becomes a file name, on file systems that ignore case too.
+/// Validates a guest's name. It becomes a file name, also on file systems that ignore case.
 fn parse_guest(name: &str) -> Result<String, &'static str> {
     let is_valid = name.len() < 64
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

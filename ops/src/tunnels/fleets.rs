@@ -22,7 +22,7 @@ const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fleet {
-    /// The first relay of its first invitation.
+    /// The fleet's name, which is the first relay of its first invitation.
     pub(super) name: String,
     #[serde(serialize_with = "write_invitation", deserialize_with = "read_invitation")]
     pub(super) invitation: Ticket,
@@ -51,12 +51,12 @@ struct List {
     fleets: Vec<Fleet>,
 }
 
-/// The default fleet comes first.
+/// The fleets that the user has logged in to. The default fleet comes first.
 #[derive(Default)]
 pub(super) struct Fleets(Vec<Fleet>);
 
 impl Fleets {
-    /// A user who has deleted the file `invitation` has none.
+    /// Loads the fleets. A user who has deleted the file `invitation` has none.
     pub(super) fn load(settings: &Settings) -> Result<Self, Failure> {
         let Some(dir) = &settings.config_dir else { return Ok(Self::default()) };
         let Some(default) = read_default(dir)? else { return Ok(Self::default()) };
@@ -74,7 +74,7 @@ impl Fleets {
         Ok(fleets)
     }
 
-    /// The list comes first, so that an interruption loses no invitation.
+    /// Stores the fleets. The list is written first, so that an interruption loses no invitation.
     pub(super) fn store(&self, dir: &Path) -> anyhow::Result<()> {
         let write = |file: PathBuf, text: String| {
             write_private(&file, Zeroizing::new(text + "\n").as_bytes()).with_context(|| file.display().to_string())

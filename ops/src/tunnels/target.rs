@@ -28,7 +28,7 @@ use crate::client::connection::Settings;
 /// A registration that does not answer for this long is left over from a lost connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections at the same time; a relay allows fewer by default.
+/// Maximum number of concurrent connections. A relay allows fewer by default.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// A credential counts as revoked after so many rejections in a row. One may come from a node that lags.
@@ -64,7 +64,7 @@ pub(super) fn is_rejection(failure: &Failure) -> bool {
     matches!(failure, Failure::Failed(error) if error.is::<Rejected>())
 }
 
-/// With the exit code that says what to do.
+/// Converts a connection error to a failure with the matching exit code.
 pub(crate) fn failed(error: &ConnectError) -> Failure {
     let text = with_causes(error);
     match error {

@@ -20,13 +20,13 @@ use crate::base::output::note;
 use crate::base::values::parse_socket_address;
 use crate::client::connection::Settings;
 
-/// How long what was said last may take to arrive.
+/// How long the last data may take to be delivered when closing.
 const FAREWELL_TIME: Duration = Duration::from_secs(6);
 
 /// A shorter time without a connection is routine on networks that cut them, and is not reported.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
-/// Stock programs say nothing to whom they do not understand.
+/// Upstream servers close the connection silently on a client that they do not understand.
 const NOTHING_SAID: &str = "the stream closed before any data arrived";
 
 /// The identity of a Turbo Tunnel client.
@@ -87,11 +87,11 @@ pub(crate) fn parse_version(text: &str) -> Result<Version, String> {
     }
 }
 
-/// Connects, and passes on what comes until both sides have ended.
+/// Connects, and forwards data until both directions have closed.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] if node or service do not answer, [`Failure::NotFound`] if there is no such service for us, [`Failure::Failed`] if
-/// somebody else answers.
+/// [`Failure::Unreachable`] if the node or the service does not answer, [`Failure::NotFound`] if this client has no such service,
+/// [`Failure::Failed`] if another server answers.
 pub(crate) async fn connect(args: TurboConnectArgs, settings: &Settings) -> Result<(), Failure> {
     let (tasks, cancel, listen) = (TaskTracker::new(), CancellationToken::new(), args.listen);
     let way = Way::new(args, settings, &tasks, &cancel)?;
@@ -100,13 +100,13 @@ pub(crate) async fn connect(args: TurboConnectArgs, settings: &Settings) -> Resu
         done = byte_stream::run(way.clone(), listen) => done,
         never = way.report_outages() => never,
     };
-    // Nobody holds the session any more: it ends once the node has heard all.
+    // The session has no users left, so it closes once the node has acknowledged all data.
     tasks.close();
     drop(timeout(FAREWELL_TIME, tasks.wait()).await);
     done
 }
 
-/// To a service of a node.
+/// A tunnel to one service of a node.
 #[derive(Clone)]
 struct Way {
     tunnel: Tunnel,
@@ -141,7 +141,7 @@ impl Way {
         Ok(Self { tunnel: tunnel.start(tasks, cancel), node, service, timeout })
     }
 
-    /// Says when the node becomes unreachable, and how that ends. Never returns.
+    /// Reports when the node becomes unreachable, and how the outage ends. Never returns.
     async fn report_outages<T>(self) -> T {
         let outage_ends = || self.tunnel.wait_for(|now| now != Connectivity::Dialling);
         loop {
@@ -187,7 +187,7 @@ pub(crate) fn key_in(file: &Path) -> Result<ClientKey, Failure> {
     load_or_make_key(file).map_err(|error| Failure::Failed(anyhow::Error::new(error).context("--identity")))
 }
 
-/// With the exit code that says what to do.
+/// Converts a tunnel error to a failure with the matching exit code.
 fn failed(error: TunnelError) -> Failure {
     let text = with_causes(&error);
     match error {

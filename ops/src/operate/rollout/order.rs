@@ -11,16 +11,16 @@ use serde::Serialize;
 use crate::base::failure::Failure;
 use crate::client::names::node_id_text;
 
-/// The fleet's feature level that brought leases (`docs/protocols/versions.md`).
+/// The feature level that introduced leases (`docs/protocols/versions.md`).
 const LEASES_LEVEL: u32 = 5;
 
-/// What the fleet shall become.
+/// The target of a rollout.
 #[derive(Debug, Default)]
 pub(super) struct Rollout {
     pub(super) to: String,
-    /// Node ids; empty: all.
+    /// The IDs of the nodes to upgrade. Empty means all.
     pub(super) only: BTreeSet<u64>,
-    /// Node ids that are left although they report `to`, because they run another build of it.
+    /// The IDs of the nodes that still need the upgrade although they report `to`, because they run another build of it.
     pub(super) other_builds: BTreeSet<u64>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Next {
     pub(super) verdict: v1::Verdict,
     #[serde(skip)]
     pub(super) is_heard: bool,
-    /// It is down, or a rollout has emptied it.
+    /// The node is down, or a rollout has drained it.
     #[serde(skip)]
     pub(super) is_away: bool,
     /// The fleet stores leases. Otherwise a node before 0.3.0 would raise the feature level to get one, which prevents a rollback.
@@ -49,13 +49,13 @@ pub(super) struct Next {
     pub(super) may_be_drained: bool,
 }
 
-/// Whether `version` is the release asked for. What follows a `+` tells builds of one release apart.
+/// Whether `version` is the requested release. The part after a `+` distinguishes builds of one release.
 pub(crate) fn runs(version: &str, wanted: &str) -> bool {
     version == wanted || version.split_once('+').is_some_and(|(release, _)| release == wanted)
 }
 
 impl Rollout {
-    /// The reason of its drains and leases.
+    /// The reason given for this rollout's drains and leases.
     pub(super) fn reason(&self) -> Reason<'_> {
         Reason::Rollout(&self.to)
     }
@@ -81,7 +81,7 @@ impl Rollout {
                 // A node that seems up to date is touched only if the leader cannot reach it either.
                 None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
             };
-            // A node in another operator's maintenance comes when that has ended, or last.
+            // A node in another operator's maintenance is upgraded when that has ended, or last.
             let works = !summary.heard || summary.verdict() != v1::Verdict::Failing;
             let turn =
                 (!is_away, lease.is_some(), works, status.voters.contains(&record.node_id), record.node_id == status.leader);
@@ -131,7 +131,7 @@ impl Rollout {
 mod tests {
     use super::*;
 
-    /// Nodes 1 to 3 vote, 3 leads; 4 and 5 only relay.
+    /// Nodes 1 to 3 are voters, and 3 is the leader. Nodes 4 and 5 only relay.
     fn fleet() -> v1::ClusterStatus {
         let node = |id: u64| {
             let record =

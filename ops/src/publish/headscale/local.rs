@@ -18,16 +18,16 @@ use crate::base::{quote, text};
 use crate::publish::other_regions::OtherRegion;
 
 pub(crate) const CONFIG_DIR: &str = "/etc/headscale";
-/// That of Headscale's systemd unit.
+/// The working directory of Headscale's systemd unit.
 const WORKING_DIR: &str = "/var/lib/headscale";
 
-/// Its settings: those of the running server as far as they are known, and otherwise those of its configuration file.
+/// Headscale's settings: those of the running server as far as they are known, and otherwise those of its configuration file.
 #[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) file: PathBuf,
     settings: Value,
     pub(crate) running: Running,
-    /// That of its process, if it is known.
+    /// The working directory of Headscale's process, if it is known.
     pub(crate) working_dir: Option<PathBuf>,
 }
 
@@ -113,14 +113,14 @@ impl Config {
         self.running.get(key).or_else(|| self.written(key))
     }
 
-    /// Headscale ignores the case of keys.
+    /// The value of `key` in the file. Like Headscale, this ignores the case of keys.
     fn written(&self, key: &str) -> Option<&Value> {
         key.split('.').try_fold(&self.settings, |value, part| {
             value.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(part)).map(|(_, value)| value)
         })
     }
 
-    /// `None` if it is empty.
+    /// The string at `key`, or `None` if it is empty.
     pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.get(key)?.as_str().filter(|text| !text.is_empty())
     }
@@ -143,7 +143,8 @@ impl Config {
         }
     }
 
-    /// Where its API is. Without TLS that is its listener on this machine, so that the key does not cross the network.
+    /// The URL of Headscale's API. Without TLS that is its listener on this machine, so that the key does not cross the
+    /// network.
     pub(crate) fn url(&self) -> Option<String> {
         if let Some(url) = self.text("server_url").filter(|url| url.starts_with("https://")) {
             return Some(url.to_owned());

@@ -54,13 +54,13 @@ use crate::publish::map::Map;
 const STATE_VERSION: u32 = 1;
 const STATE_LEN_MAX: usize = 32 << 20;
 
-/// What outlives the manager's process.
+/// The state that persists across restarts of the manager.
 #[derive(Default, Serialize, Deserialize)]
 struct State {
     version: u32,
     /// The last map that Headscale has started with, in the link's order.
     delivered: Map,
-    /// The same in the order of the copy.
+    /// The same map, in the order of the manager's copy.
     copied: Map,
     run: Option<Run>,
     /// Set from before a restart until Headscale is back.
@@ -142,7 +142,7 @@ impl Manager {
         Some(!is_right)
     }
 
-    /// Updates what the link must know before it publishes.
+    /// Updates the parts of the status that the link needs before it publishes.
     fn assess(&mut self, config: &Config, run: Run) {
         self.status.order_problem = self.state.order.problem(config);
         self.status.other_regions = config.other_regions(&self.settings.copy()).0;
@@ -256,7 +256,7 @@ impl Manager {
     }
 }
 
-/// The link takes an old status for that of a dead manager.
+/// Updates the status file's modification time, because the link treats an old status as a sign that the manager is dead.
 fn touch(status_file: &Path) {
     drop(File::open(status_file).and_then(|file| file.set_modified(SystemTime::now())));
 }

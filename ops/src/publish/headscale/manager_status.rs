@@ -1,4 +1,4 @@
-//! What Headscale's manager, which runs as root, tells the unprivileged link.
+//! The status file in which Headscale's manager, which runs as root, reports to the unprivileged link.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -35,7 +35,7 @@ const SETTINGS: [(&str, &str); 26] = [
     ("database.type", "/Database/Type"),
 ];
 
-/// By the keys of the configuration file.
+/// The running server's settings, by their keys in the configuration file.
 #[derive(Clone, Default)]
 pub(crate) struct Running {
     shown: BTreeMap<&'static str, Value>,

@@ -41,7 +41,7 @@ pub(crate) enum Suffix {
     None,
     /// `a~2`: its second outage has made the region's clients reconnect.
     Outage(u32),
-    /// `a~0badcafe`: tells it from an earlier version on Headscale's debug page.
+    /// `a~0badcafe`: distinguishes the entry from an earlier version on Headscale's debug page.
     Version(String),
 }
 
@@ -96,7 +96,7 @@ impl Entry {
         Node { name, ..self.node.clone() }
     }
 
-    /// Without the suffix.
+    /// The entry's name, without the suffix.
     pub(crate) fn name(&self) -> String {
         let (relay, region) = (&self.relay, self.node.region_id);
         match self.role {
@@ -128,7 +128,7 @@ impl Entry {
         matches!(self.role, Role::StunCopy(_))
     }
 
-    /// 0 if no outage has renamed it.
+    /// The outage number in the suffix, or 0 if no outage has renamed the entry.
     pub(crate) const fn outage(&self) -> u32 {
         if let Suffix::Outage(number) = self.suffix { number } else { 0 }
     }

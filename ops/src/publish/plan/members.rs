@@ -13,8 +13,9 @@ pub(super) fn of_failover_map(fleet: &Fleet, published: &Map) -> Map {
     map
 }
 
-/// If the link's server loses power, nothing can send a new map, and the clients of its node wait two minutes. A node that comes
-/// last has none. The fleet names it only while it is in service, so it stays last until the fleet names another.
+/// Lists the node that shares the link's server last. If that server loses power, nothing can send a new map, and the node's
+/// clients wait two minutes. A node that comes last has no clients. The fleet names it only while it is in service, so it stays
+/// last until the fleet names another.
 fn move_back_link_server(region: &mut Region, fleet: &Fleet, published: Option<&Region>) {
     let is_named = |entry: &Entry| entry.role == Role::Own && fleet.beside_link.contains(&entry.relay);
     let former = published.and_then(Region::listed_last).filter(|_| !region.entries.iter().any(is_named));
@@ -25,7 +26,7 @@ fn move_back_link_server(region: &mut Region, fleet: &Fleet, published: Option<&
 
 /// The fleet's map with its unlisted members, and with the regions that may still be a client's home. Those have no entries yet.
 ///
-/// Clients pass over an entry that is down. Removing it, and adding it again, would change every region twice. A node before 0.5.0
+/// Clients skip an entry that is down. Removing it, and adding it again, would change every region twice. A node before 0.5.0
 /// does not name the members, so its map stays as it is.
 fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
     let mut map = fleet.map.clone();

@@ -14,7 +14,7 @@ use super::substitutes;
 use crate::publish::map::{Entry, Kind, Map, Region, Role, Suffix, is_public_id};
 use crate::publish::other_regions::OtherRegion;
 
-/// Tailscale has about 30.
+/// Maximum number of copied regions. Tailscale has about 30.
 pub(in crate::publish) const REGIONS_MAX: usize = 64;
 /// The most relays in one copy or alias.
 pub(in crate::publish) const ENTRIES_MAX: usize = 4;
@@ -43,9 +43,9 @@ pub(in crate::publish) struct Facts<'a> {
     pub(in crate::publish) source: Source<'a>,
     /// The IDs that Headscale is about to lose.
     pub(in crate::publish) dropped: &'a [RegionId],
-    /// Since the latest alias was added.
+    /// The time since the latest alias was added.
     pub(in crate::publish) alias_age: Duration,
-    /// Since the published copy was last current.
+    /// The time since the published copy was last current.
     pub(in crate::publish) copy_age: Duration,
     /// The operator is running `causeway link`, so a copy of 0.5.0, which delays clients, is replaced at once.
     pub(in crate::publish) is_attended: bool,

@@ -31,7 +31,7 @@ pub(crate) struct PublicMap {
 #[derive(Default)]
 struct State {
     latest: Option<Arc<Latest>>,
-    /// Of the latest attempt.
+    /// The error of the latest attempt.
     failure: Option<String>,
 }
 

@@ -18,7 +18,7 @@ const STUN_TIMEOUT: Duration = Duration::from_millis(700);
 pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// If an HTTPS probe takes longer than this, a second connection shows whether the port accepts any.
 const TCP_PROBE_DELAY: Duration = Duration::from_millis(1_500);
-/// Between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
+/// Interval between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
 const HTTPS_PERIOD: Duration = Duration::from_secs(4);
 /// STUN stands in for HTTPS for this long. A firewall may drop only TCP.
 const HTTPS_PERIOD_WITH_STUN: Duration = Duration::from_secs(30);
@@ -115,7 +115,8 @@ impl Target {
         }
     }
 
-    /// Through `HTTPS_PROXY` this is unknown. Moving an entry last helps its clients in both cases, so the answer is yes.
+    /// Whether the port accepts TCP connections. Through `HTTPS_PROXY` this is unknown. Moving an entry last helps its
+    /// clients in both cases, so the answer is then yes.
     async fn accepts_tcp(&self, client: &ClientBuilder) -> bool {
         if probe::proxy_for(client, &self.server).is_some() {
             return true;

@@ -1,6 +1,7 @@
 //! Edits one fleet's regions in a tailnet policy file (HuJSON), and keeps everything else as it is written.
 //!
-//! A comment inside each region marks it as the fleet's, so that a retired region can be told from another operator's.
+//! A comment inside each region marks it as the fleet's, so that a retired region can be distinguished from another
+//! operator's.
 
 use std::ops::RangeInclusive;
 

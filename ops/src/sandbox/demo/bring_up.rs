@@ -1,4 +1,4 @@
-//! The demo's fleet: brought up by Terraform where it is installed, else by the code of `causeway dev`.
+//! Starts the demo's fleet: with Terraform if it is installed, otherwise as `causeway dev` does.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -30,25 +30,25 @@ const RESTART_WAIT: Duration = Duration::from_secs(60);
 /// The leash of a [`TerraformFleet`], in its base directory.
 const LEASH: &str = "leash";
 
-/// By region, and then by ordinal.
+/// The names of the demo's nodes, ordered by region and then by ordinal.
 pub(crate) fn node_names() -> impl Iterator<Item = String> {
     REGIONS.into_iter().flat_map(|(code, ..)| (1..=NODES_PER_REGION).map(move |ordinal| format!("{code}-{ordinal}")))
 }
 
-/// The demo's fleet; end it with [`DemoFleet::down`].
+/// The demo's fleet. Stop it with [`DemoFleet::down`].
 #[derive(Debug)]
 pub enum DemoFleet {
-    /// Made by the code of `causeway dev`.
+    /// A fleet started as by `causeway dev`.
     Dev(DevFleet),
-    /// Made by Terraform.
+    /// A fleet created by Terraform.
     Terraform(TerraformFleet),
 }
 
 impl DemoFleet {
-    /// Decides how, and lays out the files; starts nothing yet.
+    /// Chooses how to start the fleet, and creates its files. Starts no node.
     ///
     /// # Errors
-    /// If Terraform was asked for and is not there, or a file cannot be made.
+    /// If Terraform was requested and is not installed, or a file cannot be created.
     pub(crate) fn new(args: &DemoArgs, overrides: &NodeOverrides, progress: Progress) -> anyhow::Result<Self> {
         let source = args.terraform_dir.clone().or_else(terraform::source);
         match (args.by, terraform::program(), source) {
@@ -105,7 +105,7 @@ impl DemoFleet {
     /// Starts everything and waits until the fleet is healthy.
     ///
     /// # Errors
-    /// Naming what does not start.
+    /// If a node or the fleet does not start. The error names it.
     pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         match self {
             Self::Dev(fleet) => fleet.bring_up().await,
@@ -113,10 +113,10 @@ impl DemoFleet {
         }
     }
 
-    /// Kills a node as a crash of its machine would: also nobody there starts it again.
+    /// Kills a node as a crash of its machine would, so that no supervisor restarts it.
     ///
     /// # Errors
-    /// If it cannot be ended.
+    /// If the node cannot be killed.
     pub async fn crash(&self, name: &str) -> anyhow::Result<()> {
         match self {
             Self::Dev(fleet) => node::kill(&fleet.dir().node(name)?).await.map(drop),
@@ -135,10 +135,10 @@ impl DemoFleet {
         }
     }
 
-    /// Ends everything and removes every file.
+    /// Stops all processes and removes all files.
     ///
     /// # Errors
-    /// If a process cannot be ended or a file not removed.
+    /// If a process cannot be stopped or a file cannot be removed.
     pub async fn down(self) -> anyhow::Result<()> {
         match self {
             Self::Dev(fleet) => fleet.down().await,
@@ -156,7 +156,7 @@ pub struct TerraformFleet {
     terraform: Terraform,
     sweeper: Identity,
     progress: Progress,
-    /// Last, so that it is freed last.
+    /// The last field, so that the lock is released last.
     _leash: FileLock,
 }
 
@@ -168,7 +168,7 @@ impl TerraformFleet {
         progress: Progress,
     ) -> anyhow::Result<Self> {
         node::causewayd()?;
-        // Kept by name, because it is removed by whoever outlives the other: this process or the sweeper.
+        // Not deleted on drop, because either this process or the sweeper removes it, whichever lives longer.
         let base =
             tempfile::Builder::new().prefix("causeway-demo-").tempdir().context("failed to create a temporary directory")?.keep();
         let dir = FleetDir::new(&base.join("fleet"))?;
@@ -198,7 +198,7 @@ impl TerraformFleet {
     }
 
     async fn crash(&self, node: &NodeDir) -> anyhow::Result<()> {
-        // The supervisor first, or it would start the node again.
+        // Kill the supervisor first, or it would restart the node.
         for process in [node.supervisor(), node.process()] {
             if let Some(process) = Identity::read(&process) {
                 process.kill().await?;
@@ -210,7 +210,7 @@ impl TerraformFleet {
     async fn down(mut self) -> anyhow::Result<()> {
         self.terraform.interrupt().await?;
         let destroyed = self.terraform.destroy(self.progress).await;
-        // Whatever Terraform did: nothing stays.
+        // Clean up whatever Terraform has left behind.
         background::clean(&self.dir).await?;
         self.sweeper.kill().await?;
         remove_dir(&self.base)?;
@@ -218,9 +218,9 @@ impl TerraformFleet {
     }
 }
 
-/// A loopback network nobody listens on, so that two demos do not meet.
+/// Finds an unused loopback network, so that two demos do not collide.
 fn free_network() -> anyhow::Result<String> {
-    /// A node-to-node port of the fleet on the first address of its first region.
+    /// A mesh port of the fleet, on the first address of its first region.
     const PROBED_PORT: u16 = 17443;
     let start = std::process::id() % 128;
     (0..128)

@@ -1,4 +1,4 @@
-//! The demo's DERP clients: one per region, staying connected, and measuring packets among themselves.
+//! The demo's DERP clients, one per region. They stay connected, and measure the latency of packets between them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Packets that wait to be looked at; more are dropped, which the demo would show as lost.
+/// Maximum number of queued packets. Further ones are dropped, which the demo would show as lost.
 const ARRIVALS_MAX: usize = 1024;
 /// How long a client may take to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(15);
@@ -40,7 +40,7 @@ pub struct Guest {
     place: watch::Receiver<Place>,
 }
 
-/// Where a client is.
+/// A client's connection state.
 #[derive(Debug, Default)]
 struct Place {
     /// DERP key of the node it is connected to.
@@ -49,7 +49,7 @@ struct Place {
     failure: String,
 }
 
-/// All clients, one per region; they end when this is dropped.
+/// All clients, one per region. They disconnect when this is dropped.
 #[derive(Debug)]
 pub struct Guests {
     /// By region, in the order of the map.
@@ -138,7 +138,7 @@ impl Guest {
         self.handle.send(&dst.key, &number.to_be_bytes()).await?;
         let arrived = async {
             while let Some(arrival) = dst.arrivals.recv().await {
-                // Late ones of earlier sends are skipped.
+                // Skip late packets from earlier sends.
                 if arrival.src == self.key && arrival.number == number {
                     return Some(arrival.at.duration_since(sent));
                 }
@@ -149,7 +149,7 @@ impl Guest {
     }
 }
 
-/// Takes all events of a client until it ends.
+/// Processes a client's events until it stops.
 async fn follow(mut client: Client, arrived: mpsc::Sender<Arrival>, at: watch::Sender<Place>) {
     while let Some(event) = client.recv().await {
         match event {
@@ -159,7 +159,7 @@ async fn follow(mut client: Client, arrived: mpsc::Sender<Arrival>, at: watch::S
             ClientEvent::Received { event: Event::Packet { src, payload }, .. } => {
                 if let Ok(number) = <[u8; 8]>::try_from(&payload[..]) {
                     let arrival = Arrival { src, number: u64::from_be_bytes(number), at: Instant::now() };
-                    // A full queue is a packet lost, as the demo then says.
+                    // A full queue drops the packet, which the demo then reports as lost.
                     drop(arrived.try_send(arrival));
                 }
             }

@@ -22,7 +22,7 @@ use crate::install::ready::FleetNode;
 
 /// How often the kernel's table is read for a socket that it does not list.
 const LOOKUPS_MAX: usize = 3;
-/// After a failure to accept a connection, such as a lack of descriptors.
+/// The delay after a failure to accept a connection, such as a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Configuration overrides by the name of their node, each `KEY=VALUE`.
@@ -116,7 +116,7 @@ impl Route {
         }
     }
 
-    /// Its number is 0 until the node has started for the first time.
+    /// The node's mesh address. Its port is 0 until the node has started for the first time.
     fn mesh_port(&self) -> anyhow::Result<SocketAddr> {
         let spec = prepare::read_spec(&self.fleet.node(&self.node)?)?;
         Ok(SocketAddr::new(spec.bind, spec.ports.mesh))

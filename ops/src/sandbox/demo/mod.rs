@@ -1,4 +1,5 @@
-//! The demo: [`bring_up`] a fleet by Terraform or by the code of `causeway dev`, and take a [`tour`] of it with [`guests`], real DERP clients.
+//! The demo. [`bring_up`] starts a fleet with Terraform or as `causeway dev` does, and [`tour`] demonstrates it with the real
+//! DERP clients in [`guests`].
 
 pub mod bring_up;
 pub mod guests;

@@ -44,7 +44,7 @@ pub struct Terraform {
     log: PathBuf,
     variables: Vec<String>,
     running: Option<Identity>,
-    /// Whether an apply was begun, so that there may be something to destroy.
+    /// Whether an apply has started, so that there may be something to destroy.
     begun: bool,
 }
 
@@ -52,7 +52,7 @@ impl Terraform {
     /// Copies the code into `dir`.
     ///
     /// # Errors
-    /// Naming the file that cannot be copied.
+    /// If a file cannot be copied. The error names it.
     pub fn prepare(
         program: PathBuf,
         source: &Path,
@@ -78,13 +78,13 @@ impl Terraform {
         Ok(())
     }
 
-    /// `init` and `apply`.
+    /// Runs `terraform init` and `terraform apply`.
     ///
     /// # Errors
-    /// With the end of Terraform's output.
+    /// If Terraform fails. The error has the end of its output.
     ///
     /// # Cancel safety
-    /// If dropped, Terraform goes on: [`Terraform::interrupt`] ends it.
+    /// If the future is dropped, Terraform keeps running. [`Terraform::interrupt`] stops it.
     pub async fn apply(&mut self, progress: Progress) -> anyhow::Result<()> {
         self.run(&["init"], false).await?;
         progress.say(&format!("{} apply in a copy of terraform/{ROOT}", self.name()));
@@ -92,10 +92,10 @@ impl Terraform {
         self.run(&["apply", "-auto-approve"], true).await
     }
 
-    /// `destroy`, if there may be something.
+    /// Runs `terraform destroy`, if an apply has started.
     ///
     /// # Errors
-    /// With the end of Terraform's output.
+    /// If Terraform fails. The error has the end of its output.
     pub async fn destroy(&mut self, progress: Progress) -> anyhow::Result<()> {
         if !self.begun {
             return Ok(());
@@ -104,10 +104,10 @@ impl Terraform {
         self.run(&["destroy", "-auto-approve"], true).await
     }
 
-    /// Ends a run that was given up.
+    /// Stops a Terraform run that was abandoned.
     ///
     /// # Errors
-    /// If it cannot be ended.
+    /// If the process cannot be stopped.
     pub async fn interrupt(&mut self) -> anyhow::Result<()> {
         match self.running.take() {
             Some(process) => process.stop(STOP_GRACE).await.map(drop),
@@ -125,10 +125,11 @@ impl Terraform {
         if with_variables {
             command.args(&self.variables);
         }
-        // Asks nobody, calls nobody, reads no personal configuration; a missing configuration file would print warnings.
+        // Disable prompts and update checks, and ignore the user's configuration. A missing configuration file would
+        // print warnings.
         command.env("CHECKPOINT_DISABLE", "1").env("TF_IN_AUTOMATION", "1").env("TF_CLI_CONFIG_FILE", "/dev/null");
         command.env_remove("TF_DATA_DIR").env_remove("TF_WORKSPACE").env("CAUSEWAY_TEARDOWN", "1");
-        // Ctrl-C is for the demo, which then ends Terraform in good order.
+        // Ctrl-C must reach only the demo, which then stops Terraform gracefully.
         command.stdin(Stdio::null()).process_group(0);
         let mut child = tokio::process::Command::from(command)
             .spawn()

@@ -40,10 +40,10 @@ const NOTICED_WAIT: Duration = Duration::from_secs(10);
 const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 /// How long a call to a node may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a condition is looked at.
+/// The polling interval while waiting for a condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Takes the tour; with `hold` it then serves the console and relays traffic until dropped.
+/// Runs the tour. With `hold`, it then serves the console and relays traffic until the future is dropped.
 ///
 /// # Errors
 /// If the fleet does not do what the demo shows.
@@ -219,7 +219,8 @@ impl Tour<'_, '_> {
             let node = self.node_of(&guests.all[from])?.clone();
             until_known(&mut operator, &guests.all[moved], &node).await?;
             let (src, dst) = two(&mut guests.all, from, moved);
-            // The claim of the dead node is hidden by the first packet that fails, or by its silence: at most a few are lost.
+            // The dead node's claim is ignored after the first failed packet, or once its heartbeats stop, so only a few
+            // packets are lost.
             let began = Instant::now();
             let mut number = 1_000_000;
             let latency = loop {
@@ -319,7 +320,7 @@ async fn operator(node: &FleetNode) -> Result<Operator, Failure> {
     open(&Target::Socket(node.listeners.operator_socket.clone().into()), CALL_TIMEOUT).await
 }
 
-/// Waits until a node knows a valid place of the client.
+/// Waits until a node knows a valid claim for the client.
 async fn until_known(operator: &mut Operator, guest: &Guest, node: &FleetNode) -> anyhow::Result<()> {
     let began = Instant::now();
     poll(LOOK_INTERVAL, async || match Entry::fetch(operator, KeyArg(guest.key), Space::Derp, false).await {
@@ -355,7 +356,7 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |from| (0..count).filter(move |&to| to != from).map(move |to| (from, to)))
 }
 
-/// Two different guests at once.
+/// Borrows two different guests at once.
 fn two(guests: &mut [Guest], from: usize, to: usize) -> (&Guest, &mut Guest) {
     let (low, high) = guests.split_at_mut(from.max(to));
     if from < to { (&low[from], &mut high[0]) } else { (&high[0], &mut low[to]) }

@@ -23,7 +23,7 @@ use crate::base::failure::Failure;
 use crate::base::output::bytes;
 use crate::base::output::one_line;
 
-/// A complete transfer, after where it is. Set even if the sender has not heard so.
+/// The location and result of a complete transfer. It is set even if the sender has not received the confirmation.
 pub(super) type Received = Arc<OnceLock<(String, Stored)>>;
 
 pub(super) struct Destination {

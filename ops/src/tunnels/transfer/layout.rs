@@ -161,7 +161,8 @@ pub(super) fn root_name(name: &str) -> String {
     }
 }
 
-/// A name that any file system allows. Its hash tells it from similar names, and is the same when the transfer resumes.
+/// A name that any file system allows. Its hash distinguishes it from similar names, and is the same when the transfer
+/// resumes.
 pub(super) fn portable_name(name: &str) -> String {
     let is_extension =
         |text: &str| (1..=EXTENSION_LEN_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric());

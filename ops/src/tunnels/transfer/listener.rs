@@ -30,7 +30,7 @@ use crate::tunnels::invitation::{invited, resumable};
 use crate::tunnels::relays::{remembered, transient};
 use crate::tunnels::target::{self, Target};
 
-/// QUIC handshakes at a time.
+/// Maximum number of concurrent QUIC handshakes.
 pub(super) const HANDSHAKES_MAX: usize = 8;
 
 /// How much longer than the other one the slower of QUIC and TCP may take to register.
@@ -84,7 +84,7 @@ impl Listener {
         Self::at(vec![relay], args, settings).await
     }
 
-    /// An invitation is valid only for TCP.
+    /// Registers with an invitation, which is valid only for TCP.
     async fn invited(invitation: &Ticket, args: &EndArgs, settings: &Settings) -> Result<Self, Failure> {
         let (relays, limits) = (remembered(invitation, Vec::new(), settings), Limits::at_first(Duration::ZERO));
         let options = invited(invitation, relays.clone())?;
@@ -179,7 +179,7 @@ async fn both<A, B>(
     }
 }
 
-/// Passes on the receivers that call over DERP and QUIC. Returns only on failure.
+/// Forwards the receivers that connect over DERP and QUIC to `arrivals`. Returns only on failure.
 pub(super) async fn accept_quic(end: Option<(&Peer, &mut causeway_client::Client)>, arrivals: &mpsc::Sender<Link>) -> Failure {
     let Some((peer, derp)) = end else { return pending().await };
     let (handle, mut handshakes) = (derp.handle().clone(), FuturesUnordered::new());
@@ -196,7 +196,7 @@ pub(super) async fn accept_quic(end: Option<(&Peer, &mut causeway_client::Client
                 Some(_) => {}
                 None => return Failure::Unreachable("the connection to the relay was closed".to_owned()),
             },
-            // Those beyond the limit are refused.
+            // Handshakes beyond the limit are refused.
             Some(caller) = peer.accept() => if handshakes.len() < HANDSHAKES_MAX {
                 handshakes.push(async {
                     let connection = caller.await.ok()?;
@@ -212,7 +212,7 @@ pub(super) async fn accept_quic(end: Option<(&Peer, &mut causeway_client::Client
     }
 }
 
-/// Passes on the receivers that choose TCP, and serves their side connections. Returns only on failure.
+/// Forwards the receivers that choose TCP, and serves their side connections. Returns only on failure.
 pub(super) async fn accept_tcp(
     target: Option<Target>,
     arrivals: mpsc::Sender<Link>,
@@ -225,7 +225,7 @@ pub(super) async fn accept_tcp(
         let (arrivals, session, peer) = (arrivals.clone(), session.clone(), peer.clone());
         async move {
             if stream.service() == Some(SIDE_ALPN) {
-                // Nothing is queued in the receiver's direction, so its failure arrives on the data connection as soon.
+                // Nothing is queued in the receiver's direction, so its failure arrives just as soon on the data connection.
                 session.serve_side(stream, &peer).await;
             } else if matches!(timeout(CHOICE_TIMEOUT, stream.read_u8()).await, Ok(Ok(tcp::CHOSEN))) {
                 drop(arrivals.send(Link::tcp(stream)).await);

@@ -14,7 +14,7 @@ use super::obstacle::{Cause, Obstacle};
 
 pub(super) struct Location {
     preferred: PathBuf,
-    /// If the preferred name is invalid or taken.
+    /// The directory to use if the preferred name is invalid or taken.
     fallback: PathBuf,
     /// Where an attempt has staged if the destination has changed since, or if it was of release 0.3.0.
     pub(super) earlier: Vec<PathBuf>,

@@ -39,7 +39,7 @@ impl Lock {
         Ok(Some(lock))
     }
 
-    /// Some file systems have no locks.
+    /// Tries to lock the file. A file system without locks counts as success.
     fn try_lock(&self) -> bool {
         !matches!(self.file.try_lock(), Err(TryLockError::WouldBlock))
     }

@@ -12,7 +12,7 @@ use super::hash::Hash;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(super) enum Notice {
-    /// By `--exclude`. The receiver is not informed.
+    /// The entry was left out by `--exclude`. The receiver is not informed.
     Excluded {
         file: String,
     },
@@ -79,8 +79,8 @@ pub(super) type Notices = BTreeSet<Notice>;
 /// A transfer that the receiver has stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
-    /// Of the content.
+    /// The hash of the content.
     pub(super) hash: Hash,
-    /// From both ends.
+    /// The notices from both ends.
     pub(super) notices: Notices,
 }

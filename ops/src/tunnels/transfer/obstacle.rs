@@ -1,4 +1,4 @@
-//! What keeps an entry from its target, and what the user can do about it.
+//! The reasons why an entry cannot be placed at its target, and what the user can do about them.
 
 use std::fmt;
 use std::io::{self, ErrorKind};

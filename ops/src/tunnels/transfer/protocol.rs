@@ -12,7 +12,7 @@ use super::wire::{Stopped, Version, Wire};
 use crate::base::failure::Failure;
 use crate::base::output::one_line;
 
-/// The receiver has stored everything; then the sender has heard so.
+/// The confirmation. The receiver sends it when it has stored everything, and the sender then acknowledges with it.
 const DONE: [u8; 1] = [1];
 
 /// In place of a chunk's length: the receiver keeps what it has of the next file, or drops the current one.

@@ -1,4 +1,5 @@
-//! The way to the peer over QUIC: a quicpipe registration, DERP for the first datagrams, and proof that the peer has the code.
+//! Connects to the peer over QUIC: a quicpipe registration, DERP for the first datagrams, and proof that the peer has the
+//! code.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -35,25 +36,25 @@ use crate::base::reported::Reported;
 use crate::base::text;
 use crate::client::connection::Settings;
 
-/// The file beside the configuration where somebody keeps his token.
+/// The file in the configuration directory that holds the user's access token.
 const TOKEN_FILE: &str = "relay-token";
 
-/// How often the relay is asked whether the sender is there.
+/// How often the relay is asked whether the sender is connected.
 const KNOCK_PACE: Duration = Duration::from_secs(1);
-/// Between two calls, one of which failed at once.
+/// The delay after a connection attempt that failed immediately.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the peer may be silent.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Bytes on their way: enough for 1 Gbit/s over 130 ms.
+/// The flow control window: enough for 1 Gbit/s at an RTT of 130 ms.
 const WINDOW: u32 = 16 << 20;
 
-/// How long what was said last may take.
+/// How long the last packets may take to be delivered when closing.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
 
 const CHECK_UDP: &str = "check that quicpipe is enabled on the relay and that UDP is not blocked";
 
-/// One end.
+/// One end of a transfer over QUIC.
 pub(super) struct End {
     pub(super) peer: Peer,
     pub(super) derp: Client,
@@ -89,7 +90,7 @@ impl End {
         }
     }
 
-    /// Ends it, and gives the last words time to arrive.
+    /// Closes this end, and waits briefly for the last packets to be delivered.
     pub(super) async fn close(self) {
         let Self { peer, derp, tasks, cancel } = self;
         drop((peer, derp));
@@ -105,7 +106,7 @@ impl End {
         let (mut unknown_since, mut knock) = (None, interval(KNOCK_PACE));
         loop {
             let carry = async |datagram: bytes::Bytes| {
-                // What is lost is repeated.
+                // QUIC retransmits lost datagrams.
                 drop(derp.send(&to, &pack_first(&datagram)).await);
             };
             let mut calling = pin!(peer.connect(config.clone(), NAME, carry));
@@ -155,7 +156,7 @@ pub(super) fn version(connection: &Connection) -> Version {
     Version::of(&handshake.and_then(|handshake| handshake.protocol).unwrap_or_default())
 }
 
-/// What verifies the relay.
+/// The root certificates that verify the relay.
 pub(super) fn trust(args: &EndArgs, settings: &Settings) -> Result<Trust, Failure> {
     let trust = crate::tunnels::target::configured_trust(args.tls_ca.as_deref(), settings)?.map_or_else(Trust::system, Ok);
     trust.map_err(|error| Failure::Usage(format!("{error}; name a CA file with --tls-ca")))
@@ -176,17 +177,17 @@ fn derp_map(relays: &[Relay]) -> DerpMap {
     DerpMap { regions: [(REGION, region)].into(), ..DerpMap::default() }
 }
 
-/// Tells a user who could expect a direct path why there is none.
+/// Explains why there is no direct path, to a user who could expect one.
 pub(super) fn note_unused(why: impl Display) {
     note(&format!("using relayed TCP instead of QUIC: {why}"));
 }
 
-/// QUIC has not connected within `limit` after TCP has.
+/// The failure for when QUIC has not connected within `limit` after TCP has.
 pub(super) fn too_slow(limit: Duration) -> Failure {
     Failure::Unreachable(format!("it did not connect within {} s: {CHECK_UDP}", limit.as_secs()))
 }
 
-/// A user who has a token expects QUIC.
+/// The file with the access token, if there is one. A user who has a token expects QUIC.
 pub(super) fn token_file(args: &EndArgs, settings: &Settings) -> Option<PathBuf> {
     let usual = || Some(settings.config_dir.as_ref()?.join(TOKEN_FILE)).filter(|file| file.exists());
     args.token_file.clone().or_else(usual)
@@ -235,7 +236,7 @@ fn distrusted(text: &str) -> Failure {
     ))
 }
 
-/// Settings of QUIC for both ends. Whoever has the code has the key of the one certificate that either trusts.
+/// The QUIC settings of both ends. Each trusts only one certificate, whose key is derived from the code.
 pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn::ServerConfig)> {
     let (certificate, key) = certificate(&code.proof())?;
     let own = || (vec![certificate.der().clone()], PrivatePkcs8KeyDer::from(key.to_vec()).into());

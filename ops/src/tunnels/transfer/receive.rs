@@ -24,15 +24,15 @@ use crate::base::signals::Signals;
 use crate::client::connection::Settings;
 use crate::tunnels::pasted;
 
-/// When everything is stored, and only the sender may not know.
+/// The time limits once everything is stored, and only the confirmation to the sender is outstanding.
 const CONFIRMING: Limits = Limits::at_first(Duration::from_secs(15));
 const TAKEOVER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives files.
 ///
 /// # Errors
-/// [`Failure::Usage`] for a wrong code and a file that is there already, [`Failure::NotFound`] if nobody sends with this code,
-/// [`Failure::Unreachable`] if relay or sender do not answer.
+/// [`Failure::Usage`] for an invalid code or an existing file, [`Failure::NotFound`] if there is no sender with this code,
+/// [`Failure::Unreachable`] if the relay or the sender does not answer.
 pub(crate) async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let code = pasted::read(args.code.as_deref(), "transfer code", |text| {
         Code::parse(text.split_once("causeway receive ").map_or(text, |(_, code)| code))

@@ -39,7 +39,7 @@ const BUSY: &str = "another receiver is using this code";
 /// Sends a file, a directory or standard input to the first receiver that gets all of it.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] if the relay does not answer; what the file or the settings lack.
+/// [`Failure::Unreachable`] if the relay does not answer. Other failures if a file or a setting is invalid.
 pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let (signals, session, mut meter) = (Signals::install()?, Session::new(note), Meter::new(output));
     let paths = [std::slice::from_ref(&args.file), &args.more].concat();

@@ -29,7 +29,7 @@ enum Input {
 pub(super) struct Source {
     input: Input,
     position: u64,
-    /// Of the bytes before `position`.
+    /// The hash of the bytes before `position`.
     hash: Hasher,
     checkpoints: VecDeque<(u64, Hasher)>,
     /// The length and hash of what the receiver has of later files, by their offset.

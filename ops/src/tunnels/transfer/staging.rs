@@ -47,7 +47,7 @@ pub(super) struct Request<'a> {
 
 pub(super) struct Staging {
     dir: PathBuf,
-    /// In `dir`.
+    /// The data directory inside `dir`.
     data: PathBuf,
     pub(super) lock: Lock,
     manifest: Manifest,

@@ -1,4 +1,5 @@
-//! The way to the peer over TCP: a tx3 stream through the relay's DERP port. Both ends derive the same identity from the code.
+//! Connects to the peer over TCP, with a tx3 stream through the relay's DERP port. Both ends derive the same identity from the
+//! code.
 
 use causeway_client::tx3::{Address, Identity, Options, Peer, Place, Stack};
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;

@@ -40,7 +40,7 @@ impl Piece {
     }
 }
 
-/// What differs after a change.
+/// The metadata that differs after a file has changed.
 #[derive(PartialEq, Eq)]
 struct Stamp(u64, Option<SystemTime>, (u64, i64, i64));
 
@@ -75,7 +75,7 @@ pub(super) struct Tree {
     pub(super) excludes: Excludes,
     manifest: Manifest,
     listed: Vec<Listed>,
-    /// From the scan.
+    /// The notices from the scan.
     pub(super) notices: Notices,
     /// The file being read, and the offset in the transfer that its next byte has.
     open: Option<(usize, File, u64)>,

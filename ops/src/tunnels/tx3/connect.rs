@@ -21,7 +21,8 @@ const NOTHING_SAID: &str = "the target closed the connection without sending dat
 /// Connects, and forwards until both directions have ended.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] if nobody answers, [`Failure::NotFound`] if there is no such service, [`Failure::Failed`] if somebody else answers.
+/// [`Failure::Unreachable`] if there is no answer, [`Failure::NotFound`] if there is no such service, [`Failure::Failed`] if
+/// another peer answers.
 pub(crate) async fn run(args: ConnectArgs, settings: &Settings) -> Result<(), Failure> {
     let peer = peer(&args.identity, false, settings)?;
     byte_stream::run(Service { peer, address: args.address, name: args.service, timeout: settings.timeout }, args.listen).await

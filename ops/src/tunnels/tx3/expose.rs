@@ -27,7 +27,7 @@ struct Exposed<'a> {
 /// Serves until interrupted.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] if the relay does not answer at first; later it is tried again and again.
+/// [`Failure::Unreachable`] if the relay does not answer at the start. Later failures are retried indefinitely.
 pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let (services, replace) = (named(&args.services)?, args.replace);
     let relay = match (args.relay, &settings.tx3_relay) {

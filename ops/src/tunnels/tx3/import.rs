@@ -1,4 +1,4 @@
-//! `causeway tx3 import-config`: what ran as `tx3-relay` runs as a node.
+//! `causeway tx3 import-config`: converts the configuration of a `tx3-relay` to that of a node.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,8 +26,8 @@ struct Report {
 /// Writes the relay's identity, and prints the section for the node's configuration.
 ///
 /// # Errors
-/// [`Failure::NotFound`], [`Failure::Usage`] if a file is not there or says what no node does; otherwise if it can be read by others, is none,
-/// or the identity is in the way.
+/// [`Failure::NotFound`] if the file is missing, and [`Failure::Usage`] if it has unsupported settings. Other failures if the
+/// file is invalid or readable by other users, or the identity file already exists.
 pub(crate) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = file.display();
     let metadata = std::fs::metadata(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
@@ -52,7 +52,7 @@ pub(crate) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<()
     })?)
 }
 
-/// `[tx3]` of a node that stands where the relay was.
+/// The `[tx3]` section of a node that replaces the relay at the same address.
 fn section(relay: &RelayFile, identity_file: &Path) -> Result<Table, String> {
     let mut tx3 = Table::new();
     let mut set = |key: &str, value: Value| drop(tx3.insert(key.to_owned(), value));
@@ -94,7 +94,7 @@ mod tests {
 
     fn import(dir: &Path, text: &str, mode: u32) -> Result<String, Failure> {
         let file = dir.join("tx3-relay.yml");
-        // One that its owner cannot write.
+        // Remove the file first, because its owner may be unable to write it.
         drop(fs::remove_file(&file));
         fs::write(&file, text)?;
         fs::set_permissions(&file, Permissions::from_mode(mode))?;

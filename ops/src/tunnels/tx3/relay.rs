@@ -8,13 +8,13 @@ use causeway_rpc::wire::v1::{ListNodesRequest, NodeRecord, NodeSummary};
 use crate::base::failure::Failure;
 use crate::client::connection::Settings;
 
-/// Places that an address names, so that it stays good while nodes come and go.
+/// Maximum number of nodes in an address. With several, it stays valid while nodes come and go.
 pub(crate) const PLACES_MAX: usize = 3;
 
 /// The name of a node's relay among its listeners.
 const LISTENER: &str = "tx3";
 
-/// The relay of the node that the settings name, and at other nodes: one of them is enough.
+/// The relay address of the connected node, extended with other nodes. Any one of them is enough to connect.
 pub(crate) async fn relay_of_node(settings: &Settings, places_max: usize) -> Result<Address, Failure> {
     let mut operator = settings.open().await?;
     let status = operator.node_status().await?;
@@ -35,7 +35,7 @@ fn region(node: &NodeRecord) -> u64 {
     node.region.as_ref().map_or(0, |region| region.id)
 }
 
-/// The address with places at `others`, one of each other region first.
+/// Extends the address with nodes from `others`, starting with one from each other region.
 fn with_others<'a>(own: Address, own_region: u64, others: impl Iterator<Item = &'a NodeSummary>, places_max: usize) -> Address {
     let mut seen = BTreeSet::from([own_region]);
     let relays = others.filter_map(|node| {

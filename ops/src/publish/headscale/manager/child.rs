@@ -19,7 +19,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Child {
     program: OsString,
     arguments: Vec<OsString>,
-    /// In addition to those of this process.
+    /// Environment variables in addition to those of this process.
     variables: Vec<(String, String)>,
     process: Mutex<Option<process::Child>>,
     /// Held until a new process serves. Before that, SIGHUP would end it instead of reloading its policy.
@@ -46,7 +46,7 @@ impl Child {
         self.start()
     }
 
-    /// Does nothing after an exit.
+    /// Sends a signal, unless the process has exited.
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(process) = &mut *self.process()
             && matches!(process.try_wait(), Ok(None))

@@ -15,7 +15,7 @@ pub(super) const PATHS: &str = "derp.paths";
 pub(super) const AUTO_UPDATE: &str = "derp.auto_update_enabled";
 pub(super) const KEYS: [&str; 3] = [URLS, PATHS, AUTO_UPDATE];
 
-/// As written in the file.
+/// The `derp` settings, as written in the file.
 #[derive(Clone)]
 pub(super) struct Derp {
     pub(super) urls: Vec<String>,
@@ -59,7 +59,7 @@ impl Derp {
         derp.paths.push(settings.listed_copy().display().to_string());
         let is_dropped = |url: &mut String| settings.drops_public_relays && is_public_map(url);
         let mut urls: Vec<String> = derp.urls.extract_if(.., is_dropped).collect();
-        // Those of a variable, or a default.
+        // The URLs that come from a variable or a default, not from the file.
         let mut implied = if config.is_from_file(URLS) { Vec::new() } else { config.list(URLS) };
         urls.extend(implied.extract_if(.., is_dropped));
         derp.states_urls = settings.drops_public_relays;

@@ -16,7 +16,7 @@ use crate::publish::headscale::output::{fatal_error, is_unknown_command};
 /// Headscale waits up to 30 s for its OIDC issuer.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Headscale 0.30 has only the second.
+/// The subcommands that check a configuration. Headscale 0.30 has only the second.
 const CHECKS: [&str; 2] = ["configtest", "check all"];
 
 pub(super) enum Error {
@@ -59,7 +59,7 @@ fn lacks_command(status: ExitStatus, printed: &str) -> bool {
 
 /// What `headscale version` prints.
 pub(super) async fn version(process: &Process) -> Option<String> {
-    // It rejects the server's --config.
+    // `headscale version` rejects the server's --config.
     run_subcommand(process, "version", vec!["version".into()]).await.ok().map(|(_, printed)| printed)
 }
 
@@ -86,7 +86,7 @@ async fn run_subcommand(process: &Process, subcommand: &str, arguments: Vec<OsSt
 
 fn spawn(command: &mut Command, output: &std::fs::File) -> std::io::Result<Child> {
     command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-    // Ctrl-C would make it fail.
+    // Use a separate process group, because Ctrl-C would make the check fail.
     command.process_group(0).kill_on_drop(true).spawn()
 }
 

@@ -10,7 +10,7 @@ use super::postponed::Postponed;
 use crate::publish::map::Map;
 use crate::publish::other_regions::OtherRegion;
 
-/// An operator's own restart is shorter, and is not reported.
+/// How long Headscale may be down before that is reported. An operator's own restart takes less.
 const ABSENCE_GRACE: Duration = Duration::from_secs(10);
 /// Limits the attempts to start a Headscale that the manager's own restart has left down.
 const RESCUES_MAX: u32 = 20;
@@ -18,7 +18,7 @@ const RESCUE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What is known while Headscale runs and could be restarted.
 pub(super) struct Facts<'a> {
-    /// In the link's file.
+    /// The map in the link's file.
     pub(super) published: &'a Map,
     /// The regions of Headscale's other maps.
     pub(super) others: &'a [OtherRegion],
@@ -35,7 +35,7 @@ pub(super) struct Facts<'a> {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Decision {
-    /// Headscale has all that it can get. The `problem` keeps a region from it, or would delay the next failover.
+    /// No restart is needed. A `problem` keeps a region from Headscale, or would delay the next failover.
     Keep {
         problem: Option<String>,
     },

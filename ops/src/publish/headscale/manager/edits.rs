@@ -43,7 +43,7 @@ struct Loaded {
 
 #[derive(Serialize, Deserialize)]
 struct Content {
-    /// Of the text.
+    /// The digest of the text.
     digest: String,
     /// The digest of each setting, if the file could be parsed. The state of 0.4.0 has none.
     #[serde(default)]
@@ -78,7 +78,7 @@ impl Content {
         self.digest == other.digest || self.settings.is_some() && self.settings == other.settings
     }
 
-    /// Such as " (`log.level`)". Empty if they are unknown.
+    /// The names of the changed settings, such as " (`log.level`)". Empty if they are unknown.
     fn changed_settings(&self, other: &Self) -> String {
         let (Some(ours), Some(theirs)) = (&self.settings, &other.settings) else { return String::new() };
         let changed: BTreeSet<_> = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key)).collect();

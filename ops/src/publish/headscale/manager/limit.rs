@@ -9,11 +9,11 @@ use causeway_proto::text::abridged;
 use crate::publish::changes;
 use crate::publish::map::{Entry, Map, Role, Suffix};
 
-/// Between ordinary changes.
+/// The minimum time between restarts for ordinary changes.
 const SPACING: Duration = Duration::from_secs(15);
 const CHANGE_BURST: u32 = 8;
 const URGENT_BURST: u32 = 4;
-/// In this time, each of the two regains one restart.
+/// Each of the two budgets regains one restart in this time.
 const REFILL: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Limit {
         }
     }
 
-    /// `false` means a wait of seconds, and an error a longer one.
+    /// Whether a restart is allowed now. `false` means a wait of seconds, and an error a longer one.
     pub(super) fn allows(&self, reason: Reason, now: Instant) -> anyhow::Result<bool> {
         match reason {
             Reason::Urgent if self.urgent.has_token(now) => Ok(true),

@@ -1,4 +1,4 @@
-//! Reads Headscale's own account of why it has exited.
+//! Reads from Headscale's log why it has exited.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -16,7 +16,7 @@ const TAIL_LEN: u64 = 64 << 10;
 pub(super) struct LogFile {
     path: PathBuf,
     uid: u32,
-    /// Earlier errors are from earlier processes.
+    /// The offset at which this process's output starts. Earlier errors are from earlier processes.
     start: u64,
 }
 

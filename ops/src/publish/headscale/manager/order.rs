@@ -12,7 +12,7 @@ use crate::publish::headscale::local::{Config, is_public_map};
 use crate::publish::headscale::running::variable_name;
 use crate::publish::map::Map;
 
-/// One suffices, unless another map changes at the same time.
+/// Maximum number of restarts to correct the order. One suffices, unless another map changes at the same time.
 const CORRECTIONS_MAX: u32 = 2;
 /// How long the debug page must fail, or work again, before that counts.
 const PAGE_LOST_AFTER: Duration = Duration::from_secs(10);

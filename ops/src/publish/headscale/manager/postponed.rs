@@ -19,7 +19,7 @@ struct Failure {
 }
 
 impl Postponed {
-    /// Returns the error to report.
+    /// Postpones `map` by `delay`. Returns the error to report.
     pub(super) fn add(&mut self, map: Map, delay: Duration, error: &anyhow::Error) -> anyhow::Error {
         let why = format!("{error:#}");
         self.0.retain(|failure| Instant::now() < failure.until);

@@ -14,7 +14,7 @@ use crate::base::platform::change_marker;
 use crate::publish::headscale::local::Config;
 use crate::publish::other_regions::OtherRegion;
 
-/// A change of the database or of a remote service shows only in the next check.
+/// Pause between checks. A change of the database or of a remote service shows only in the next check.
 const PAUSE_AFTER_SUCCESS: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 /// With many machines the check takes long, so the pause is at least this many times its duration.
@@ -99,7 +99,7 @@ impl Preflight {
     }
 }
 
-/// Returns a warning if it cannot be asked.
+/// Runs Headscale's own check. Returns a warning if that cannot be run.
 async fn ask_headscale(settings: &Settings, process: Result<&Process, &str>) -> anyhow::Result<Option<String>> {
     let outcome = match (&settings.check_command, process) {
         (Some(command), _) => configtest::run_command(command).await,

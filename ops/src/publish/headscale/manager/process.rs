@@ -30,7 +30,7 @@ pub(super) struct Process {
     dir: PathBuf,
     arguments: Vec<OsString>,
     variables: Vec<(OsString, OsString)>,
-    /// `None` in a container.
+    /// The process's account. `None` in a container.
     account: Option<Account>,
     /// It has inherited the user, mounts and privileges of this process.
     is_like_this: bool,
@@ -100,7 +100,7 @@ impl Process {
         self.variables.iter().find(|(known, _)| known == name)?.1.to_str()
     }
 
-    /// `None` in a container.
+    /// The process's user ID. `None` in a container.
     pub(super) fn uid(&self) -> Option<u32> {
         self.account.as_ref().map(|account| account.uid)
     }
@@ -210,7 +210,7 @@ impl Process {
         std::env::split_paths(self.variable("PATH")?).map(|dir| dir.join(name)).find(|path| path.is_file())
     }
 
-    /// For recognising its successor.
+    /// The description by which this process's successor is recognised.
     pub(super) fn kind(&self) -> Option<Kind> {
         let name = read_text(&self.entry("comm")).ok()?;
         Some(Kind { others: servers_named(&name).filter(|dir| *dir != self.dir).collect(), name })

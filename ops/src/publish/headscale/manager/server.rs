@@ -50,14 +50,14 @@ pub(super) struct Run {
 pub(super) struct Server {
     settings: Settings,
     listener: Option<Listener>,
-    /// The last one that was inspected.
+    /// The last Headscale process that was inspected.
     instance: Option<Instance>,
 }
 
 /// What stays the same during a run.
 struct Instance {
     run: Run,
-    /// Or why it is unknown.
+    /// The process, or the reason why it is unknown.
     process: Result<Process, String>,
     settings: Running,
     working_dir: Option<PathBuf>,
@@ -78,17 +78,17 @@ impl Server {
         Self { settings: settings.clone(), listener: None, instance: None }
     }
 
-    /// `None` if Headscale is not running.
+    /// Identifies Headscale's current process. `None` if it is not running.
     pub(super) async fn run(&mut self, config: &Config) -> Option<Run> {
         if self.settings.is_in_container { self.run_by_metrics(config).await } else { run_by_socket(config).await }
     }
 
-    /// A container hides Headscale's socket.
+    /// Whether Headscale runs in a container, which hides its socket but not its metrics.
     pub(super) async fn is_in_container(&mut self, config: &Config) -> bool {
         run_by_socket(config).await.is_none() && self.run_by_metrics(config).await.is_some()
     }
 
-    /// Headscale's systemd unit hides what this metric needs.
+    /// Identifies the process by the start time in its metrics. Headscale's systemd unit hides what that metric needs.
     async fn run_by_metrics(&mut self, config: &Config) -> Option<Run> {
         let metrics = self.page(config, "metrics").await?;
         let seconds: f64 = metrics.lines().find_map(|line| line.strip_prefix("process_start_time_seconds "))?.parse().ok()?;
@@ -219,7 +219,7 @@ impl Server {
         bail!("no new Headscale process answered within {} s of the restart", START_TIMEOUT.as_secs())
     }
 
-    /// `false` if its processes are not visible from here.
+    /// Whether no process like Headscale's is running. `false` if its processes are not visible from here.
     fn lacks_process(&self) -> bool {
         self.instance.as_ref().and_then(|instance| instance.kind.as_ref()).is_some_and(|kind| !kind.is_running())
     }
@@ -231,7 +231,7 @@ impl Server {
         }
     }
 
-    /// Why it has exited, in its own words.
+    /// The error with which Headscale has exited, from its log.
     async fn own_error(&self) -> Option<String> {
         match self.unit_state().await.as_deref() {
             Some("auto-restart" | "failed") => journal_error(UNIT).await,
@@ -292,7 +292,7 @@ impl Server {
         self.unit_properties("SubState").await
     }
 
-    /// `None` without systemd.
+    /// The named properties of the systemd unit. `None` without systemd.
     async fn unit_properties(&self, names: &str) -> Option<String> {
         if !self.settings.uses_systemd() {
             return None;
@@ -328,13 +328,13 @@ async fn connect(config: &Config) -> std::io::Result<UnixStream> {
     UnixStream::connect(config.locate(socket(config))).await
 }
 
-/// Headscale creates its socket at each start.
+/// Identifies the process by the time of its socket, which Headscale creates at each start.
 async fn run_by_socket(config: &Config) -> Option<Run> {
     let started = config.locate(socket(config)).metadata().ok()?.modified().ok()?;
     connect(config).await.ok().map(|_| Run { started })
 }
 
-/// For a program that cannot be run from here.
+/// Reads the version from Headscale's web server, for a program that cannot be run from here.
 async fn version_page(config: &Config) -> Option<String> {
     let url: Url = config.url()?.parse().ok()?;
     let request = web::client(&url, None, REQUEST_TIMEOUT).ok()?.get(web::below(&url, ["version"]));

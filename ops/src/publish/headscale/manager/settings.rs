@@ -17,12 +17,12 @@ const COPY_NAME: &str = "causeway-derp.yaml";
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub(crate) version: u32,
-    /// Headscale's.
+    /// Headscale's configuration file.
     pub(crate) config: PathBuf,
     pub(crate) metrics_url: Option<String>,
-    /// For `sh -c`. Without it, systemd restarts Headscale.
+    /// The restart command, for `sh -c`. Without it, systemd restarts Headscale.
     pub(crate) restart_command: Option<String>,
-    /// For `sh -c`, in place of `headscale configtest`.
+    /// The check command, for `sh -c`, in place of `headscale configtest`.
     #[serde(default)]
     pub(crate) check_command: Option<String>,
     /// Headscale sees the directory of `config` as /etc/headscale, and no other file of this machine.
@@ -93,7 +93,7 @@ impl Settings {
         (!self.is_in_container || file.starts_with(atomic_file::parent(&config.file))).then_some(file)
     }
 
-    /// `None` for a policy in the database.
+    /// Headscale's policy file. `None` for a policy in the database.
     pub(super) fn policy_file(&self, config: &Config) -> Option<PathBuf> {
         self.file_of(config, "policy.path").filter(|_| config.text("policy.mode").is_none_or(|mode| mode == "file"))
     }

@@ -36,7 +36,7 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
-    /// Also records in `settings` how to undo it.
+    /// The edit that puts Headscale under management. Also records in `settings` how to undo it.
     pub(crate) async fn managing(settings: &mut Settings) -> anyhow::Result<Self> {
         let (old_text, old) = read(&settings.config)?;
         settings.is_in_container = Server::new(settings).is_in_container(&old).await;

@@ -1,4 +1,4 @@
-//! The manager's loop: it looks at Headscale, asks [`decide`] what to do, and does that.
+//! The manager's loop: it observes Headscale, asks [`decide`] what to do, and does that.
 
 use std::time::{Duration, Instant};
 
