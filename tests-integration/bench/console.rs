@@ -1,4 +1,5 @@
-//! How long the console's server takes to answer, on a large fleet with many connected clients.
+//! Measures how long the console's server takes to answer, on a large fleet with many connected
+//! clients.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const REGIONS: u32 = 8;
 const NODES_PER_REGION: u32 = 3;
 const CLIENTS: usize = 100_000;
 const RUNS: usize = 9;
-/// Longer than the console shares an answer among its tabs.
+/// Longer than the console caches an answer for its tabs.
 const PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(clients: Option<usize>) -> anyhow::Result<()> {

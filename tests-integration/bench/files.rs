@@ -1,4 +1,4 @@
-//! `causeway send` beside croc, each through its own relay: time, and the memory of both ends.
+//! Compares `causeway send` with croc, each through its own relay: the transfer time, and the memory of both ends.
 //!
 //! It runs in a network namespace, because croc also looks for peers by multicast and for its public relays.
 
@@ -20,7 +20,7 @@ use super::statistics::median;
 const CASES: [(&str, usize, usize); 3] =
     [("100 MB", 1, 100_000_000), ("1 GB", 1, 1_000_000_000), ("10,000 x 4 kB", 10_000, 4_000)];
 const CROC_RELAY: &str = "127.0.0.1:9009";
-/// That address as a remote one, and the state "established", in the kernel's table.
+/// How an established connection to that address appears in `/proc/net/tcp`.
 const CONNECTED_TO_CROC_RELAY: &str = "0100007F:2331 01 ";
 const CROC_LOGIN_TIME: Duration = Duration::from_millis(500);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
@@ -62,7 +62,7 @@ impl Tool<'_> {
                 ensure!(started.elapsed() < DEADLINE, "croc does not connect to its relay");
                 tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
-            // Its login leaves no such trace. This pause is not counted.
+            // The login cannot be observed in the same way, so wait for it. The pause is not counted.
             tokio::time::sleep(CROC_LOGIN_TIME).await;
             started += CROC_LOGIN_TIME;
             sender
@@ -133,7 +133,7 @@ async fn measure(
     let mut samples = vec![(Vec::new(), Vec::new()); tools.len()];
     for index in (0..rounds).flat_map(|_| (0..tools.len()).chain((0..tools.len()).rev())) {
         let inbox = tempfile::tempdir()?;
-        // No run pays for the writes of the one before it.
+        // Flush first, so that no run pays for the previous run's writes.
         rustix::fs::sync();
         let (seconds, megabytes) = tools[index].transfer(cluster.dir(), &source, inbox.path()).await?;
         let received = inbox.path().join("files");

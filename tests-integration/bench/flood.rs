@@ -1,5 +1,5 @@
-//! Flood: senders that keep their sockets full. How much still arrives, beside the most that the same pairs get through in a closed
-//! loop, and whether each pair has its share.
+//! The flood benchmark, in which senders keep their sockets full. It compares the delivered rate with that of the same pairs in a
+//! closed loop, and checks that each pair gets its share.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use super::statistics::median;
 
 const PAIRS: usize = 20;
 const PAYLOAD_LEN: usize = 1_400;
-/// Of the closed loop.
+/// The packets per pair in the closed loop.
 const PACKETS_EACH: usize = 20_000;
-/// Until every socket is full.
+/// The time for every socket to fill up.
 const WARM_UP: Duration = Duration::from_millis(500);
 const MEASURED: Duration = Duration::from_secs(3);
-/// When nothing arrived for so long, nothing is under way any more.
+/// After this long without an arrival, no packet is in flight any more.
 const QUIET: Duration = Duration::from_millis(500);
 
 struct Setting {
@@ -36,7 +36,7 @@ struct Setting {
     cpu_per_gb: Vec<f64>,
 }
 
-/// Packets of one pair.
+/// The packet counts of one pair.
 #[derive(Default)]
 struct Count {
     sent: AtomicU64,
@@ -111,7 +111,7 @@ async fn flood(
         sender.send(&to, &payload).await?;
         count.sent.fetch_add(1, Ordering::Relaxed);
     }
-    // The connection stays until everything has arrived.
+    // Keep the connection open until everything has arrived.
     std::future::pending().await
 }
 

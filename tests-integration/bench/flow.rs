@@ -1,4 +1,5 @@
-//! Load: pairs of clients, each with a bounded number of packets in flight, so that a relay is kept busy and loses nothing.
+//! Generates load from pairs of clients, each with a bounded number of packets in flight, so that a relay is kept busy and
+//! loses nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,11 +11,11 @@ use tokio::sync::Semaphore;
 
 use super::relay::Door;
 
-/// Packets of a pair on their way: stock queues hold 32.
+/// The most packets in flight per pair. derper queues 32.
 const WINDOW: usize = 24;
-/// The receiver acknowledges so many packets at a time.
+/// The receiver acknowledges this many packets at a time.
 const ACK_EVERY: usize = 8;
-/// Nothing arriving for so long is loss, not load.
+/// A pause this long means that a packet was lost, not that the relay is busy.
 const STALL: Duration = Duration::from_secs(5);
 
 /// One direction of load between two clients.
@@ -53,9 +54,9 @@ impl Pair {
     }
 }
 
-/// A packet that only says that the way is open; it may come several times.
+/// A packet that only tests whether the route works. It may arrive several times.
 const GREETING: [u8; 1] = [0];
-/// Between two greetings: a login is known everywhere in about a network hop.
+/// The interval between greetings. All nodes learn of a login in about one network hop.
 const GREETING_PERIOD: Duration = Duration::from_millis(2);
 
 /// Sends greetings until one arrives.
@@ -73,7 +74,7 @@ async fn meet(sender: &Sender, key: NodePublic, receiver: &mut Receiver) -> anyh
     tokio::time::timeout(STALL, arrived).await.context("two clients never met")?
 }
 
-/// The next packet that is no greeting.
+/// The next packet that is not a greeting.
 pub(crate) async fn packet(receiver: &mut Receiver) -> anyhow::Result<NodePublic> {
     loop {
         if let Event::Packet { src, payload } = receiver.recv().await?

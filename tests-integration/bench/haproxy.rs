@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context as _;
 
-/// HAProxy with one TCP proxy. Ended on drop.
+/// HAProxy with one TCP proxy. It is killed on drop.
 pub(crate) struct Haproxy {
     pub(crate) process: Child,
     _dir: tempfile::TempDir,

@@ -1,4 +1,5 @@
-//! What two joined TCP connections cost a node: CPU per gigabyte beside HAProxy in TCP mode, and the memory of targets that wait for callers.
+//! Measures the cost of splicing two TCP connections in a node: CPU per gigabyte compared with HAProxy in TCP mode, and the
+//! memory of idle targets.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -17,7 +18,7 @@ use super::statistics::median;
 
 const STREAMS: usize = 4;
 const BYTES_EACH: u64 = 1_000_000_000;
-/// What programs write at once.
+/// The size of each write.
 const WRITE_LEN: usize = 64 * 1024;
 /// Idle targets, each with a certificate and a control stream of its own.
 const TARGETS: usize = 5_000;
@@ -25,7 +26,7 @@ const TARGETS: usize = 5_000;
 /// A relay with room for all of them.
 const RELAY: [&str; 3] = ["tx3.listen=127.0.0.1:0", "tx3.targets=20000", "tx3.targets_per_source=20000"];
 
-/// A target that swallows what it is sent, and then says how much it was.
+/// A target that discards what it receives, and then reports the byte count.
 async fn swallow(mut inbound: Inbound) {
     let streams = TaskTracker::new();
     loop {
@@ -90,7 +91,7 @@ pub(crate) async fn run(haproxy: Option<&Path>, rounds: usize) -> anyhow::Result
     let relay: Address = node.tx3.parse().context("nodes[].tx3 of the ready file")?;
     let peer = Peer::new(Identity::generate()?)?;
 
-    // The same ends everywhere: only what joins them differs.
+    // All settings use the same endpoints, and differ only in the relay between them.
     let relayed = peer.bind(&relay).await?;
     let mut settings = vec![Setting::new("causewayd", relayed.address().clone(), node.pid)];
     let direct = peer.listen("127.0.0.1:0".parse()?, "127.0.0.1").await?;
@@ -111,7 +112,7 @@ pub(crate) async fn run(haproxy: Option<&Path>, rounds: usize) -> anyhow::Result
     let tasks = TaskTracker::new();
     let _ends = [relayed, direct].map(|inbound| AbortOnDropHandle::new(tasks.spawn(swallow(inbound))));
     for _ in 0..rounds {
-        // There and back: whatever drifts hits all alike.
+        // Run in forward and then reverse order, so that drift affects all settings equally.
         for setting in &mut settings {
             setting.measure(&peer).await?;
         }
@@ -135,7 +136,7 @@ pub(crate) async fn run(haproxy: Option<&Path>, rounds: usize) -> anyhow::Result
         })));
         anyhow::Ok(())
     };
-    // One before counting: whatever is made once is made.
+    // Warm up first, so that one-off allocations are not counted.
     wait().await?;
     let empty = resident_bytes(node.pid)?;
     for _ in 0..TARGETS {

@@ -1,4 +1,5 @@
-//! How long a packet takes: one client asks, the other answers, nothing else happens.
+//! Measures packet latency: one client sends a request and the other replies, on an otherwise idle
+//! relay.
 
 use std::path::Path;
 use std::time::Instant;

@@ -1,11 +1,14 @@
 //! What `make bench` runs: measures whole processes and prints medians. Only `failover` also judges them.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [failover] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N] [--seeds FIRST[-LAST]] [--events LIST] [--jobs N]`;
-//! without names, everything but `scale` and `console`, which need many cores, and `distance`, `failover` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
-//! `--case` chooses one line of `forward`, `scale`, `distance`, `failover`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
-//! are registered, named or listed, `--relay` which ones `distance` or `failover` measures.
-//! `failover` runs `--seeds` or `--events` in place of its cases, on `--jobs` sites at once.
-//! Peer programs, including `tailscaled`, are also taken from the directory `CAUSEWAY_PEER_DIR`.
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy]
+//! [parsers] [distance] [failover] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay
+//! NAME]... [--clients N] [--seeds FIRST[-LAST]] [--events LIST] [--jobs
+//! N]`; without names, everything but `scale` and `console`, which need many cores, and `distance`, `failover` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`,
+//! the program is measured alongside ours in the same run, in the order A-B-B-A. `--case` chooses one line of `forward`, `scale`,
+//! `distance`, `failover`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many clients reconnect in a storm, are on a
+//! drained node, or are registered, named or listed, `--relay` which relays `distance` or `failover` measures. `failover` runs
+//! `--seeds` or `--events` in place of its cases, on `--jobs` sites at once. Peer programs, including `tailscaled`, are also
+//! taken from the directory `CAUSEWAY_PEER_DIR`.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
@@ -37,7 +40,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use causeway_test_support::supplied_peer;
 
-/// What to measure, and beside what.
+/// What to measure, and which programs to compare with.
 #[derive(Debug)]
 struct Plan {
     names: Vec<String>,
@@ -102,7 +105,7 @@ impl Plan {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // What this program runs of itself.
+    // The subcommands that this program runs as its own child processes.
     match &arguments[..] {
         [first, rest @ ..] if first == "bulk" => return distance::bulk(rest).await,
         [first, rest @ ..] if first == "crowd" => return storm::crowd(rest).await,
@@ -121,7 +124,7 @@ async fn main() -> anyhow::Result<()> {
                 }
             }
             "flood" => flood::run(plan.derper.as_deref(), plan.rounds).await?,
-            // It runs each host by itself, and blocks.
+            // This benchmark runs each host on its own thread, and blocks.
             "distance" => tokio::task::block_in_place(|| {
                 distance::run(plan.derper.as_deref(), plan.haproxy.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,

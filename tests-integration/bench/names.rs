@@ -1,4 +1,5 @@
-//! How long lookups by name and usage reports take on three nodes with many machines, from the start of the CLI to its exit.
+//! Measures how long lookups by name and usage reports take on three nodes with many machines, from the start of the CLI to
+//! its exit.
 
 use std::fmt::Write as _;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Whether each parser is linear: the CPU time of a command at a usual size of its input, and at ten times that.
+//! Checks that each parser is linear, by the CPU time of a command at a usual size of its input, and at ten times that.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! How long a large policy takes to be in force on six nodes, from the start of the CLI to its exit.
+//! Measures how long a large policy takes to be enforced on six nodes, from the start of the CLI to its exit.
 
 use std::fmt::Write as _;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::relay::fleet_with;
 use crate::statistics::median;
 
 const KEYS: usize = 100_000;
-/// More than 16 MiB.
+/// Enough keys to exceed 16 MiB.
 const TOO_MANY_KEYS: usize = 250_000;
 
 pub(crate) async fn run(keys: Option<usize>, rounds: usize) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! How soon a client is reachable: from "login answered at A" to "routable at B", by watch and by Raft.
+//! Measures how soon a client is reachable: from "login answered at A" to "routable at B", by watch and by Raft.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -28,7 +28,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         let (connection, key) = door.log_in().await?;
         let (answered_us, answered) = (wall_clock_us()?, Instant::now());
         let wanted = key.public();
-        // The node stamps the change when its router begins to count the claim.
+        // The node timestamps the change when its router starts to use the claim.
         let at_us = tokio::time::timeout(DEADLINE, async {
             loop {
                 let change = changes.message().await?.context("the watch ended")?;
@@ -39,7 +39,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
         })
         .await
         .context("the claim never reached b-1")??;
-        // Published before the login is answered: it may be there first.
+        // The claim is published before the login is answered, so the difference may be negative.
         by_watch.push((at_us - answered_us).max(0.0) / 1e3);
         let request =
             GetPresenceRequest { key: wanted.as_bytes().to_vec().into(), consistent: true, ..GetPresenceRequest::default() };

@@ -1,4 +1,4 @@
-//! What the kernel says of a process: CPU time and resident memory.
+//! Reads a process's CPU time and resident memory from the kernel.
 
 use std::time::Duration;
 
@@ -37,14 +37,14 @@ fn machine_seconds() -> anyhow::Result<[f64; 8]> {
     Ok(ticks?.first_chunk().context("/proc/stat")?.map(|ticks| ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// Keeps all threads of a process to one core, or lets them run on all again.
+/// Pins all threads of a process to one core, or unpins them.
 pub(crate) fn pin(pid: u32, core: Option<usize>) -> anyhow::Result<()> {
     let mut cores = CpuSet::new();
     core.map_or(0..CpuSet::MAX_CPU, |core| core..core + 1).for_each(|core| cores.set(core));
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?.file_name().to_str().and_then(|id| id.parse().ok()).and_then(Pid::from_raw);
         match sched_setaffinity(thread, &cores) {
-            // It has ended meanwhile.
+            // The thread has exited meanwhile.
             Ok(()) | Err(Errno::SRCH) => {}
             Err(error) => return Err(error.into()),
         }
@@ -52,7 +52,7 @@ pub(crate) fn pin(pid: u32, core: Option<usize>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets this process open as many files as it may.
+/// Raises this process's limit on open files to the maximum.
 pub(crate) fn allow_many_files() -> anyhow::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
@@ -63,7 +63,7 @@ pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "VmRSS:")
 }
 
-/// The part of it that no file backs.
+/// The resident memory that is not backed by a file.
 pub(crate) fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "RssAnon:")
 }
@@ -75,7 +75,7 @@ fn status_bytes(pid: u32, field: &'static str) -> anyhow::Result<u64> {
     Ok(kib * 1024)
 }
 
-/// Prints the machine, so that a record of the figures says where they come from.
+/// Prints a description of the machine, so that recorded figures name their hardware.
 pub(crate) fn describe_machine() {
     let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");

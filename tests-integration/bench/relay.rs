@@ -1,4 +1,4 @@
-//! The relays under measurement: our fleets, and a stock derper beside them.
+//! The relays under measurement: our fleets, and an upstream derper for comparison.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +13,7 @@ use causeway_tests_integration::programs::Programs;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Limits that would measure themselves instead of the relay.
+/// Disables the limits that would otherwise determine the result.
 const UNLIMITED: [&str; 4] = [
     "limits.key_rate_bits_per_second=0",
     "limits.authenticated_per_ipv4=20000",
@@ -26,19 +26,19 @@ pub(crate) async fn fleet(regions: u32, nodes_per_region: u32) -> anyhow::Result
     fleet_with(regions, nodes_per_region, &[]).await
 }
 
-/// The same with other options as well.
+/// As [`fleet`], with the additional options in `sets`.
 pub(crate) async fn fleet_with(regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Cluster> {
     fleet_of(Programs::get()?, regions, nodes_per_region, sets).await
 }
 
-/// The same, of these programs.
+/// As [`fleet_with`], running these programs.
 pub(crate) async fn fleet_of(programs: Programs, regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Cluster> {
     let mut arguments = vec![format!("--regions={regions}"), format!("--nodes-per-region={nodes_per_region}")];
     arguments.extend(UNLIMITED.iter().chain(sets).map(|set| format!("--set={set}")));
     Cluster::start_by(programs, None, &arguments).await
 }
 
-/// Where clients log in, and whom they trust there.
+/// The endpoint at which clients log in, and the roots that verify it.
 #[derive(Clone)]
 pub(crate) struct Door {
     endpoint: Endpoint,
@@ -48,7 +48,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// The DERP door of a node of ours.
+    /// The DERP listener of one of our nodes.
     pub(crate) fn of(cluster: &Cluster, node: &FleetNode) -> anyhow::Result<Self> {
         let addr: SocketAddr = node.listeners.derp.parse().with_context(|| format!("address {}", node.listeners.derp))?;
         let trust = Trust::ca_file(&cluster.ready().ca_file)?;
@@ -67,7 +67,7 @@ impl Door {
     }
 }
 
-/// A stock derper with TLS, for comparison in the same run.
+/// An upstream derper with TLS, for comparison in the same run.
 pub(crate) struct Derper {
     process: derper::Derper,
     trust: Trust,

@@ -1,4 +1,5 @@
-//! Turbo Tunnel beside plain KCP in Go, made of the published modules: CPU per gigabyte and goodput while packets are lost.
+//! Compares Turbo Tunnel with plain KCP in Go, built from the published modules: CPU per gigabyte, and goodput under packet
+//! loss.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -18,14 +19,14 @@ use super::process::cpu_seconds;
 use super::relay::fleet_with;
 use super::statistics::median;
 
-/// Shares of packets that are lost, each way, and how many bytes are sent meanwhile.
+/// Each loss rate, which applies in both directions, and the number of bytes sent at that rate.
 const LOSSES: [(&str, u64); 3] = [("0", 400_000_000), ("0.05", 100_000_000), ("0.2", 50_000_000)];
 const SEED: u64 = 1;
-/// What is written at once.
+/// The size of each write.
 const WRITE_LEN: usize = 64 * 1024;
 const DEADLINE: Duration = Duration::from_mins(2);
 
-/// A server of sessions, and how a client for it is started.
+/// A tunnel server, and how to start a client for it.
 struct Setting<'a> {
     name: &'static str,
     server: u32,
@@ -42,7 +43,7 @@ impl Setting<'_> {
         let mut client = (self.client)(proxy.address()).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
         let pid = client.id().context("the client runs")?;
         let mut input = client.stdin.take().context("piped")?;
-        // The server joins a stream with its service at the first byte.
+        // The server connects a stream to its service when the first byte arrives.
         input.write_all(&[7]).await?;
         let (mut stream, _) = timeout(DEADLINE, service.accept()).await??;
         stream.read_u8().await?;
@@ -62,7 +63,7 @@ impl Setting<'_> {
         Ok(client.kill().await?)
     }
 
-    /// Seconds of both ends.
+    /// The CPU seconds of both ends.
     fn cpu(&self, client: u32) -> anyhow::Result<f64> {
         Ok(cpu_seconds(self.server)? + cpu_seconds(client)?)
     }
@@ -128,7 +129,7 @@ pub(crate) async fn run(rounds: usize) -> anyhow::Result<()> {
     println!("\ntunnel: one stream, client and server together, {} runs each, medians", 2 * rounds);
     for (loss, bytes) in LOSSES {
         for _ in 0..rounds {
-            // There and back: whatever drifts hits all alike.
+            // Run in forward and then reverse order, so that drift affects all settings equally.
             for setting in &mut settings {
                 setting.measure(&service, loss, bytes).await?;
             }

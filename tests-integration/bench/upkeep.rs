@@ -1,4 +1,4 @@
-//! What maintenance costs a fleet: a new leader, a voter that is lost for good, a node that is drained.
+//! Measures what maintenance costs a fleet: electing a leader, losing a voter permanently, and draining a node.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::storm::{Crowd, Storm, address};
 
 /// Clients of the node that is drained.
 const CLIENTS: usize = 10_000;
-/// Those of them that are talked to all the time.
+/// The number of those clients that receive packets continuously.
 const PAIRS: usize = 20;
 /// How often the leader is killed.
 const LEADERS: usize = 5;
@@ -23,7 +23,8 @@ const SETTLE: Duration = Duration::from_secs(10);
 /// Longer than anything here may take.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Measures the cases whose name holds `only`, or all; drains a node of so many `clients`.
+/// Measures the cases whose name contains `only`, or all cases. `clients` overrides the number of clients on the
+/// drained node.
 pub(crate) async fn run(clients: Option<usize>, only: Option<&str>) -> anyhow::Result<()> {
     let is_wanted = |case: &str| only.is_none_or(|only| case.contains(only));
     if is_wanted("leader") {

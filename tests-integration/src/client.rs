@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cluster::{Cluster, DEADLINE};
 
-/// Stock probers let so much time pass between the answer to a login and the first packet. The packet must arrive.
+/// The time that upstream probers wait between a login's response and the first packet, which must then arrive.
 pub const SETTLE: Duration = Duration::from_millis(100);
 
 /// One connection of one key to one node.
@@ -42,8 +42,8 @@ impl TestClient {
         Self::connect_as(cluster, node, NodePrivate::generate()).await
     }
 
-    /// Connects over a line that loses packets. Like a real client it retries, because a few losses in a row exceed the time
-    /// limit of a handshake.
+    /// Connects over a lossy link. Like a real client it retries, because a few losses in a row exceed the time limit of a
+    /// handshake.
     ///
     /// # Errors
     /// Three attempts have failed.
@@ -83,7 +83,7 @@ impl TestClient {
         Self::login(builder, key).await.with_context(|| format!("log in at region {region}"))
     }
 
-    /// Connects `key` as `builder` says, wherever that is; [`Self::node`] is `node`.
+    /// Connects `key` to the server that `builder` names. [`Self::node`] is `node`.
     ///
     /// # Errors
     /// The login fails.
@@ -126,7 +126,7 @@ impl TestClient {
         &self.sender
     }
 
-    /// What the server said was wrong, so far; an empty text where it said that it is over.
+    /// The Health messages received so far. An empty one means that the problem has ended.
     #[must_use]
     pub fn health(&self) -> &[String] {
         &self.health
@@ -143,7 +143,7 @@ impl TestClient {
     /// The next packet.
     ///
     /// # Errors
-    /// None comes, or the connection closes.
+    /// No packet arrives, or the connection closes.
     pub async fn packet(&mut self) -> anyhow::Result<(NodePublic, Bytes)> {
         self.packet_within(DEADLINE).await?.with_context(|| format!("no packet came at {}", self.node))
     }
@@ -170,7 +170,7 @@ impl TestClient {
     /// The next packet, which must be `payload` from `from`.
     ///
     /// # Errors
-    /// Another packet or none comes.
+    /// A different packet arrives, or none does.
     pub async fn expect(&mut self, from: NodePublic, payload: &[u8]) -> anyhow::Result<()> {
         let (src, got) = self.packet().await?;
         ensure!(src == from, "the packet is from {src}, not {from}");
@@ -181,7 +181,7 @@ impl TestClient {
     /// Waits until the server says that `peer` is gone.
     ///
     /// # Errors
-    /// It does not, in time.
+    /// The notice does not arrive in time.
     pub async fn expect_gone(&mut self, peer: NodePublic, deadline: Duration) -> anyhow::Result<PeerGoneReason> {
         let wait = async {
             loop {
@@ -198,7 +198,7 @@ impl TestClient {
     /// Sends a ping and waits for its answer.
     ///
     /// # Errors
-    /// None comes.
+    /// No pong arrives.
     pub async fn ping(&mut self) -> anyhow::Result<Duration> {
         let sender = self.sender.clone();
         let ping = sender.ping();
@@ -256,7 +256,7 @@ pub async fn exchange_all(cluster: &Cluster, clients: &mut [TestClient], round: 
 /// Sends from every client to every other, and checks that each packet arrives once and nothing else does.
 ///
 /// # Errors
-/// A packet is missing, doubled or foreign.
+/// A packet is missing, duplicated or unexpected.
 pub async fn exchange_now(clients: &mut [TestClient], round: &str) -> anyhow::Result<()> {
     let names: BTreeMap<_, _> = clients.iter().map(|client| (client.key(), client.node.clone())).collect();
     for from in clients.iter() {
@@ -282,9 +282,9 @@ pub async fn exchange_now(clients: &mut [TestClient], round: &str) -> anyhow::Re
 /// Sends `count` numbered packets, few at a time so that no queue overflows, and checks that each arrives once and in order.
 ///
 /// # Errors
-/// A packet is missing, doubled or out of order.
+/// A packet is missing, duplicated or out of order.
 pub async fn exchange_in_order(from: &mut TestClient, to: &mut TestClient, count: u32) -> anyhow::Result<()> {
-    /// Half of what a stock server queues for one client.
+    /// Half of what derper queues for one client.
     const BURST: usize = 16;
     let numbers = (0..count).collect::<Vec<_>>();
     for burst in numbers.chunks(BURST) {

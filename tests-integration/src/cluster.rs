@@ -1,4 +1,4 @@
-//! A fleet of real processes: `causeway dev` in a directory of its own, ended by this harness whatever happens.
+//! A fleet of real processes: `causeway dev` in its own directory. The harness always stops it, however the test ends.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -28,7 +28,7 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 const START_DEADLINE_PER_NODE: Duration = Duration::from_secs(10);
 /// `causeway dev` may take this long to stop its nodes.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
-/// How often a condition is looked at again.
+/// How often a condition is polled.
 const POLL: Duration = Duration::from_millis(20);
 /// The longest pause between two polls.
 const POLL_MAX: Duration = Duration::from_millis(200);
@@ -38,8 +38,8 @@ const TAIL_LINES: usize = 30;
 /// The shipped defaults, in place of those of `causeway dev` and the test script. A test that sets `prober.enabled=false` says why.
 pub const PROBES: [(&str, &str); 2] = [("CAUSEWAYD_PROBER_ENABLED", "true"), ("CAUSEWAYD_PROBER_INTERVAL_SECONDS", "30")];
 
-/// The same fleet at a loopback address of its own, if it has none: a node that was stopped finds its ports free again, whatever else the machine
-/// does meanwhile.
+/// Adds a unique loopback address to the arguments unless they have one, so that a stopped node finds its ports still free,
+/// whatever else runs on the machine.
 fn at_own_address(arguments: &[String]) -> Vec<String> {
     if arguments.iter().any(|argument| argument.starts_with("--bind")) {
         return arguments.to_vec();
@@ -60,7 +60,7 @@ pub struct Cluster {
     dev: Child,
     /// Runs in place of `causewayd`.
     stand_in: Option<PathBuf>,
-    /// What no output may hold, beside the keys in the fleet's own files.
+    /// Secrets that no output may contain, in addition to the keys in the fleet's own files.
     secrets: Vec<String>,
     /// Whether [`Self::finish`] has succeeded.
     is_checked: bool,
@@ -73,7 +73,7 @@ impl Cluster {
     /// until the fleet is healthy.
     ///
     /// # Errors
-    /// The programs do not build, or the fleet does not become healthy; the error shows what `causeway dev` said.
+    /// The programs do not build, or the fleet does not become healthy; the error shows the output of `causeway dev`.
     pub async fn start(regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Self> {
         let mut arguments = vec!["--regions".to_owned(), regions.to_string()];
         arguments.extend(["--nodes-per-region".to_owned(), nodes_per_region.to_string()]);
@@ -146,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// What the ready file says.
+    /// The contents of the ready file.
     #[must_use]
     pub const fn ready(&self) -> &FleetReady {
         &self.ready
@@ -167,19 +167,19 @@ impl Cluster {
     /// The node of that name.
     ///
     /// # Panics
-    /// There is none.
+    /// No node has that name.
     #[must_use]
     pub fn node(&self, name: &str) -> &FleetNode {
         self.ready.nodes.iter().find(|node| node.name == name).unwrap_or_else(|| panic!("no node is called {name}"))
     }
 
-    /// A directory that goes with the fleet.
+    /// A directory that is removed with the fleet.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Ends a node in good order, and returns when its process is gone.
+    /// Stops a node gracefully, and returns when its process has exited.
     ///
     /// # Errors
     /// `causeway dev stop` failed.
@@ -195,7 +195,7 @@ impl Cluster {
         self.dev_action("start", node).await
     }
 
-    /// Ends a node at once (SIGKILL).
+    /// Kills a node with SIGKILL.
     ///
     /// # Errors
     /// `causeway dev kill` failed.
@@ -216,12 +216,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Names a secret that lies in no file of the fleet's directory: no output may hold it.
+    /// Registers a secret that is in no file of the fleet's directory. No output may contain it.
     pub fn guard_secret(&mut self, secret: &str) {
         self.secrets.push(secret.to_owned());
     }
 
-    /// Adds configuration fields (`KEY=VALUE`) to a stopped node; they hold from its next start.
+    /// Adds configuration fields (`KEY=VALUE`) to a stopped node; they apply from its next start.
     ///
     /// # Errors
     /// The node's specification cannot be changed.
@@ -262,7 +262,7 @@ impl Cluster {
         self.causeway_of(&self.programs, node, arguments).await
     }
 
-    /// As [`Self::causeway`], with that of `programs`.
+    /// As [`Self::causeway`], with the `causeway` binary of `programs`.
     ///
     /// # Errors
     /// See [`Self::causeway`].
@@ -320,7 +320,7 @@ impl Cluster {
     /// Waits until every node of `observers` prefers the claim of node `holder` on `key`.
     ///
     /// # Errors
-    /// That does not come true in time.
+    /// The deadline passed.
     pub async fn wait_held(&self, observers: &[&str], key: NodePublic, holder: &str, deadline: Duration) -> anyhow::Result<()> {
         for observer in observers {
             wait_for(&format!("{observer} to prefer {holder} for {key}"), deadline, async || {
@@ -374,7 +374,7 @@ impl Cluster {
         waited.with_context(|| format!("{observer} lists {listed:?}"))
     }
 
-    /// Waits until every node knows the same claims: then whoever has logged in is reached from everywhere.
+    /// Waits until every node knows the same claims, so that every logged-in client is reachable from every node.
     ///
     /// # Errors
     /// They do not agree in time.
@@ -389,10 +389,10 @@ impl Cluster {
         .await
     }
 
-    /// Waits until `node` calls the whole fleet healthy.
+    /// Waits until `node` reports the whole fleet as healthy.
     ///
     /// # Errors
-    /// It does not, in time; the error has the last problems it named.
+    /// The deadline passed. The error lists the last problems that the node reported.
     pub async fn wait_healthy(&self, node: &str, deadline: Duration) -> anyhow::Result<()> {
         let mut problems = Vec::new();
         let waited = wait_for("a healthy fleet", deadline, async || {
@@ -409,7 +409,7 @@ impl Cluster {
     /// Waits until the packets of `nodes` are all accounted for.
     ///
     /// # Errors
-    /// They are not, within the deadline.
+    /// The deadline passed.
     pub async fn wait_balanced(&self, nodes: &[&str]) -> anyhow::Result<Vec<Accounting>> {
         let mut balanced = Vec::new();
         for node in nodes {
@@ -425,11 +425,11 @@ impl Cluster {
         Ok(balanced)
     }
 
-    /// Ends the fleet as Ctrl-C does, and checks what every fleet test must leave: packets of `alive` accounted for, no
-    /// unexpected line in a log, no secret in any output, no process and no file of the fleet left.
+    /// Stops the fleet as Ctrl-C does, and runs the checks that end every fleet test: the packets of `alive` are accounted for,
+    /// no log has an unexpected line, no output has a secret, and no process or file of the fleet is left.
     ///
     /// # Errors
-    /// What was found.
+    /// A check failed.
     pub async fn finish(mut self, alive: &[&str], expected: &Expected) -> anyhow::Result<()> {
         self.wait_balanced(alive).await?;
         let secrets = self.all_secrets()?;
@@ -439,7 +439,7 @@ impl Cluster {
         }
         let fleet_logs = self.ready.nodes.iter().map(|node| node.log.clone()).collect::<Vec<_>>();
         let pids = self.node_pids();
-        // The logs go with the fleet's directory: keep what they said until the end.
+        // The logs are removed with the fleet's directory, so preserve them for the final check.
         let kept = self.dir.path().join("kept");
         std::fs::create_dir(&kept)?;
         let kept_logs = fleet_logs.iter().zip(&self.ready.nodes).map(|(log, node)| (log, kept.join(&node.name)));
@@ -465,10 +465,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// The mesh key, the nodes' identities, the keys of their certificates and of the CA, and what tests named.
+    /// The mesh key, the nodes' identities, the keys of their certificates and of the CA, and the secrets that the test
+    /// registered.
     fn all_secrets(&self) -> anyhow::Result<Vec<String>> {
         let mut secrets = logs::secrets_below(&self.fleet_dir())?;
-        // The mesh key, and of every node its identity and the key of its certificate; the CA's key as well.
+        // Expect at least the mesh key, the CA's key, and each node's identity and certificate key.
         ensure!(secrets.len() >= 2 + 2 * self.ready.nodes.len(), "only {} secrets were found: look elsewhere", secrets.len());
         secrets.extend(self.secrets.iter().cloned());
         Ok(secrets)
@@ -498,7 +499,7 @@ impl Drop for Cluster {
 /// A client of the operator API at a Unix socket.
 ///
 /// # Errors
-/// Nobody answers there.
+/// Nothing listens there.
 pub async fn operator_at(socket: &Path) -> anyhow::Result<OperatorClient<Channel>> {
     channel_to(socket).await.map(OperatorClient::new)
 }
@@ -518,10 +519,10 @@ pub async fn channel_to(socket: &Path) -> anyhow::Result<Channel> {
     channel.with_context(|| format!("connect {}", socket.display()))
 }
 
-/// Looks at `condition` again and again until it gives a value.
+/// Polls `condition` until it returns a value.
 ///
 /// # Errors
-/// The deadline passed, or the condition failed for good.
+/// The deadline passed, or the condition returned an error.
 pub async fn wait_for<T>(
     what: &str,
     deadline: Duration,
@@ -547,7 +548,7 @@ fn read_ready(file: &Path) -> anyhow::Result<FleetReady> {
     ready::parse(file, &std::fs::read_to_string(file)?)
 }
 
-/// Ends `causeway dev` as Ctrl-C does; kills it if that does not help (its nodes then end through their leash).
+/// Stops `causeway dev` as Ctrl-C does, and kills it if that fails. Its nodes then exit through `--leash`.
 fn end(dev: &mut Child) {
     if !matches!(dev.try_wait(), Ok(None)) {
         return;
@@ -561,21 +562,21 @@ fn end(dev: &mut Child) {
         }
         std::thread::park_timeout(POLL);
     }
-    // Reaps it; it has ended or was killed.
+    // Reap the process, which has exited or was killed.
     drop(dev.wait());
 }
 
 fn signal(pid: u32, signal: rustix::process::Signal) {
     let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
-        // It may have ended in between: nothing to do then.
+        // The process may have exited meanwhile.
         rustix::process::kill_process(pid, signal).ok();
     }
 }
 
 fn runs_causewayd(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // A zombie has ended; its parent has only not looked yet.
+    // A zombie has exited, and has only not been reaped yet.
     stat.contains("(causewayd)") && !stat.contains(") Z ")
 }
 

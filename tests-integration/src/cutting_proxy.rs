@@ -1,4 +1,5 @@
-//! A TCP proxy that cuts connections and loses packets, the same ones for the same seed: for protocols that must live through it.
+//! A TCP proxy that cuts connections and drops packets, deterministically for a given seed. It tests the protocols that must
+//! survive such faults.
 
 mod faults;
 mod losses;
@@ -20,7 +21,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::faults::{Cut, Direction, Faults, How};
 
-/// How long an end that was told of the end may go on sending. To close earlier would be a reset.
+/// How long a peer may keep sending after it was sent a FIN. Closing earlier would cause a reset.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// What can happen to all connections at once.
@@ -53,10 +54,10 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    /// Connections go to them in turns.
+    /// The targets, which get connections round-robin.
     targets: Vec<SocketAddr>,
     faults: Faults,
-    /// How many connections have come.
+    /// The number of connections accepted.
     connections: u64,
     /// The server's side of the connection that was cut last, if it is kept.
     held: Option<TcpStream>,
@@ -64,10 +65,10 @@ struct State {
 }
 
 impl CuttingProxy {
-    /// Listens at `listen` and joins every connection to one of its own to `target`.
+    /// Listens at `listen`, and forwards each connection to `target`.
     ///
     /// # Errors
-    /// The address cannot be had.
+    /// The address cannot be bound.
     pub async fn start(listen: SocketAddr, target: SocketAddr, faults: Faults, seed: u64) -> std::io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
@@ -84,22 +85,22 @@ impl CuttingProxy {
         self.address
     }
 
-    /// How many connections have come, refused ones included.
+    /// The number of connections accepted, including those that were then refused.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.shared.state.lock().connections
     }
 
-    /// Where connections go from now on: to each of these in turns.
+    /// Sends further connections to these targets, round-robin.
     ///
     /// # Panics
-    /// There is none.
+    /// `targets` is empty.
     pub fn lead_to(&self, targets: &[SocketAddr]) {
         assert!(!targets.is_empty(), "connections must go somewhere");
         self.shared.state.lock().targets = targets.to_vec();
     }
 
-    /// What happens to connections from now on. Those that are open keep their fate.
+    /// Sets the faults for further connections. Open ones are unaffected.
     pub fn change(&self, faults: Faults) {
         self.shared.state.lock().faults = faults;
     }
@@ -152,7 +153,7 @@ impl Shared {
             return close(client, faults.how).await;
         }
         let Ok(mut server) = TcpStream::connect(target).await else { return };
-        // Packets of a carrier are small, and none should wait for the next.
+        // A carrier's packets are small, so disable Nagle's algorithm.
         let _ = (client.set_nodelay(true).is_ok(), server.set_nodelay(true).is_ok());
         let is_cut = {
             let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
@@ -197,7 +198,7 @@ async fn under_outages(mut outages: watch::Receiver<Outage>, relay: impl Future<
     }
 }
 
-/// Passes on what comes, until the connection is to be cut (`true`) or an end closes it.
+/// Forwards data until the connection is due to be cut, which returns `true`, or until a peer closes it.
 async fn forward(
     from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -235,7 +236,7 @@ async fn copy_at(
 
 async fn close(mut stream: TcpStream, how: How) {
     match how {
-        // With nothing to linger for, the drop is a reset.
+        // With a zero linger time, dropping the socket sends a reset.
         How::Rst => drop(stream.set_zero_linger()),
         How::Fin => {
             if stream.shutdown().await.is_ok() {

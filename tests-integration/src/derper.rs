@@ -20,7 +20,7 @@ pub const DERPER_NAME: &str = "derper.causeway.test";
 
 const START_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A place on this machine where a derper runs, and runs again with the same key, certificate and port. Ended on drop.
+/// A derper on this machine, which can be restarted with the same key, certificate and port. It is killed on drop.
 #[derive(Debug)]
 pub struct Derper {
     program: PathBuf,
@@ -29,14 +29,14 @@ pub struct Derper {
     process: Option<Child>,
 }
 
-/// Whom a derper meshes with.
+/// A derper's mesh settings.
 #[derive(Debug, Clone)]
 pub struct MeshWith {
     /// The DERP mesh key.
     pub key_file: PathBuf,
     /// As in `--mesh-with`.
     pub with: Vec<String>,
-    /// The roots that it verifies the others by.
+    /// The roots that verify the other derpers.
     pub ca_file: PathBuf,
 }
 
@@ -87,7 +87,7 @@ impl Derper {
         self.dir.path().join(format!("{DERPER_NAME}.crt"))
     }
 
-    /// Whom its clients trust.
+    /// The roots for its clients.
     ///
     /// # Errors
     /// Its certificate cannot be read.
@@ -143,7 +143,7 @@ impl Derper {
 
     async fn run(&mut self, mut command: Command) -> anyhow::Result<()> {
         let mut process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-        // Its log must not fill the pipe, and tells what went wrong.
+        // Copy its log to a file, so that the pipe does not fill up and failures can be diagnosed.
         let log = std::fs::File::create(self.dir.path().join("log"))?;
         let stderr = process.stderr.take().context("piped")?;
         std::thread::spawn(move || {
@@ -164,13 +164,13 @@ impl Derper {
         Ok(())
     }
 
-    /// What it has said since its last start.
+    /// Its log since its last start.
     #[must_use]
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    /// Ends it at once (SIGKILL).
+    /// Kills it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().ok();
@@ -178,7 +178,7 @@ impl Derper {
         }
     }
 
-    /// Its process, while it runs.
+    /// Its process ID, while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)

@@ -1,4 +1,4 @@
-//! What a node's log must not hold: an ERROR, a WARN the test did not declare, a secret.
+//! Checks that a node's log has no ERROR or WARN line that the test did not declare, and no secret.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -8,7 +8,7 @@ use data_encoding::{BASE64, HEXLOWER};
 
 use crate::files::files_below;
 
-/// Bytes of every key of ours.
+/// The length in bytes of all our keys.
 const KEY_LEN: usize = 32;
 
 /// The log target of a lost peer or quorum. Any test that ends a node causes such lines, and so can a busy machine.
@@ -21,7 +21,7 @@ pub struct Expected {
 }
 
 impl Default for Expected {
-    /// What every node says: nothing here restricts admission. [`OUTAGES`] have tests of their own.
+    /// Expects the warning about open admission, which every test node logs, and [`OUTAGES`], which have their own tests.
     fn default() -> Self {
         Self { fragments: vec!["admission is open".to_owned(), OUTAGES.to_owned()] }
     }
@@ -43,7 +43,7 @@ impl Expected {
     }
 }
 
-/// The lines of a log file that nobody expected, at WARN or above, or about a panic.
+/// The lines of a log file that were not expected, and are at WARN or above or about a panic.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -55,15 +55,15 @@ pub fn unexpected_lines(file: &Path, expected: &Expected) -> anyhow::Result<Vec<
     Ok(bad.collect())
 }
 
-/// Secrets found in a text: each is looked for as it is, and never printed.
+/// Whether `text` contains any of `secrets`. The secrets are never printed.
 #[must_use]
 pub fn holds_secret(text: &str, secrets: &[String]) -> bool {
     let text = text.to_ascii_lowercase();
     secrets.iter().any(|secret| !secret.is_empty() && text.contains(&secret.to_ascii_lowercase()))
 }
 
-/// Every key in the files below `dir`, in the forms in which a program might print it: the lines of PEM private keys, keys written as
-/// 64 hex digits, and in files for their owner only keys of 32 bytes.
+/// Every key in the files below `dir`, in the forms in which a program might print it: the lines of PEM private keys, keys
+/// written as 64 hex digits, and raw 32-byte keys in files that only their owner can read.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -100,7 +100,8 @@ fn keys_in(text: &str) -> Vec<String> {
 }
 
 fn is_serious(line: &str) -> bool {
-    // openraft warns of every lost message, which a busy machine and a stopping peer both cause; our own modules say what follows.
+    // openraft warns of every lost message, which a busy machine and a stopping peer both cause; our own modules log the
+    // consequences.
     let library =
         line.contains("WARN openraft::") || (line.contains("\"level\":\"WARN\"") && line.contains("\"target\":\"openraft::"));
     !library && has_serious_level(line)

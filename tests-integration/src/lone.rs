@@ -1,4 +1,4 @@
-//! Single `causewayd` processes with configurations of their own, ended whatever happens.
+//! Single `causewayd` processes with their own configurations, which are always stopped, however the test ends.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use crate::cluster::wait_for;
 use crate::programs::Programs;
 
-/// A node on a busy machine may take this long to serve, and to end.
+/// A node on a busy machine may take this long to serve, and to exit.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A running node. It is killed on drop.
@@ -28,10 +28,10 @@ pub struct LoneNode {
 }
 
 impl LoneNode {
-    /// Starts a node from `config` with the fields `sets`, and waits until it serves. Its files lie in `dir`.
+    /// Starts a node from `config` with the fields `sets`, and waits until it serves. Its files are in `dir`.
     ///
     /// # Errors
-    /// It ends early or does not serve in time; the error shows its log.
+    /// It exits early or does not serve in time; the error shows its log.
     pub async fn start(config: &Path, sets: &[String], dir: &Path) -> anyhow::Result<Self> {
         let programs = Programs::get()?;
         let (ready_file, log) = (dir.join("ready.json"), dir.join("log"));
@@ -53,7 +53,8 @@ impl LoneNode {
         Ok(Self { process, ready, log, programs })
     }
 
-    /// Starts a node from what `causeway import derper` makes of a derper's flags, with the fields `sets`. Its files lie in `dir`.
+    /// Starts a node from the configuration that `causeway import derper` derives from a derper's flags, with the fields `sets`.
+    /// Its files are in `dir`.
     ///
     /// # Errors
     /// The import refuses, or as [`Self::start`].
@@ -66,10 +67,10 @@ impl LoneNode {
         Self::start(&out.join("causewayd.toml"), sets, dir).await
     }
 
-    /// Ends it in good order.
+    /// Stops the node gracefully.
     ///
     /// # Errors
-    /// It does not end, or not well.
+    /// It does not exit, or exits with an error.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         let pid = i32::try_from(self.process.0.id())?;
         rustix::process::kill_process(rustix::process::Pid::from_raw(pid).context("pid")?, rustix::process::Signal::TERM)?;
@@ -78,7 +79,7 @@ impl LoneNode {
         Ok(())
     }
 
-    /// What it said.
+    /// The node's log.
     #[must_use]
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
@@ -94,7 +95,7 @@ impl LoneNode {
         Ok(command.output().await?)
     }
 
-    /// What `causeway` prints; it must succeed.
+    /// Runs `causeway`, which must succeed, and returns its output.
     ///
     /// # Errors
     /// It failed.
@@ -105,7 +106,7 @@ impl LoneNode {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Connects `key` over TLS without looking at the certificate.
+    /// Connects `key` over TLS without verifying the certificate.
     ///
     /// # Errors
     /// The login fails.
@@ -117,13 +118,13 @@ impl LoneNode {
     }
 }
 
-/// A process that ends with its handle.
+/// A process that is killed on drop.
 #[derive(Debug)]
 struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -73,13 +73,13 @@ impl Scrape {
 /// A node's sums over all packets; at rest `accepted = delivered + dropped + queued`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Accounting {
-    /// From clients, links and stock mesh peers.
+    /// Packets accepted from clients, links and meshed derpers.
     pub accepted: f64,
-    /// To clients, links and stock mesh peers.
+    /// Packets delivered to clients, links and meshed derpers.
     pub delivered: f64,
-    /// By any reason.
+    /// Packets dropped for any reason.
     pub dropped: f64,
-    /// Waiting in lanes.
+    /// Packets waiting in queues.
     pub queued: f64,
 }
 
@@ -134,7 +134,7 @@ fn parse_labels(mut text: &str) -> anyhow::Result<BTreeMap<String, String>> {
 /// Fetches `http://HOST:PORT/path` and gives the body of a 200 answer.
 ///
 /// # Errors
-/// Nobody answers, or with another status.
+/// The request fails, or the status is not 200.
 pub async fn http_get(url: &str) -> anyhow::Result<String> {
     let (status, body) = http_status(url).await?;
     if status != 200 {
@@ -146,7 +146,7 @@ pub async fn http_get(url: &str) -> anyhow::Result<String> {
 /// Fetches `http://HOST:PORT/path`: status and body.
 ///
 /// # Errors
-/// Nobody answers, or not with HTTP.
+/// The request fails, or the response is not HTTP.
 pub async fn http_status(url: &str) -> anyhow::Result<(u16, String)> {
     let rest = url.strip_prefix("http://").with_context(|| format!("`{url}` is no http:// URL"))?;
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));

@@ -1,8 +1,8 @@
-//! A network of a test's own: a hub with many addresses, and clients that are each joined to it by a cable of their own. Every host is a network
-//! namespace of Linux.
+//! A private network for a test: a hub with many addresses, and clients that are each connected to it by a veth pair. Every host
+//! is a Linux network namespace.
 //!
-//! A namespace lasts as long as its holder, a process that ends when its standard input does. So nothing is left behind, however the
-//! test ends: the kernel removes the cables with the namespaces.
+//! A namespace lasts as long as its holder, a process that exits when its standard input closes. Nothing is left behind, however
+//! the test ends, because the kernel removes the veth pairs with the namespaces.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,13 +18,13 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::programs::is_installed;
 
-/// What runs on a host takes no longer.
+/// The time limit for [`Host::run`].
 const RUN_MAX: Duration = Duration::from_secs(180);
 
-/// The client's end of its cable.
+/// The client's end of its veth pair.
 pub const UPLINK: &str = "uplink";
 
-/// Whether this process may make networks, and has the programs that route and filter them; prints a line that says so if not.
+/// Whether this process may create networks, and has the programs to route and filter them. Prints a notice if not.
 #[must_use]
 pub fn is_available() -> bool {
     let made = Network::new(1).and_then(|mut network| network.client());
@@ -44,10 +44,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// A hub that has the first so many [`address`]es.
+    /// A hub with the first `addresses` values of [`address`].
     ///
     /// # Errors
-    /// The right or a program is missing.
+    /// A privilege or a program is missing.
     pub fn new(addresses: u8) -> anyhow::Result<Self> {
         let hub = Host::new()?;
         for number in 1..=addresses {
@@ -72,11 +72,11 @@ impl Network {
         })
     }
 
-    /// As [`Self::client`], over a cable of the caller's making: `lay` is given the hub, the name of its end, and the client, whose end must be
-    /// called [`UPLINK`].
+    /// As [`Self::client`], over a link that the caller creates. `lay` receives the hub, the name of the hub's interface, and the
+    /// client, whose interface must be called [`UPLINK`].
     ///
     /// # Errors
-    /// As [`Self::new`], and that of `lay`.
+    /// As [`Self::new`], or `lay` fails.
     pub fn client_by(&mut self, lay: impl FnOnce(&Host, &str, &Host) -> anyhow::Result<()>) -> anyhow::Result<Host> {
         let client = Host::new()?;
         self.clients = self.clients.checked_add(1).context("too many clients")?;
@@ -140,7 +140,7 @@ impl Host {
         command.args(["--net", "sh", "-c", "echo; exec cat"]);
         let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut host = Self { holder: holder.context("run unshare")? };
-        // It says something as soon as it is in a namespace of its own.
+        // The holder writes a byte once it is in its own namespace.
         let mut said = [0];
         if host.holder.stdout.as_mut().context("piped")?.read_exact(&mut said).is_err() {
             let mut why = String::new();
@@ -159,15 +159,15 @@ impl Host {
         command
     }
 
-    /// Runs `test` on this host: whatever it binds, dials and starts is there.
+    /// Runs `test` on this host, so that its sockets and child processes are in the host's namespace.
     ///
     /// # Errors
-    /// That of `test`, or it took too long.
+    /// `test` fails or times out.
     pub fn run(&self, test: impl AsyncFnOnce() -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
         self.run_within(RUN_MAX, test)
     }
 
-    /// As [`Self::run`], for as long as `limit`.
+    /// As [`Self::run`], with the time limit `limit`.
     ///
     /// # Errors
     /// See [`Self::run`].
@@ -180,12 +180,12 @@ impl Host {
             let limited = async { tokio::time::timeout(limit, test()).await };
             runtime.block_on(limited).with_context(|| format!("the test took longer than {limit:?}"))?
         };
-        // A thread of its own, for a thread that has moved stays where it is.
+        // Use a separate thread, because a thread stays in a namespace once it has entered it.
         let ended = std::thread::scope(|scope| scope.spawn(here).join());
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Makes this client the router of a new host, which gets through it only to TCP `port` of the hub, masqueraded.
+    /// Makes this client the router of a new host, which can reach only TCP `port` of the hub, through NAT.
     ///
     /// # Errors
     /// As [`Network::new`]; it also needs nftables.
@@ -223,7 +223,7 @@ impl Host {
         self.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK}"))
     }
 
-    /// From now on `address` neither answers nor refuses: what is sent there is for a network card that nobody has.
+    /// Blackholes `address`, so that it neither answers nor refuses. Packets to it go to a MAC address that no host has.
     ///
     /// # Errors
     /// `ip` failed.
@@ -231,7 +231,7 @@ impl Host {
         self.ip(&format!("neigh replace {address} lladdr 02:00:00:00:00:ff nud permanent dev {UPLINK}"))
     }
 
-    /// Ends the silence of `address`.
+    /// Undoes [`Self::silence`] for `address`.
     ///
     /// # Errors
     /// `ip` failed.
@@ -264,7 +264,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // It may have ended by itself: nothing to do then.
+        // The process may have exited already.
         self.holder.kill().ok();
         self.holder.wait().ok();
     }

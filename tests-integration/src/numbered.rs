@@ -1,4 +1,4 @@
-//! Numbered packets between pairs of clients, while something happens to their nodes.
+//! Sends numbered packets between pairs of clients, to detect losses while their nodes are disturbed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,29 +11,29 @@ use tokio_util::sync::CancellationToken;
 use crate::client::TestClient;
 use crate::cluster::Cluster;
 
-/// Between two packets of a pair.
+/// The interval between two packets of a pair.
 const PAUSE: Duration = Duration::from_millis(5);
-/// After the last packet no other one comes so late.
+/// How long to wait for late packets after the last one.
 const LATE: Duration = Duration::from_secs(1);
 
-/// Clients who talk, each to one that listens.
+/// Sending clients, each paired with a receiving one.
 #[derive(Debug)]
 pub struct Pairs {
     talkers: Vec<TestClient>,
     listeners: Vec<TestClient>,
 }
 
-/// What became of the packets of a pair.
+/// The delivery results of one pair.
 #[derive(Debug)]
 pub struct Heard {
     /// How many were sent.
     pub sent: u32,
-    /// The numbers of those that came; none of them twice.
+    /// The numbers of the packets that arrived. None arrived twice.
     pub numbers: BTreeSet<u32>,
 }
 
 impl Heard {
-    /// The numbers of those that did not come.
+    /// The numbers of the packets that did not arrive.
     #[must_use]
     pub fn lost(&self) -> Vec<u32> {
         (0..self.sent).filter(|number| !self.numbers.contains(number)).collect()
@@ -41,7 +41,7 @@ impl Heard {
 }
 
 impl Pairs {
-    /// Logs in pairs, each at the nodes of a talker and of a listener, and waits until all nodes know them.
+    /// Logs in pairs, each at the given sender's and receiver's nodes, and waits until all nodes know them.
     ///
     /// # Errors
     /// A login fails.
@@ -55,16 +55,17 @@ impl Pairs {
         Ok(Self { talkers, listeners })
     }
 
-    /// The keys of those who listen.
+    /// The keys of the receivers.
     #[must_use]
     pub fn listeners(&self) -> Vec<NodePublic> {
         self.listeners.iter().map(TestClient::key).collect()
     }
 
-    /// Talks until told to stop. A listener whose node lets it go goes on at `refuge`; without one that is an error.
+    /// Sends packets until `stop` is cancelled. A receiver that its node disconnects reconnects to `refuge`. Without a
+    /// refuge, that is an error.
     ///
     /// # Errors
-    /// A connection ends that must not, or a packet comes twice or from somebody else.
+    /// A connection closes unexpectedly, or a packet is duplicated or has the wrong sender.
     pub async fn talk(self, cluster: &Cluster, refuge: Option<&str>, stop: &CancellationToken) -> anyhow::Result<Vec<Heard>> {
         let Self { talkers, listeners } = self;
         let keys: Vec<NodePublic> = listeners.iter().map(TestClient::key).collect();
@@ -75,7 +76,7 @@ impl Pairs {
     }
 }
 
-/// Sends packets until told to stop, and at last how many.
+/// Sends packets until `stop` is cancelled, and then a final one with their count.
 async fn talk(client: &TestClient, to: NodePublic, stop: &CancellationToken) -> anyhow::Result<u32> {
     let (mut ticks, mut sent) = (tokio::time::interval(PAUSE), 0_u32);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -86,7 +87,8 @@ async fn talk(client: &TestClient, to: NodePublic, stop: &CancellationToken) -> 
     Ok(sent)
 }
 
-/// What waited for a client on its way may come after what was sent straight to its new node, and after the last.
+/// Receives a pair's packets. Those that were held while the client moved may arrive after those sent directly to its
+/// new node, and after the final one.
 async fn listen(
     cluster: &Cluster,
     mut client: TestClient,

@@ -7,7 +7,7 @@ use std::os::unix::net::{self, UnixDatagram};
 
 use anyhow::Context as _;
 
-/// Below those that Linux hands out: one of these would be somebody else's now and then before the program has started.
+/// Below Linux's ephemeral ports, one of which another socket would occasionally take before the program has started.
 const PORTS: Range<u16> = 24_000..32_000;
 
 /// Second octets above those that `causeway demo` chooses from.

@@ -9,20 +9,20 @@ use anyhow::{Context as _, bail, ensure};
 pub use causeway_test_support::repository;
 use causeway_test_support::skip;
 
-/// Names a folder with ready-made `causeway` and `causewayd`; nothing is built then.
+/// Names a directory with prebuilt `causeway` and `causewayd`. If it is set, nothing is built.
 pub const BIN_DIR_VARIABLE: &str = "CAUSEWAY_BIN_DIR";
 
 /// Names a folder with `causeway` and `causewayd` of an earlier release, which `make upgrade-test` builds.
 pub const RELEASED_DIR_VARIABLE: &str = "CAUSEWAY_RELEASED_BIN_DIR";
 
-/// Where `causeway` and `causewayd` lie, in one folder.
+/// The directory that contains `causeway` and `causewayd`.
 #[derive(Debug, Clone)]
 pub struct Programs {
     dir: PathBuf,
 }
 
 impl Programs {
-    /// Builds both programs on first use (a no-op where they are fresh) and names their folder.
+    /// Builds both programs on first use, unless they are up to date, and returns their location.
     ///
     /// # Errors
     /// The build failed.
@@ -32,7 +32,7 @@ impl Programs {
         dir.clone().map(|dir| Self { dir }).map_err(anyhow::Error::msg)
     }
 
-    /// Those of the earlier release; `None` if nobody named them.
+    /// The programs of the earlier release, or `None` if their directory is not set.
     #[must_use]
     pub fn released() -> Option<Self> {
         std::env::var_os(RELEASED_DIR_VARIABLE).map(|dir| Self { dir: dir.into() })
@@ -77,11 +77,11 @@ pub fn example(name: &str) -> anyhow::Result<PathBuf> {
     Ok(built)
 }
 
-/// Builds with the cargo, the profile and the target folder of this test, and names the folder of the programs.
+/// Builds with the cargo, the profile and the target folder of this test, and returns the folder of the programs.
 fn cargo_build(arguments: &[&str]) -> anyhow::Result<PathBuf> {
     let profile_dir = profile_dir()?;
     let target_dir = profile_dir.parent().context("a profile's folder lies in the target folder")?;
-    // `cargo test` names itself; another cargo than that one would build everything anew.
+    // `cargo test` sets `CARGO`. A different cargo would rebuild everything.
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
     let mut command = Command::new(&cargo);
     command
@@ -102,7 +102,7 @@ fn cargo_build(arguments: &[&str]) -> anyhow::Result<PathBuf> {
 
 /// Where cargo puts the programs that it builds as it built this test.
 fn profile_dir() -> anyhow::Result<PathBuf> {
-    // A test binary lies in TARGET/PROFILE/deps, a program in TARGET/PROFILE.
+    // A test binary is in TARGET/PROFILE/deps, a program in TARGET/PROFILE.
     let executable = std::env::current_exe().context("own path")?;
     let folder = executable.parent().context("a program lies in a folder")?;
     let profile_dir = if folder.ends_with("deps") { folder.parent().context("TARGET/PROFILE/deps")? } else { folder };
@@ -129,16 +129,16 @@ pub fn is_installed(program: &str) -> bool {
     is_installed
 }
 
-/// A program that does the same and calls itself another build.
+/// Copies the program `of` to `at`, and patches the copy to report a different version.
 ///
 /// # Errors
 /// If the program, `strip` or `sed` fails.
 pub fn other_build(of: &Path, at: &Path) -> anyhow::Result<()> {
     let said = String::from_utf8(Command::new(of).arg("--version").output()?.stdout)?;
     let version = said.trim().strip_prefix("causewayd ").context("a version")?;
-    // Most of it is for debuggers, and takes long to search.
+    // Most of the file is debug information, which takes long to search.
     output_of(Command::new("strip").arg("-o").args([at, of]))?;
-    // Unoptimised Rust takes seconds for this.
+    // Use `sed`, because unoptimised Rust takes seconds for this.
     let replace = format!("s/{}/{}x/g", version.replace('.', "\\."), &version[..version.len() - 1]);
     output_of(Command::new("sed").env("LC_ALL", "C").args(["-i", &replace]).arg(at))?;
     Ok(std::fs::set_permissions(at, std::fs::Permissions::from_mode(0o755))?)

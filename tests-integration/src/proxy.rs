@@ -1,4 +1,5 @@
-//! Cuts single node-to-node connections: a proxy before every node's mesh port, which knows the process that dials.
+//! Cuts individual node-to-node connections, with a proxy in front of every node's mesh port that identifies the dialling
+//! process.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,10 +16,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::cluster::{Cluster, wait_for};
 
-/// Forming anew after every node was restarted behind its proxy.
+/// The time for the fleet to form again after every node was restarted behind its proxy.
 const HEALTHY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Proxies before the mesh ports of all nodes of a fleet. Dropping it closes every connection.
+/// Proxies in front of the mesh ports of all nodes of a fleet. Dropping it closes every connection.
 #[derive(Debug)]
 pub struct MeshProxies {
     shared: Arc<Shared>,
@@ -37,7 +38,7 @@ struct State {
     cut: BTreeSet<(String, String)>,
     /// Process id and name of every node, as of its last start.
     nodes: Vec<(u32, String)>,
-    /// Every open connection: who dials whom, and how to close it.
+    /// Every open connection: the dialling node, the target node, and the token that closes it.
     open: Vec<(String, String, CancellationToken)>,
 }
 
@@ -62,7 +63,7 @@ impl MeshProxies {
         }
         let first = cluster.nodes().first().context("a fleet has nodes")?;
         cluster.wait_healthy(&first.name, HEALTHY_DEADLINE).await?;
-        // Whatever was dialled around the proxies, on addresses from before, must be gone for a cut to mean anything.
+        // A cut works only once the connections to the old addresses, which bypass the proxies, are gone.
         let pairs = cluster.nodes().len() * (cluster.nodes().len() - 1);
         let mut connected = BTreeSet::new();
         let all = wait_for("all pairs to be connected through the proxies", HEALTHY_DEADLINE, async || {

@@ -1,4 +1,4 @@
-//! Registers keys at a quicpipe relay by a socket that is given back: for those who look at single datagrams, and not at QUIC.
+//! Registers keys at a quicpipe relay and returns the raw socket, for tests that examine single datagrams rather than QUIC.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use http::Request;
 use http::header::AUTHORIZATION;
 use tokio::time::timeout;
 
-/// Ids that our library asks for: 8 connections with 8 each.
+/// The number of connection IDs that our library requests: 8 for each of 8 connections.
 const IDS: u32 = 64;
-/// Longer than a node takes for what is asked over one connection.
+/// The time limit for the requests on one connection.
 const DEADLINE: Duration = Duration::from_secs(15);
 /// RFC 9114, section 8.1.
 const H3_NO_ERROR: u32 = 0x100;
 
-/// A relay, as those see it who register there.
+/// A relay, as seen by a registering peer.
 #[derive(Debug)]
 pub struct Relay {
-    /// Where it is.
+    /// The relay's address.
     pub at: SocketAddr,
     name: String,
     client: ClientConfig,
 }
 
 impl Relay {
-    /// The one at this address, whose certificate carries `name`.
+    /// The relay at this address, whose certificate covers `name`.
     ///
     /// # Errors
     /// The TLS library refuses the settings.
@@ -44,10 +44,10 @@ impl Relay {
         Ok(Self { at, name: name.to_owned(), client })
     }
 
-    /// Registers these keys by a token, and gives back their socket.
+    /// Registers these keys with a token, and returns their socket.
     ///
     /// # Errors
-    /// The relay does not answer, or does not want to.
+    /// The relay does not answer, or refuses.
     pub async fn register(&self, token: &str, socket: UdpSocket, keys: &[PeerKey]) -> anyhow::Result<Arc<Port>> {
         let port = Arc::new(Port::new(socket)?);
         let inbox = Arc::new(Inbox::new(Arc::clone(&port)));
@@ -57,7 +57,7 @@ impl Relay {
             Arc::<Inbox>::clone(&inbox),
             Arc::new(TokioRuntime),
         )?;
-        // Nobody reads the socket any more when this returns.
+        // No task reads the socket any more once this returns.
         tokio::select! {
             asked = timeout(DEADLINE, self.ask(&endpoint, token, keys)) => asked.context("the node does not answer")??,
             failed = read(&port, &inbox) => bail!(failed),
@@ -89,7 +89,7 @@ impl Relay {
     }
 }
 
-/// Gives an endpoint what comes, until that fails.
+/// Passes received datagrams to an endpoint, until reading fails.
 async fn read(port: &Port, to: &Inbox) -> std::io::Error {
     let mut batch = Batch::default();
     loop {

@@ -1,4 +1,4 @@
-//! A whole tailnet in network namespaces: a stock Headscale, stock `tailscaled` clients and relays in three cities.
+//! A whole tailnet in network namespaces: an unmodified Headscale, unmodified `tailscaled` clients and relays in three cities.
 //!
 //! A [`Site`] is one such tailnet, whose relays are a Causeway fleet or independent derpers. [`Event`]s happen to it. The tests in
 //! `it/tailnet.rs` assert where its clients end up, and the failover benchmark compares the two kinds of relay with [`judge`].

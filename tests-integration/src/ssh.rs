@@ -1,6 +1,8 @@
-//! Machines that SSH reaches: hosts of a network of the test's own, each with processes, a root directory and an SSH server for itself.
+//! Test machines that are reached over SSH. Each is a host of a private network, with its own processes, root directory and SSH
+//! server.
 //!
-//! A machine sees this system's files, and what it changes is in memory and its own. All of it ends with the machine, however the test ends.
+//! A machine sees this system's files through an overlay, so its changes stay private and in memory. Everything is removed with
+//! the machine, however the test ends.
 
 use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,7 +19,7 @@ use crate::netns::{Host, Network, UPLINK, ipv6_of};
 
 const SSHD: &str = "/usr/sbin/sshd";
 
-/// Run as the first process of a machine; when its standard input ends, so does all that runs there.
+/// The first process of a machine. When its standard input closes, all processes of the machine exit.
 const BOOT: &str = r#"
 mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir upper work root
 mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
@@ -33,7 +35,7 @@ cat >/dev/null
 :
 "#;
 
-/// Whether this system has an SSH server to run; prints a line that says so if not.
+/// Whether this system has an SSH server to run; prints a notice if not.
 #[must_use]
 pub fn is_available() -> bool {
     let there = Path::new(SSHD).exists();
@@ -50,10 +52,10 @@ pub struct Site {
     network: Network,
 }
 
-/// A machine that runs.
+/// A running machine.
 #[derive(Debug)]
 pub struct Machine {
-    /// Where all others reach it.
+    /// The address at which other machines reach it.
     pub address: Ipv4Addr,
     /// Where [`Self::run`] connects.
     ssh_address: IpAddr,
@@ -77,10 +79,11 @@ fn new_key(file: &Path) -> anyhow::Result<String> {
 }
 
 impl Site {
-    /// Runs `test` on the operator's own machine, in a network that has no others yet; skips it where something is missing for that.
+    /// Runs `test` on the operator's machine, in a network that has no other machines yet. Skips the test if a prerequisite is
+    /// missing.
     ///
     /// # Errors
-    /// That of `test`, or it took longer than `limit`.
+    /// `test` fails, or takes longer than `limit`.
     pub fn run(limit: Duration, test: impl AsyncFnOnce(Self) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
         Self::run_on(false, limit, test)
     }
@@ -106,14 +109,14 @@ impl Site {
     /// A site without machines. Check [`is_available`] first.
     ///
     /// # Errors
-    /// The right or a program is missing.
+    /// A privilege or a program is missing.
     pub fn new() -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("cwssh").tempdir()?;
         new_key(&dir.path().join("operator"))?;
         Ok(Self { dir, network: Network::new(1)? })
     }
 
-    /// A directory that goes with the site.
+    /// A directory that is removed with the site.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
@@ -161,7 +164,7 @@ impl Site {
 }
 
 impl Machine {
-    /// Types `command` on the machine.
+    /// Runs `command` on the machine over SSH.
     ///
     /// # Errors
     /// It failed, or the machine does not answer.
@@ -185,16 +188,16 @@ impl Machine {
         Ok(ipv6_of(self.address))
     }
 
-    /// As the variable `hosts` of `fleets/ssh` has it.
+    /// The machine's entry for the variable `hosts` of `fleets/ssh`.
     #[must_use]
     pub fn for_terraform(&self) -> Value {
         json!({ "host": self.address.to_string(), "host_key": self.host_key })
     }
 
-    /// Ends it at once, with all that runs there.
+    /// Kills the machine and all its processes.
     ///
     /// # Errors
-    /// It does not end.
+    /// It does not exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.system.kill()
     }
@@ -210,7 +213,7 @@ impl System {
 
 impl Drop for System {
     fn drop(&mut self) {
-        // It may have ended by itself: nothing to do then.
+        // It may have exited already.
         self.kill().ok();
     }
 }

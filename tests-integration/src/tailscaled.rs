@@ -15,8 +15,8 @@ use crate::cluster::{DEADLINE, wait_for};
 use crate::netns::Host;
 use crate::programs::output_of;
 
-/// It must change neither the machine's DNS settings nor its services. Version 1.106 also needs the `/sys` of its own network
-/// namespace, which not every container lets it mount.
+/// Confines the client, which must change neither the machine's DNS settings nor its services. Version 1.106 also needs the
+/// `/sys` of its own network namespace, which not every container lets it mount.
 const CONFINED: &str = "mount -t sysfs none /sys; mount --bind -o ro /etc /etc && mount -t tmpfs none /run && exec \"$@\"";
 
 /// A `tailscaled` that is logged in. It is killed on drop.
@@ -85,7 +85,7 @@ impl Tailscaled {
         self.dir.path().join("log")
     }
 
-    /// Its process, while it runs.
+    /// Its process ID, while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.daemon.id()

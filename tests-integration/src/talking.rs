@@ -1,4 +1,4 @@
-//! Small programs that are driven by lines.
+//! Helper programs that are controlled line by line, through standard input and output.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use anyhow::{Context as _, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A program that says line by line how far it is, and ends with its input.
+/// A program that reports its progress line by line, and exits when its input closes.
 #[derive(Debug)]
 pub struct Talking {
     child: Child,
@@ -16,7 +16,7 @@ pub struct Talking {
 }
 
 impl Talking {
-    /// Starts it and waits for a line that begins so.
+    /// Starts the program, and waits for a line that begins with `first`.
     ///
     /// # Errors
     /// It does not start, or as [`Self::line`].
@@ -29,13 +29,13 @@ impl Talking {
         Ok(talking)
     }
 
-    /// Its last line.
+    /// The last line that it printed.
     #[must_use]
     pub fn said(&self) -> &str {
         &self.said
     }
 
-    /// Its process.
+    /// Its process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -52,10 +52,10 @@ impl Talking {
         Ok(())
     }
 
-    /// Gives it a line.
+    /// Writes a line to its standard input.
     ///
     /// # Errors
-    /// It has ended.
+    /// It has exited.
     pub fn tell(&mut self, line: &str) -> anyhow::Result<()> {
         Ok(writeln!(self.input, "{line}")?)
     }
@@ -63,7 +63,7 @@ impl Talking {
     /// Waits for its next line.
     ///
     /// # Errors
-    /// It ends, or its line begins otherwise.
+    /// It exits, or the line does not start with `begins`.
     pub fn line(&mut self, begins: &str) -> anyhow::Result<&str> {
         self.said.clear();
         if self.output.read_line(&mut self.said)? == 0 {
@@ -77,7 +77,7 @@ impl Talking {
 
 impl Drop for Talking {
     fn drop(&mut self) {
-        // It may have ended by itself: nothing to do then.
+        // It may have exited already.
         self.child.kill().ok();
         self.child.wait().ok();
     }

@@ -1,4 +1,4 @@
-//! Hosts that are far from the hub of their network: between them lies a wire with delay, bandwidth and losses (`wire.c`).
+//! Connects hosts to the hub through an emulated link ("wire") with delay, limited bandwidth and packet loss (`wire.c`).
 
 use std::process::Command;
 
@@ -7,15 +7,15 @@ use anyhow::{Context as _, ensure};
 use crate::netns::{Host, Network, UPLINK};
 use crate::talking::Talking;
 
-/// What a wire holds of a flow that is faster than its bandwidth.
+/// The link's buffer, for a flow that exceeds its bandwidth.
 const BUFFER_BYTES: u32 = 1 << 20;
 
-/// What a wire is like, both ways.
+/// The properties of an emulated link, in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wire {
-    /// There and back.
+    /// The round-trip time.
     pub round_trip_ms: u32,
-    /// Frames of a million that are lost.
+    /// The frames lost per million.
     pub loss_ppm: u32,
     /// The bandwidth from and to the host; 0: no limit.
     pub mbit: [u32; 2],
@@ -33,11 +33,11 @@ pub struct Variation {
 }
 
 impl Wire {
-    /// A new host at the end of such a wire, which is there until the second value is dropped. Connections over it begin with the congestion control
-    /// `at_hub` and `at_host`.
+    /// Adds a host at the end of such a link, which lasts until the second value is dropped. Connections over it start with the
+    /// congestion control algorithms `at_hub` and `at_host`.
     ///
     /// # Errors
-    /// A C compiler or the right to make networks is missing.
+    /// A C compiler, or the privilege to create networks, is missing.
     pub fn lay(self, network: &mut Network, at_hub: &str, at_host: &str) -> anyhow::Result<(Host, Talking)> {
         let mut laid = None;
         let host = network.client_by(|hub, cable, host| {
@@ -45,7 +45,7 @@ impl Wire {
             Ok(())
         })?;
         let (wire, cable) = laid.context("laid")?;
-        // By route, because the default of a namespace can only be what the machine allows everybody.
+        // Set it per route, because a namespace's default is limited to the algorithms that the machine allows for all users.
         let number = cable.trim_start_matches(char::is_alphabetic);
         network.hub().ip(&format!("route replace 10.90.{number}.0/24 dev {cable} congctl {at_hub}"))?;
         host.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK} congctl {at_host}"))?;

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use crate::Plan;
 use cases::CASES;
 
-/// Between the starts of two sites. A site uses most of its CPU time while it starts.
+/// The interval between the starts of two sites. A site uses most of its CPU time while it starts.
 const START_INTERVAL: Duration = Duration::from_secs(6);
 const JOBS: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
@@ -170,7 +170,7 @@ impl Trial {
         Ok(Run { relay, round, outcomes, logs })
     }
 
-    /// Prints the table and the verdict, and keeps the logs unless all is well.
+    /// Prints the table and the verdict, and keeps the logs if there was a failure.
     fn conclude(&self, runs: Vec<Run>, relays: &[Relay], all: &mut Findings) {
         let outcomes = |relay: Relay, round: usize| {
             runs.iter().find(|run| run.relay == relay && run.round == round).and_then(|run| run.outcomes.as_deref().ok())

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
-/// A packet that takes longer is lost.
+/// A packet that takes longer counts as lost.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RECORD_HEADER_LEN: usize = 5;
 /// The content type and the tag.
@@ -35,7 +35,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Offers only what Tailscale clients end up with: X25519MLKEM768 and AES-128-GCM.
+    /// Offers only what Tailscale clients negotiate: X25519MLKEM768 and AES-128-GCM.
     pub(super) fn new(addr: SocketAddr, name: &str, ca_file: &Path) -> anyhow::Result<Self> {
         let provider = CryptoProvider {
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
@@ -92,7 +92,7 @@ impl Client {
         Ok(frame)
     }
 
-    /// Sends `bytes` so many times, each in records of its own, with one system call.
+    /// Sends `bytes` repeatedly, each time in separate records, with one system call.
     pub(super) fn send(&mut self, bytes: &[u8], times: usize) -> io::Result<()> {
         (0..times).try_for_each(|_| self.stream.conn.writer().write_all(bytes))?;
         self.stream.flush()

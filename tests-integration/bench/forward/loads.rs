@@ -15,9 +15,9 @@ use crate::statistics::percentile;
 const DURATION: Duration = Duration::from_millis(300);
 /// Packets that a pair has in flight: derper queues 32.
 const WINDOW: usize = 24;
-/// For another node to learn of a login.
+/// The time for another node to learn of a login.
 const PRESENCE_DELAY: Duration = Duration::from_millis(100);
-/// For a process to finish what it has begun, before it is measured.
+/// The time for a process to finish its pending work before it is measured.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 struct Pair {
@@ -86,7 +86,7 @@ pub(super) fn paced(relay: &Relay) -> anyhow::Result<Vec<f64>> {
     Ok(vec![(relay.cpu_seconds()? - before) / latencies_us.len() as f64 * 1e6, percentile(&mut latencies_us, 99.0)])
 }
 
-/// Each client disconnects after its login.
+/// Measures logins. Each client disconnects after its login.
 pub(super) fn logins(relay: &Relay) -> anyhow::Result<Vec<f64>> {
     const LOGINS: u32 = 200;
     let before = relay.cpu_seconds()?;
@@ -95,13 +95,13 @@ pub(super) fn logins(relay: &Relay) -> anyhow::Result<Vec<f64>> {
     Ok(vec![f64::from(LOGINS) / (relay.cpu_seconds()? - before)])
 }
 
-/// Needs a relay that has had no clients.
+/// Measures the memory per client. Needs a relay that has had no clients.
 pub(super) fn memory(relay: &Relay) -> anyhow::Result<Vec<f64>> {
     const CLIENTS: u32 = 5_000;
     let (pid, connect) = (relay.pids[0], |count| (0..count).map(|_| relay.servers[0].connect()).collect::<Result<Vec<_>, _>>());
     sleep(SETTLE_TIME);
     let (resident, anonymous) = (resident_bytes(pid)?, anonymous_bytes(pid)?);
-    // These touch what is allocated only once.
+    // The first clients trigger the one-off allocations, which are not counted.
     let _first = connect(100)?;
     let before = resident_bytes(pid)?;
     let _idle = connect(CLIENTS)?;

@@ -1,4 +1,5 @@
-//! What forwarding costs a node, beside a bare TLS pump and derper. The relay has one core, and the load another.
+//! Measures the cost of forwarding in a node, compared with a bare TLS pump and with derper. The relay has one core,
+//! and the load another.
 
 mod client;
 mod loads;

@@ -1,4 +1,5 @@
-//! The limit for a relay: `causeway-bench pump CA_FILE` copies plaintext between TLS connections, and never parses a frame.
+//! The lower bound on a relay's cost: `causeway-bench pump CA_FILE` copies plaintext between TLS connections, and never
+//! parses a frame.
 //!
 //! It has one thread, epoll and rustls. Connections are paired in the order of their arrival.
 
@@ -19,7 +20,7 @@ pub(super) const NAME: &str = "pump.causeway.test";
 const LISTENER: u64 = u64::MAX;
 const READ_LEN: usize = 64 * 1024;
 
-/// The socket blocks: the load never has more in flight than it holds.
+/// A connection with a blocking socket. The load never has more in flight than the socket's buffer holds.
 struct Connection {
     socket: TcpStream,
     tls: ServerConnection,

@@ -1,4 +1,4 @@
-//! Memory of a node that knows many peers, and of the kernel that has a way to each of them.
+//! Measures the memory of a node with many registered peers, and of the kernel's XDP flow entries for them.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -21,12 +21,12 @@ use crate::process::{allow_many_files, resident_bytes};
 use crate::statistics::percentile;
 
 const REGISTRATIONS: usize = 100_000;
-/// Those of one subject, at one address: so many requests of a subject are taken at once.
+/// The peers per subject, all at one address. The node accepts this many requests of one subject at once.
 const EACH: usize = 20;
-/// Subjects that register at a time.
+/// The number of subjects that register concurrently.
 const AT_ONCE: usize = 16;
 
-/// How often others send a datagram meanwhile.
+/// How often another pair sends a datagram meanwhile.
 const PERIOD: Duration = Duration::from_millis(1);
 
 pub(super) async fn run(registrations: Option<usize>) -> anyhow::Result<()> {
@@ -51,7 +51,7 @@ pub(super) async fn run(registrations: Option<usize>) -> anyhow::Result<()> {
     let ends = sockets.next().zip(sockets.next());
     let pair = node.pairs(ends).await?.pop().context("a pair")?;
 
-    // One before counting: whatever is made once is made.
+    // Warm up first, so that one-off allocations are not counted.
     register(&node, 0, sockets.next().context("a socket")?).await?;
     let before = (resident_bytes(node.pid())?, map_bytes(node.pid())?);
     let (began, stop) = (Instant::now(), CancellationToken::new());
@@ -73,7 +73,7 @@ pub(super) async fn run(registrations: Option<usize>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Registers peers, and sends each of them a datagram: that shows the kernel a way.
+/// Registers peers, and sends each a datagram, which creates its XDP flow entry.
 async fn register(node: &Node, subject: usize, socket: UdpSocket) -> anyhow::Result<()> {
     let keys: Vec<_> = (0..EACH).map(|_| PeerKey::generate()).collect();
     let port = node.register(&format!("subject {subject}"), socket, &keys).await?;
@@ -84,7 +84,7 @@ async fn register(node: &Node, subject: usize, socket: UdpSocket) -> anyhow::Res
     Ok(())
 }
 
-/// Sends one datagram after another until it is told to stop. Returns how many milliseconds each took.
+/// Sends one datagram after another until `stop` is cancelled. Returns how many milliseconds each took.
 async fn talk(node: SocketAddr, pair: Pair, stop: CancellationToken) -> anyhow::Result<Vec<f64>> {
     let (datagram, mut batch, mut took) = (datagram(&pair.key, 60), Batch::default(), Vec::new());
     while !stop.is_cancelled() {
@@ -97,7 +97,7 @@ async fn talk(node: SocketAddr, pair: Pair, stop: CancellationToken) -> anyhow::
     Ok(took)
 }
 
-/// What the kernel keeps in the maps of a process.
+/// The kernel memory of a process's eBPF maps.
 fn map_bytes(pid: u32) -> anyhow::Result<u64> {
     let mut maps = BTreeMap::new();
     for entry in std::fs::read_dir(format!("/proc/{pid}/fdinfo"))? {

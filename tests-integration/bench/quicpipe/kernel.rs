@@ -1,8 +1,8 @@
-//! The same datagrams between two hosts that are joined by a third one, where the node or the kernel passes them on. Hosts are network
-//! namespaces, and cables veth pairs.
+//! Measures datagram forwarding between two hosts through a third, on which either the node or the kernel forwards. Hosts are
+//! network namespaces, connected by veth pairs.
 //!
-//! The kernel works on whatever core and for whatever process it likes, so the CPU of the whole machine is counted. What remains without the
-//! datagrams that a sender gives a receiver over one cable is the relay's.
+//! The kernel's work is not attributed to one core or process, so the CPU time of the whole machine is counted. The relay's cost
+//! is what remains after subtracting that of the same datagrams over a direct veth pair.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::Stdio;
@@ -19,12 +19,12 @@ use super::traffic::{Pair, TRAFFICS, Traffic, Way, carry, sockets};
 use crate::process::machine_cpu_seconds;
 use crate::statistics::median;
 
-/// Who passes datagrams on.
+/// What forwards the datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     Nobody,
     User,
-    /// The node's program in the kernel, in this mode.
+    /// The node's XDP program, in this mode.
     Xdp(&'static str),
     Nftables,
 }
@@ -37,7 +37,8 @@ const SETTINGS: [(&str, By); 5] = [
     ("nftables DNAT", By::Nftables),
 ];
 
-/// Between hosts every datagram goes by itself. Those who send many at once need the least themselves, and so hide the least.
+/// Between hosts, every datagram travels separately. Senders that batch use the least CPU themselves, and so distort the result
+/// least.
 const SENT: [Traffic; 2] = [TRAFFICS[0], TRAFFICS[2]];
 
 pub(super) fn run(rounds: usize) -> anyhow::Result<()> {
@@ -47,7 +48,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<()> {
     let mut settings = Vec::new();
     for (name, by) in SETTINGS {
         if by != By::Nftables || is_installed("nft", "nftables") {
-            // Seconds for each datagram, by traffic.
+            // The seconds per datagram, for each traffic pattern.
             settings.push((name, by, SENT.map(|_| Vec::new())));
         }
     }
@@ -55,7 +56,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<()> {
         return Ok(());
     }
     for _ in 0..rounds {
-        // There and back: whatever drifts hits all alike.
+        // Run in forward and then reverse order, so that drift affects all settings equally.
         for (_, by, seconds) in &mut settings {
             measure(*by, seconds)?;
         }
@@ -88,7 +89,7 @@ fn is_installed(program: &str, package: &str) -> bool {
     is_there
 }
 
-/// Lets an end of a cable be like a network card that neither cuts what is sent nor sums it up, and joins what comes.
+/// Configures a veth end like a network card without segmentation or checksum offload, and with GRO.
 fn be_a_card(host: &Host, interface: &str) -> anyhow::Result<()> {
     let options = ["-K", interface, "tx", "off", "gro", "on"];
     let status = host.command("ethtool").args(options).stdout(Stdio::null()).stderr(Stdio::null()).status()?;
@@ -113,7 +114,8 @@ fn measure(by: By, seconds: &mut [Vec<f64>]) -> anyhow::Result<()> {
         be_a_card(host, interface)?;
     }
     if by == By::Xdp("native") {
-        // The driver of such a cable drops what a program sends unless the other end has a program. Without a node this one does nothing.
+        // The veth driver drops packets that XDP transmits unless the peer has an XDP program too. Without a node, this program
+        // does nothing.
         let object = repository().join("node/src/ingress/quicpipe/xdp/forward.o");
         for host in [&alice, &bob] {
             host.ip(&format!("link set dev {UPLINK} xdpdrv obj {} sec xdp", object.display()))?;
@@ -161,7 +163,7 @@ fn measure(by: By, seconds: &mut [Vec<f64>]) -> anyhow::Result<()> {
     })
 }
 
-/// Notes what a datagram of each traffic costs. Returns how many there were.
+/// Records the cost per datagram of each traffic pattern. Returns the number of datagrams.
 async fn count(pairs: &[Pair], ways: &[Way], relay: Option<u32>, seconds: &mut [Vec<f64>]) -> anyhow::Result<f64> {
     let mut all = 0.0;
     for (traffic, seconds) in SENT.into_iter().zip(seconds) {

@@ -1,8 +1,7 @@
-//! quicpipe: what it costs to pass on datagrams by their connection ids. A node stands beside a plain loop that does the same, beside a TURN
-//! server, and beside the kernel's own forwarding; and what it costs to know many peers.
+//! The quicpipe benchmarks. They compare a node's cost of forwarding datagrams by connection ID with that of a plain loop, a TURN
+//! server and the kernel's own forwarding. They also measure the cost of many registered peers.
 //!
-//! The senders and receivers are sockets of peers that have registered, and what they send are short headers of QUIC, with nothing behind that
-//! anybody could read.
+//! The senders and receivers are the sockets of registered peers. They send QUIC short headers, followed by filler.
 
 mod held;
 mod kernel;
@@ -15,7 +14,7 @@ mod turn;
 pub(crate) use plain::run as plain;
 use relays::Rival;
 
-/// Measures the case called `only`, or all; holds so many `registrations`.
+/// Measures the case called `only`, or all cases. `registrations` overrides the number of registered peers.
 pub(crate) async fn run(rounds: usize, registrations: Option<usize>, only: Option<&str>) -> anyhow::Result<()> {
     let is_wanted = |case: &str| only.is_none_or(|only| case == only);
     for (case, rival) in [("user", Rival::Plain), ("turn", Rival::Turn)] {
@@ -24,7 +23,7 @@ pub(crate) async fn run(rounds: usize, registrations: Option<usize>, only: Optio
         }
     }
     if is_wanted("kernel") {
-        // It runs each host by itself, and blocks.
+        // This benchmark runs each host on its own thread, and blocks.
         tokio::task::block_in_place(|| kernel::run(rounds))?;
     }
     if is_wanted("held") {

@@ -1,4 +1,4 @@
-//! A node with the door of quicpipe, and pairs of peers there.
+//! A node with a quicpipe listener, and pairs of peers that are registered there.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts one that is reached at this address, with other options as well.
+    /// Starts a node at this address, with the additional options in `sets`.
     pub(super) async fn start(at: Ipv4Addr, sets: &[&str]) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let tokens = TokenKey::load_or_make(&dir.path().join("tokens.key"))?;
@@ -38,14 +38,14 @@ impl Node {
         self.cluster.node("a-1").pid
     }
 
-    /// Registers these keys for `subject`, and gives back their socket.
+    /// Registers these keys for `subject`, and returns their socket.
     pub(super) async fn register(&self, subject: &str, socket: UdpSocket, keys: &[PeerKey]) -> anyhow::Result<Arc<Port>> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let token = self.tokens.sign(&Claims::new(subject, now.as_secs() + 3600));
         self.relay.register(&token, socket, keys).await.with_context(|| subject.to_owned())
     }
 
-    /// Pairs whose peers have both registered here, by a socket of the sender and one of the receiver.
+    /// Registers a pair of peers for each sender's and receiver's socket in `ends`.
     pub(super) async fn pairs(&self, ends: impl IntoIterator<Item = (UdpSocket, UdpSocket)>) -> anyhow::Result<Vec<Pair>> {
         let mut pairs = Vec::new();
         for (number, (from, to)) in ends.into_iter().enumerate() {
@@ -57,7 +57,7 @@ impl Node {
         Ok(pairs)
     }
 
-    /// How it is reached by all of them.
+    /// The route to this node, for every pair.
     pub(super) fn ways(&self) -> [Way; PAIRS] {
         [Way { to: self.at, channel: None }; PAIRS]
     }

@@ -11,7 +11,7 @@ use causeway_proto::quicpipe::{ConnectionId, Destination, destination};
 
 use super::traffic::{Pair, socket};
 
-/// Prints its address, and reads who is where as JSON. Ends with its standard input.
+/// Prints its address, and reads the peers' addresses as JSON. Exits when its standard input closes.
 pub(crate) fn run() -> anyhow::Result<()> {
     let socket = socket(Ipv4Addr::LOCALHOST)?;
     println!("{}", socket.local_addr()?);
@@ -26,7 +26,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             if let Ok(Destination::Peer(id)) = destination(&buffer[..len])
                 && let Some(peer) = peers.get(&id)
             {
-                // What is lost is missed by whoever waits for it.
+                // The receiver notices a lost datagram.
                 socket.send_to(&buffer[..len], peer).ok();
             }
         }
@@ -35,7 +35,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The process. Ended on drop.
+/// The relay's process. It is killed on drop.
 pub(super) struct Plain {
     process: Child,
     pub(super) at: SocketAddr,
@@ -61,7 +61,7 @@ impl Plain {
 
 impl Drop for Plain {
     fn drop(&mut self) {
-        // It may have ended by itself: nothing to do then.
+        // The process may have exited already.
         self.process.kill().ok();
         self.process.wait().ok();
     }

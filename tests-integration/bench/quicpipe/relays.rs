@@ -1,4 +1,4 @@
-//! A node beside another program that passes on the same datagrams, on loopback.
+//! Compares a node with another program that forwards the same datagrams, on loopback.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +9,7 @@ use super::turn::Turnserver;
 use crate::process::cpu_seconds;
 use crate::statistics::median;
 
-/// What stands beside the node.
+/// The program that the node is compared with.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Rival {
     Plain,
@@ -20,7 +20,7 @@ struct Relay {
     name: &'static str,
     pid: u32,
     ways: Vec<Way>,
-    /// Of the process's CPU, for each datagram.
+    /// The process's CPU seconds per datagram.
     seconds: Vec<f64>,
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn run(rounds: usize, rival: Rival) -> anyhow::Result<()> {
     for traffic in TRAFFICS {
         let pairs = node.pairs(sockets(Ipv4Addr::LOCALHOST)?.into_iter().zip(sockets(Ipv4Addr::LOCALHOST)?)).await?;
         let mut relays = vec![Relay::new("causewayd", node.pid(), node.ways().to_vec())];
-        // Both last as long as they are measured.
+        // Declared here, so that both live until the measurement ends.
         let (plain, turnserver);
         match rival {
             Rival::Plain => {
@@ -59,7 +59,7 @@ pub(super) async fn run(rounds: usize, rival: Rival) -> anyhow::Result<()> {
             }
         }
         for _ in 0..rounds {
-            // There and back: whatever drifts hits all alike.
+            // Run in forward and then reverse order, so that drift affects all relays equally.
             for relay in &mut relays {
                 relay.measure(&pairs, traffic).await?;
             }

@@ -1,4 +1,4 @@
-//! Datagrams between pairs of sockets, each with so few on their way that none is lost.
+//! Sends datagrams between pairs of sockets, with so few in flight that none is lost.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use tokio::time::timeout;
 
 use crate::process::pin;
 
-/// Who sends to whom.
+/// The number of sender-receiver pairs.
 pub(super) const PAIRS: usize = 8;
-/// Datagrams of a pair on their way. Those of all pairs fit the queues of every socket and every cable.
+/// The most datagrams in flight per pair. Those of all pairs fit in the queue of every socket and veth pair.
 const UNDER_WAY: usize = 20;
 /// How long datagrams are sent.
 const MEASURED: Duration = Duration::from_secs(1);
-/// Nothing arriving for so long is loss, not load.
+/// A pause this long means that a datagram was lost, not that the relay is busy.
 const STALL: Duration = Duration::from_secs(5);
-/// Room for all datagrams that are on their way.
+/// Large enough for all datagrams in flight.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// What is sent.
+/// A traffic pattern.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Traffic {
     pub(super) name: &'static str,
     /// Length of each datagram.
     len: usize,
-    /// How many leave at once.
+    /// The number of datagrams in each GSO batch.
     train: usize,
 }
 
-/// QUIC sends as many at once as it may, and one alone when it answers.
+/// QUIC sends data in batches that are as large as possible, and replies as single datagrams.
 pub(super) const TRAFFICS: [Traffic; 4] = [
     Traffic { name: "1,200 bytes, 10 at once", len: 1200, train: 10 },
     Traffic { name: "1,200 bytes, one by one", len: 1200, train: 1 },
@@ -45,11 +45,11 @@ pub(super) const TRAFFICS: [Traffic; 4] = [
     Traffic { name: "60 bytes, one by one", len: 60, train: 1 },
 ];
 
-/// How a relay is to be reached.
+/// How a sender reaches a relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Way {
     pub(super) to: SocketAddr,
-    /// Of a TURN server: it takes datagrams behind the number of a channel.
+    /// The channel number that prefixes each datagram to a TURN server.
     pub(super) channel: Option<u16>,
 }
 
@@ -58,26 +58,27 @@ pub(super) struct Way {
 pub(super) struct Pair {
     pub(super) from: Arc<Port>,
     pub(super) to: Arc<Port>,
-    /// That of the receiver.
+    /// The receiver's key.
     pub(super) key: PeerKey,
 }
 
-/// A socket for either, in the namespace of the caller's thread.
+/// A socket for a sender or a receiver, in the network namespace of the calling thread.
 pub(super) fn socket(at: Ipv4Addr) -> anyhow::Result<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((at, 0))?;
     SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER)?;
     Ok(socket)
 }
 
-/// One for each pair.
+/// A socket for each pair.
 pub(super) fn sockets(at: Ipv4Addr) -> anyhow::Result<Vec<std::net::UdpSocket>> {
     (0..PAIRS).map(|_| socket(at)).collect()
 }
 
-/// Sends by all pairs at a time, each its own way. Returns how many datagrams have arrived, and the CPU seconds that each has taken by `cpu`.
+/// Sends on all pairs concurrently, each by its own route. Returns how many datagrams arrived, and the CPU seconds per datagram
+/// as measured by `cpu`.
 ///
-/// The `relay` is a process that has the core of the senders and receivers to itself while they wait. So it always finds many datagrams, as relays do
-/// that have much to do; else it would be woken for each, and that would be measured.
+/// The `relay` process shares a core with the senders and receivers, and runs only while they wait. It therefore always finds
+/// many datagrams, as a busy relay does. Otherwise it would be woken for each one, and the wakeups would dominate the result.
 pub(super) async fn carry(
     pairs: &[Pair],
     ways: &[Way],
@@ -116,7 +117,7 @@ impl Pair {
                 return Ok(arrived);
             }
             self.to.receive(&mut batch).await?;
-            // The relay may still have a last word on the registration.
+            // Count only this pair's datagrams, because the relay may still send packets of the registration.
             let count: usize = batch.runs().filter(|run| run.to == own).map(|run| run.count()).sum();
             ensure!(count <= under_way, "more arrived than was sent");
             under_way -= count;
@@ -125,7 +126,7 @@ impl Pair {
     }
 }
 
-/// A short header with a peer's first id, and what nobody can read.
+/// A QUIC short header with a peer's first connection ID, followed by filler.
 pub(super) fn datagram(key: &PeerKey, len: usize) -> Vec<u8> {
     let mut datagram = vec![0x5a; len];
     datagram[0] = 0x40;

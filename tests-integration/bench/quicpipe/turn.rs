@@ -1,4 +1,4 @@
-//! A TURN server beside ours: `turnserver` of coturn, and as much of a client as senders need (RFC 8656).
+//! A TURN server for comparison: coturn's `turnserver`, and the minimal client that senders need (RFC 8656).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
@@ -15,7 +15,7 @@ const COOKIE: u32 = 0x2112_a442;
 
 const ALLOCATE: u16 = 0x0003;
 const CHANNEL_BIND: u16 = 0x0009;
-/// What the kind of a request becomes in its answer.
+/// The bit that turns a request's type into that of its success response.
 const SUCCESS: u16 = 0x0100;
 
 const CHANNEL_NUMBER: u16 = 0x000c;
@@ -26,11 +26,11 @@ const UDP: u8 = 17;
 /// The first number that a channel may have.
 const CHANNEL: u16 = 0x4000;
 
-/// A request is repeated so often, first until the server is there.
+/// The most attempts at a request. The first request is retried until the server has started.
 const TRIES: usize = 50;
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// The server. Ended on drop.
+/// The server. It is killed on drop.
 pub(super) struct Turnserver {
     process: Child,
     at: SocketAddr,
@@ -38,10 +38,11 @@ pub(super) struct Turnserver {
 }
 
 impl Turnserver {
-    /// `None`, with a line that says so, if it is not installed.
+    /// Starts the server. If it is not installed, prints a notice and returns `None`.
     pub(super) fn start() -> anyhow::Result<Option<Self>> {
         let dir = tempfile::tempdir()?;
-        // It tells nobody which port it was given: another process may take this one in between, and then nobody answers.
+        // turnserver does not report an ephemeral port, so choose one here. If another process takes it first, requests
+        // go unanswered.
         let at = ports::spare(Ipv4Addr::LOCALHOST)?;
         let file = dir.path().join("turnserver.conf");
         let (ip, port, files) = (at.ip(), at.port(), dir.path().display());
@@ -101,13 +102,13 @@ impl Turnserver {
 
 impl Drop for Turnserver {
     fn drop(&mut self) {
-        // It may have ended by itself: nothing to do then.
+        // The process may have exited already.
         self.process.kill().ok();
         self.process.wait().ok();
     }
 }
 
-/// All attributes here have whole words.
+/// Encodes a STUN message. All attributes here are multiples of 4 bytes, so they need no padding.
 fn message(kind: u16, transaction: &[u8; 12], attributes: &[(u16, Vec<u8>)]) -> Vec<u8> {
     let mut body = Vec::new();
     for (kind, value) in attributes {

@@ -1,4 +1,4 @@
-//! What an idle fleet of real nodes costs, with the default Raft timing.
+//! Measures the cost of an idle fleet of real nodes, with the default Raft timing.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::process::{cpu_seconds, resident_bytes};
 use crate::relay::fleet_with;
 use crate::statistics::{median, percentile};
 
-/// For the last links and changes of voters.
+/// The time for the last links to come up and the voters to settle.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// The mean interval of the prober.
 const DURATION: Duration = Duration::from_secs(27);

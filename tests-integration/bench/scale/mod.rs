@@ -1,4 +1,4 @@
-//! How costs grow with the number of nodes and of presence entries.
+//! Measures how costs grow with the number of nodes and of presence entries.
 
 mod fleets;
 mod presence;

@@ -1,4 +1,4 @@
-//! What a large presence table costs real nodes while 1 % of it changes each second.
+//! Measures what a large presence table costs real nodes while 1 % of it changes each second.
 //!
 //! The entries belong to further members that run in this process: the production control plane, with claims in place of connections.
 
@@ -32,12 +32,12 @@ const DURATION: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(300);
 /// The share of the machine's CPU time above which operations would only measure the wait for a core.
 const SATURATED: f64 = 0.9;
-/// It is stopped while the table is filled.
+/// The node that is stopped while the table is filled.
 const LATE_NODE: &str = "d-1";
 
 struct Owner {
     handles: Arc<Handles>,
-    /// Oldest first.
+    /// The owner's claims, oldest first.
     claims: VecDeque<(NodePublic, Rank)>,
 }
 
@@ -63,7 +63,7 @@ impl Owner {
             standalone: false,
         };
         let handles = Arc::new(ControlPlane::start(config, deps.clone()).await?);
-        // Before any peer follows, so that they travel as one snapshot instead of at the rate limit for changes.
+        // Claim before any peer follows, so that the claims travel as one snapshot instead of at the rate limit for changes.
         let mut owner = Self { handles: Arc::clone(&handles), claims: VecDeque::new() };
         (0..ENTRIES_PER_OWNER).try_for_each(|_| owner.claim())?;
         let (accepted, incoming) = tokio::sync::mpsc::channel(64);

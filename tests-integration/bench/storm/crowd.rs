@@ -1,5 +1,5 @@
-//! The clients of a storm, in a process of their own: each logs in at its home, waits until that connection ends, and comes back as stock
-//! clients do (`stock-clients.md` section 3), at once and again and again.
+//! The clients of a login storm, in a separate process. Each logs in at its home node and waits for that connection to close. It
+//! then reconnects at once and keeps retrying, as upstream clients do (`stock-clients.md` section 3).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,37 +30,38 @@ use tokio_rustls::client::TlsStream;
 
 use crate::process::allow_many_files;
 
-/// A stock client's patience with a whole login, and with the TCP connection to one node.
+/// An upstream client's time limits for a whole login, and for the TCP connection to one node.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Its pause after `n` failures in a row is `n²` times the first, up to the longest, varied by half.
+/// The backoff after `n` consecutive failures is `n²` times the first value, up to the maximum, with 50 % jitter.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Logins under way while nothing is measured.
+/// The most concurrent logins before the measurement starts.
 const CALM_LOGINS: usize = 64;
-/// Clients that dial and say hello at the same time. They have machines of their own in life, where nobody's answer waits for the hello of others.
+/// The most clients that dial and send their hello concurrently. Real clients have separate machines, where no reply has to wait
+/// for another client's hello.
 const HELLOS: usize = 32;
 
-/// What to be.
+/// The parameters of the client process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Crowd {
     pub(crate) clients: usize,
-    /// So many of them share one address; each of the others has its own.
+    /// This many clients share one address, as in an office. Each of the others has its own.
     pub(crate) office: usize,
     pub(crate) home: SocketAddr,
-    /// Where they log in once their home is gone, by turns.
+    /// The nodes at which the clients log in once their home is gone, assigned round-robin.
     pub(crate) refuges: Vec<SocketAddr>,
 }
 
-/// What became of it.
+/// The results of a storm.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Comeback {
-    /// Seconds since 1970 when the first connection ended.
+    /// When the first connection closed, in seconds since the Unix epoch.
     pub(crate) lost_at: f64,
     /// Seconds from then until each client was logged in again: those with an address of their own, and those of the office.
     pub(crate) alone: Vec<f64>,
     pub(crate) office: Vec<f64>,
-    /// Tries that failed, by what happened.
+    /// The failed attempts, by cause.
     pub(crate) failed: BTreeMap<String, usize>,
 }
 
@@ -81,7 +82,8 @@ pub(crate) fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// `crowd JSON`: prints a line when all are logged in, and the [`Comeback`] when all are back. Ends with its standard input.
+/// `crowd JSON`: prints a line when all are logged in, and the [`Comeback`] when all are back. Exits when its standard input
+/// closes.
 pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
     let [crowd] = arguments else { bail!("crowd JSON") };
     let crowd: Crowd = serde_json::from_str(crowd)?;
@@ -110,13 +112,13 @@ pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
         steps.recv().await.context("the clients")?;
     }
     println!("{}", serde_json::to_string(&*comeback.lock())?);
-    // Whoever started it holds the other end.
+    // The parent process holds the other end.
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     Ok(())
 }
 
 struct Client {
-    /// `None`: the office's.
+    /// The source address, or `None` for the office's.
     source: Option<Ipv4Addr>,
     tls: Arc<ClientConfig>,
     hellos: Arc<Semaphore>,
@@ -138,7 +140,7 @@ impl Client {
         drain(connection).await;
     }
 
-    /// Tries until it is logged in.
+    /// Retries until the client has logged in.
     async fn come(&self, to: SocketAddr, is_counted: bool) -> TlsStream<TcpStream> {
         let mut failures = 0;
         loop {
@@ -207,7 +209,7 @@ async fn read(stream: &mut TlsStream<TcpStream>, buffer: &mut BytesMut) -> anyho
     }
 }
 
-/// Reads until the connection ends, and gives its descriptor back: the next one needs it.
+/// Reads until the connection closes, and then drops it, because the next connection needs its descriptor.
 async fn drain(mut connection: TlsStream<TcpStream>) {
     let mut buffer = [0; 256];
     while connection.read(&mut buffer).await.is_ok_and(|len| len > 0) {}

@@ -1,5 +1,6 @@
-//! A storm of logins: a node is lost or restarted, and all of its clients come back at once. How long until they are back, what the nodes
-//! refused, and what the traffic of others noticed. The clients run only while nobody else wants to: in life they have machines of their own.
+//! The login storm benchmark: a node is lost or restarted, and all of its clients reconnect at once. It measures the time until
+//! they are back, the nodes' refusals, and the effect on other clients' traffic. The clients run at idle priority, because real
+//! ones have their own machines.
 
 mod crowd;
 
@@ -27,22 +28,22 @@ pub(crate) use crowd::Crowd;
 pub(crate) use crowd::run as crowd;
 use crowd::{Comeback, now};
 
-/// Clients of the node that is restarted, all of one address.
+/// The clients of the node that is restarted, all at one address.
 const OFFICE: usize = 5_000;
-/// Clients of the node that is lost, a quarter of them of one address; fewer where the limit on open files is lower.
+/// The clients of the node that is lost, a quarter of them at one address. A low limit on open files reduces the number.
 const LOST: usize = 20_000;
-/// Descriptors that a node keeps for other things, and some more.
+/// The descriptors that a node reserves for other purposes, plus a margin.
 const DESCRIPTORS_KEPT: usize = 512;
-/// Pairs that talk meanwhile, and how often each does.
+/// The number of pairs that exchange packets meanwhile, and the interval between their packets.
 const PAIRS: usize = 10;
 const PERIOD: Duration = Duration::from_millis(10);
 const PAYLOAD: [u8; 148] = [0x5a; 148];
-/// What is calm, before the storm.
+/// How long the baseline is measured before the storm.
 const CALM: Duration = Duration::from_secs(5);
-/// Longer than this nobody waits for the last client.
+/// The longest wait for the last client.
 const STORM_MAX: Duration = Duration::from_secs(120);
 
-/// Measures the cases whose name holds `only`, or all; with so many `clients` instead.
+/// Measures the cases whose name contains `only`, or all cases. `clients` overrides the number of clients.
 pub(crate) async fn run(clients: Option<usize>, only: Option<&str>) -> anyhow::Result<()> {
     let is_wanted = |case: &str| only.is_none_or(|only| case.contains(only));
     if is_wanted("restart") {
@@ -153,7 +154,7 @@ pub(crate) struct Storm {
 impl Storm {
     /// Returns when all clients are logged in.
     pub(crate) async fn gather(crowd: &Crowd) -> anyhow::Result<Self> {
-        // Whoever is merely nice still keeps its core for a whole slice, 3 ms, when a packet comes.
+        // With `nice` alone, the process would keep its core for a whole 3 ms slice when a packet arrives.
         let mut process = Command::new("chrt")
             .args(["--idle", "0"])
             .arg(std::env::current_exe()?)
@@ -180,7 +181,7 @@ impl Storm {
     }
 }
 
-/// Pairs of clients that ask and answer all the time.
+/// Pairs of clients that continuously exchange requests and replies.
 struct Talk {
     samples_us: Arc<Mutex<Vec<f64>>>,
     _running: JoinSet<anyhow::Result<()>>,
@@ -212,7 +213,7 @@ impl Talk {
         Ok(Self { samples_us, _running: running })
     }
 
-    /// Half the round trips since the last call.
+    /// The one-way latencies since the last call, each half of a round trip.
     fn samples(&self) -> Vec<f64> {
         std::mem::take(&mut self.samples_us.lock())
     }

@@ -1,4 +1,4 @@
-//! What happens to connections, as text and by seed.
+//! The faults that the proxy injects: their text format, and their selection by seed.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-/// One way through a connection.
+/// A direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// `c2s`
@@ -20,29 +20,30 @@ pub enum Direction {
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum How {
-    /// `fin`: in good order.
+    /// `fin`: gracefully.
     #[default]
     Fin,
     /// `rst`: by a reset.
     Rst,
 }
 
-/// What happens to connections; without any, they are left alone. As text, its parts stand between blanks.
+/// The faults to inject. Without any, connections are left alone. The text form separates them with spaces.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Faults {
     /// `after=300ms` or `after=300ms+-50ms`: each is cut after a time.
     pub after: Option<RangeInclusive<Duration>>,
-    /// `bytes=5000`, `bytes=5000+-3000` or `bytes=5000,s2c`: each is cut after so many bytes to the server, or to the client.
+    /// `bytes=5000`, `bytes=5000+-3000` or `bytes=5000,s2c`: each is cut after that many bytes to the server, or to the
+    /// client.
     pub bytes: Option<(Direction, RangeInclusive<u64>)>,
     /// `how=fin` or `how=rst`: what both ends see of a cut.
     pub how: How,
-    /// `stall=2s`: before it is cut, a connection stays open for so long and carries nothing.
+    /// `stall=2s`: before it is cut, a connection stays open for this long and carries nothing.
     pub stall: Duration,
-    /// `refuse=0.2`: so many of all connections are cut before they have carried anything.
+    /// `refuse=0.2`: this fraction of connections is cut before they have carried anything.
     pub refuse: f64,
-    /// `mute=c2s` or `mute=s2c`: what goes this way is lost.
+    /// `mute=c2s` or `mute=s2c`: data in this direction is discarded.
     pub mute: Option<Direction>,
-    /// `loss=0.05`: so many of the packets on a connection of Turbo Tunnel's stock dialect are lost.
+    /// `loss=0.05`: this fraction of the packets is dropped, on a connection that uses Turbo Tunnel's upstream dialect.
     pub loss: f64,
     /// `hold-old`: the server's side of a cut connection stays open until the next is cut.
     pub hold_old: bool,
@@ -53,16 +54,16 @@ pub struct Faults {
 pub struct Cut {
     /// Chooses the packets that are lost.
     pub seed: u64,
-    /// At once.
+    /// Cut the connection at once.
     pub is_refused: bool,
-    /// After this time.
+    /// Cut it after this time.
     pub after: Option<Duration>,
-    /// After so many bytes in that direction.
+    /// Cut it after this many bytes in that direction.
     pub bytes: Option<(Direction, u64)>,
 }
 
 impl Faults {
-    /// The fate of connection `number`: the same for the same seed.
+    /// The faults of connection `number`, which are the same for the same seed.
     #[must_use]
     pub fn cut(&self, seed: u64, number: u64) -> Cut {
         let seed = seed.rotate_left(32) ^ number;

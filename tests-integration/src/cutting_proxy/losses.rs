@@ -1,4 +1,4 @@
-//! Loses single packets of Turbo Tunnel's stock dialect, the same ones for the same seed.
+//! Drops single packets of Turbo Tunnel's upstream dialect, deterministically for a given seed.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::Direction;
 
-/// Room made for one read.
+/// The buffer space reserved for one read.
 const READ_LEN: usize = 64 * 1024;
 
-/// Passes on what comes, without a `share` of its packets, until the connection ends.
+/// Forwards packets until the connection closes, and drops the fraction `share` of them.
 pub(super) async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

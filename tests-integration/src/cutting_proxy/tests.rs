@@ -15,7 +15,7 @@ async fn connect(proxy: &CuttingProxy, server: &TcpListener) -> (TcpStream, TcpS
     (client.expect("connect"), accepted.expect("accept").0)
 }
 
-/// How many bytes come until the end, and how that looks.
+/// The number of bytes received until the stream ends, and the error that ended it, if any.
 async fn received(stream: &mut TcpStream) -> (usize, Option<ErrorKind>) {
     let mut bytes = Vec::new();
     let end = stream.read_to_end(&mut bytes).await;

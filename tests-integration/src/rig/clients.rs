@@ -1,4 +1,4 @@
-//! The clients that a site can have, and who talks to whom.
+//! The clients that a site can have, and the pairs that exchange traffic.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +20,7 @@ pub const ARCHIVE: Client = Client { number: 1, name: "archive", city: NYC };
 pub const BACKUP: Client = Client { number: 2, name: "backup", city: NYC };
 pub const LAPTOP: Client = Client { number: 3, name: "laptop", city: NYC };
 pub const NAS: Client = Client { number: 4, name: "nas", city: NYC };
-/// Its network drops UDP.
+/// A client whose network drops UDP.
 pub const KIOSK: Client = Client { number: 5, name: "kiosk", city: NYC };
 pub const DESK: Client = Client { number: 6, name: "desk", city: FRA };
 pub const PRINTER: Client = Client { number: 7, name: "printer", city: FRA };
@@ -48,7 +48,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Outside the tailnet.
+    /// The client's address outside the tailnet.
     pub(super) const fn address(self) -> Ipv4Addr {
         self.city.client(self.number)
     }
@@ -70,13 +70,13 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// It talks all the time.
+    /// A pair that pings continuously.
     #[must_use]
     pub const fn busy(name: &'static str, sender: Client, receiver: Client) -> Self {
         Self { name, sender, receiver, is_idle: false }
     }
 
-    /// It is silent until [`Site::start_pings`](super::Site::start_pings).
+    /// A pair that is silent until [`Site::start_pings`](super::Site::start_pings).
     #[must_use]
     pub const fn idle(name: &'static str, sender: Client, receiver: Client) -> Self {
         Self { name, sender, receiver, is_idle: true }

@@ -176,7 +176,7 @@ impl Event {
     }
 }
 
-/// Separated by commas.
+/// Joins the items with commas.
 pub(super) fn listed<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }

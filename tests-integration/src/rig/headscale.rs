@@ -91,7 +91,7 @@ pub(super) fn url() -> String {
 #[derive(Debug)]
 pub(super) struct Headscale {
     pub(super) machine: Machine,
-    /// Reusable.
+    /// A reusable pre-authentication key.
     pub(super) auth_key: String,
 }
 
@@ -117,7 +117,7 @@ impl Headscale {
         self.restart().await
     }
 
-    /// Returns once it serves again.
+    /// Restarts Headscale, and returns once it serves again.
     pub(super) async fn restart(&self) -> anyhow::Result<()> {
         let before = self.starts()?;
         self.machine.run(RESTART)?;

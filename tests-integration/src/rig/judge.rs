@@ -12,9 +12,9 @@ use super::clients::Pair;
 use super::events::State;
 use super::{Event, Image, Layout, Relay, Site, holds_within};
 
-/// From the end of an event until the pairs are judged.
+/// The time from the end of an event until the pairs are judged.
 const MINUTE: Duration = Duration::from_secs(60);
-/// From the first login until the first event. A client stops measuring the regions after 45 s without traffic.
+/// The time from the first login until the first event. A client stops measuring the regions after 45 s without traffic.
 const WARM_UP: Duration = Duration::from_secs(50);
 /// Other clients measure the regions, and may change their home, at least this often.
 const NETCHECK_INTERVAL: Duration = Duration::from_secs(26);
@@ -38,9 +38,10 @@ pub struct Outcome {
     pub event: Event,
     /// How long the event itself took.
     pub duration: Duration,
-    /// From the end of the event until all clients were at their own relays, or [`PATIENCE`]. Only in a timed run, and if they can be.
+    /// The time from the end of the event until all clients were at their own relays, or [`PATIENCE`]. Only in a timed run, and
+    /// only if they can reach those relays.
     pub home_after: Option<Duration>,
-    /// Of Headscale.
+    /// The number of Headscale restarts.
     pub restarts: usize,
     pub pairs: Vec<PairOutcome>,
 }
@@ -49,11 +50,11 @@ pub struct Outcome {
 #[derive(Clone, Debug)]
 pub struct PairOutcome {
     pub pair: Pair,
-    /// The longest one since the event began. An idle pair starts to ping when the event is complete.
+    /// The longest pause since the event began. An idle pair starts to ping when the event is complete.
     pub pause: Duration,
-    /// A minute after the event. `None` if the pair was cut off.
+    /// The RTT a minute after the event. `None` if the pair was cut off.
     pub round_trip: Option<Duration>,
-    /// Where its two clients were at last.
+    /// Where its two clients were connected at the end.
     pub whereabouts: String,
 }
 

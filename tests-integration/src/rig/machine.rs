@@ -118,7 +118,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Where one of its files below /etc or /var is for this process.
+    /// The path at which this process sees one of the machine's files below /etc or /var.
     pub(super) fn path(&self, path: &str) -> PathBuf {
         self.dir.join(path.trim_start_matches('/'))
     }
@@ -160,7 +160,7 @@ impl Machine {
     }
 }
 
-/// A shell command that runs `command` again if it fails before the log called `name` contains `expected`. It passes SIGTERM on.
+/// A shell command that runs `command` again if it fails before the log called `name` contains `expected`. It forwards SIGTERM.
 ///
 /// On a busy machine, the first connection of `join` or `link` can time out.
 pub(super) fn retried(command: &str, name: &str, expected: &str) -> String {

@@ -24,7 +24,7 @@ pub const NYC: City = City { number: 2, code: "nyc" };
 /// Singapore.
 pub const SIN: City = City { number: 3, code: "sin" };
 pub(super) const CITIES: [City; 3] = [FRA, NYC, SIN];
-/// In milliseconds.
+/// The RTTs between the cities, in milliseconds.
 const ROUND_TRIPS: [(City, City, u32); 3] = [(FRA, NYC, 90), (FRA, SIN, 160), (NYC, SIN, 230)];
 
 pub(super) const HEADSCALE: Ipv4Addr = FRA.address(3);
@@ -57,7 +57,7 @@ impl Family {
         format!("{}/{}", self.of(host), if self == Self::Ipv4 { 32 } else { 128 } - bits)
     }
 
-    /// For `ip`.
+    /// The option that selects this family in `ip`.
     const fn flag(self) -> &'static str {
         match self {
             Self::Ipv4 => "-4",
@@ -115,7 +115,8 @@ impl fmt::Display for City {
 #[derive(Debug)]
 pub(super) struct Filter {
     city: City,
-    /// Each kind of filter has its own, or `ip rule del` could delete a narrower rule of another kind.
+    /// The rule's priority. Each kind of filter has its own, or `ip rule del` could delete a narrower rule of another
+    /// kind.
     priority: u8,
     /// In the syntax of `ip rule`.
     selectors: Vec<(Family, String)>,
@@ -172,7 +173,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// With a server in each city. Clients will have no direct path to each other.
+    /// Creates a network with a server in each city. Clients will have no direct path to each other.
     pub(super) fn new(is_dual_stack: bool) -> anyhow::Result<Self> {
         let families: &[Family] = if is_dual_stack { &[Family::Ipv4, Family::Ipv6] } else { &[Family::Ipv4] };
         let mut network = Self { families, hosts: BTreeMap::new(), wires: Vec::new() };

@@ -20,7 +20,7 @@ struct Answer {
     round_trip: Duration,
 }
 
-/// They stop on drop.
+/// The pings of one pair. They stop on drop.
 #[derive(Debug)]
 pub(super) struct Pings {
     began: Instant,
@@ -29,7 +29,7 @@ pub(super) struct Pings {
 }
 
 impl Pings {
-    /// `address` is the receiver's in the tailnet.
+    /// Starts pinging. `address` is the receiver's address in the tailnet.
     pub(super) fn start(sender: &Host, receiver: &Host, address: Ipv4Addr, interval: Duration) -> anyhow::Result<Self> {
         let echo = bind(receiver, address)?;
         let requests = bind(sender, Ipv4Addr::UNSPECIFIED)?;

@@ -72,7 +72,7 @@ impl Relay {
 #[derive(Debug)]
 pub(super) struct Relays {
     pub(super) kind: Relay,
-    /// Also those that do not run.
+    /// The cities that have a relay, including those whose relay is not running.
     pub(super) cities: Vec<City>,
     servers: BTreeMap<City, Machine>,
 }

@@ -55,7 +55,7 @@ impl Layout {
         }
     }
 
-    /// For `init` or `join`.
+    /// The options for `init` or `join`.
     fn options(&self, city: City) -> String {
         let mut options = String::new();
         if self.is_dual_stack {
@@ -92,7 +92,7 @@ impl<'a> Site<'a> {
     /// Returns once every client has the final map and is at its own relay, and the busy pairs talk. All logs are below `dir`.
     ///
     /// # Errors
-    /// The machine [cannot run a site](super::is_available), or the site does not get there.
+    /// The machine [cannot run a site](super::is_available), or the site does not reach that state.
     pub async fn start(image: &'a Image, dir: &'a Path, relay: Relay, layout: Layout) -> anyhow::Result<Self> {
         let cities = &CITIES[..layout.regions];
         let mut network = Network::new(layout.is_dual_stack).context("failed to create the network, which needs root")?;
