@@ -1,4 +1,5 @@
-//! Fleets in this process: real sockets, TLS and disks; each node on a runtime of its own, so that it can be killed.
+//! Tests of fleets inside this process, with real sockets, TLS and disks. Each node has its own runtime, so that it can
+//! be killed.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod away;
@@ -164,9 +165,9 @@ struct Killed {
 }
 
 impl TestNode {
-    /// Ends the node as `kill -9` would: no task runs on, every socket closes, and nothing more is written.
+    /// Stops the node as `kill -9` would: all tasks stop, every socket closes, and nothing more is written.
     fn kill(self) -> Killed {
-        // In a thread of its own: a runtime may not be waited for inside another.
+        // Use a separate thread, because a runtime cannot be shut down from inside another.
         let runtime = self.runtime;
         std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE)).join().unwrap();
         Killed { addr: self.addr, name: self.name, region: self.region }

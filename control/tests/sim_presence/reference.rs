@@ -1,4 +1,5 @@
-//! The rules of presence written down as simply as possible: numbers of known prefixes, and the ground truth to look them up in.
+//! A minimal reference model of presence. It tracks only the length of each known log prefix, and looks up the claims in the
+//! ground truth.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,14 +54,14 @@ impl TableOwner {
     }
 }
 
-/// The reference table: who is known up to where.
+/// The reference table: the known position in each owner's log.
 #[derive(Default, Clone)]
 pub(crate) struct Table {
     pub(crate) owners: BTreeMap<NodeId, TableOwner>,
 }
 
 impl Table {
-    /// Applies a command; whether anything changed.
+    /// Applies a command. Returns whether anything changed.
     pub(crate) fn apply(&mut self, command: &Command) -> bool {
         let before = self.owners.get(&command.node()).cloned();
         let mut owner = before.clone().unwrap_or_default();
@@ -112,12 +113,12 @@ pub(crate) struct ViewOwner {
     pub(crate) incomplete: bool,
     pub(crate) live: bool,
     pub(crate) was_live: bool,
-    /// Nothing was heard for longer than a heartbeat takes.
+    /// A heartbeat is overdue.
     pub(crate) late: bool,
     pub(crate) hears: BTreeSet<NodeId>,
     pub(crate) fenced: Option<Epoch>,
     pub(crate) evicted: bool,
-    /// How often its claims were dropped: only then may knowledge go back.
+    /// How often its claims were dropped. Only a drop may move the known position backwards.
     pub(crate) drops: usize,
 }
 
@@ -142,7 +143,7 @@ impl View {
         self.owners.entry(node).or_default()
     }
 
-    /// Whether a hello is welcome; takes it in if so.
+    /// Applies a hello if it is acceptable, and returns whether it was.
     pub(crate) fn hello(&mut self, node: NodeId, epoch: Epoch, boot_id: BootId) -> bool {
         let owner = self.owner(node);
         if owner.evicted || epoch < owner.epoch || (epoch == owner.epoch && boot_id != owner.boot_id) {
@@ -155,7 +156,7 @@ impl View {
         true
     }
 
-    /// Whether a stream of that epoch may speak.
+    /// Whether input from a stream of that epoch is accepted.
     pub(crate) fn may_speak(&mut self, node: NodeId, epoch: Epoch) -> bool {
         let owner = self.owner(node);
         owner.epoch == epoch && owner.live
@@ -168,7 +169,7 @@ impl View {
         speaks
     }
 
-    /// Whether operations up to `last` are welcome; takes them in if so.
+    /// Applies the operations up to `last` if they are acceptable, and returns whether they were.
     pub(crate) fn delta(&mut self, node: NodeId, first_seq: u64, last: u64) -> bool {
         let owner = self.owner(node);
         if owner.incomplete || first_seq > owner.seq + 1 {
@@ -184,7 +185,7 @@ impl View {
         owner.incomplete = false;
     }
 
-    /// Takes in an applied command that changed the table; `owner` is the table's record after it.
+    /// Applies a command that changed the table. `table` is the owner's record after it.
     pub(crate) fn applied(&mut self, command: &Command, table: &TableOwner) {
         let node = command.node();
         if node == self.own {
@@ -226,7 +227,7 @@ impl View {
         }
     }
 
-    /// Takes in a whole table.
+    /// Applies a whole table.
     pub(crate) fn table(&mut self, table: &Table) {
         for (node, known) in &table.owners {
             if *node == self.own || self.owner(*node).evicted {
@@ -248,7 +249,8 @@ impl View {
         }
     }
 
-    /// The rule of validity: live here, heard by a live peer, or never live here in this epoch and not fenced.
+    /// The rule of validity: the owner is live here, or reachable from a live peer, or has never been live here in this
+    /// epoch and is not fenced.
     pub(crate) fn is_valid(&self, node: NodeId) -> bool {
         let Some(owner) = self.owners.get(&node) else { return node == self.own };
         if owner.evicted {

@@ -34,7 +34,7 @@ fn key(n: u8) -> ClaimKey {
 
 const STEPS: usize = 450;
 
-/// What a run went through; a run without its faults proves nothing.
+/// The faults that a run has exercised. A run without faults proves nothing.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Coverage {
     pub(crate) operations: usize,
@@ -79,7 +79,7 @@ pub(crate) struct World {
     monitor: FenceMonitor,
     /// Pairs (from, to) between which nothing passes.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Nodes the leader does not hear.
+    /// The nodes whose heartbeats do not reach the leader.
     unheard: BTreeSet<NodeId>,
     evicted: Option<NodeId>,
     boots: u128,

@@ -66,7 +66,7 @@ async fn maps_are_checked_from_files_and_standard_input_without_any_node() {
                     note: regions[900].regionname: is missing; set a display name, such as `Frankfurt`\n";
     assert_eq!(stdout(&checked), format!("{expected}{yaml}: 1 errors, 1 warnings, 1 notes\n"));
     assert_eq!(checked.status.code(), Some(1));
-    // By its name a file is for Headscale, where JSON's names are not those it knows.
+    // The file's extension marks it as Headscale's format, which has other field names than the JSON.
     std::fs::write(yaml, good).expect("written");
     let checked = causeway(&["derpmap", "check", yaml]).await;
     assert!(stdout(&checked).contains("error: regions: there is no region"), "{}", stdout(&checked));

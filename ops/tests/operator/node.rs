@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 pub(crate) const KEY: [u8; 32] = [0xab; 32];
 const A_1: u64 = 0x0a01;
 const B_1: u64 = 0x0b01;
-/// The way of packets to it is known only in part.
+/// A key whose route is only partly known.
 pub(crate) const UNANSWERED: [u8; 32] = [7; 32];
 
 /// A node of a fleet of two, with one client at `b-1`.
@@ -63,7 +63,8 @@ fn summaries() -> Vec<v1::NodeSummary> {
     ]
 }
 
-/// As a node that knows certificates, but not yet the other keys of other doors: it takes no notice of what it does not know.
+/// Simulates a node that supports the certificate key space but not the later ones, and ignores a space that it does not
+/// know.
 fn known(space: i32) -> v1::KeySpace {
     if space == i32::from(v1::KeySpace::Certificate) { v1::KeySpace::Certificate } else { v1::KeySpace::Derp }
 }
@@ -113,7 +114,7 @@ impl Operator for Node {
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let request = request.into_inner();
         if request.change_access {
-            // Releases that do not know the wish leave the field out.
+            // Releases that do not support this request omit the field.
             let access_changed = request.join_policy == "open";
             return Ok(Response::new(v1::InitClusterResponse { already: true, access_changed, ..Default::default() }));
         }

@@ -52,7 +52,7 @@ async fn on_port(
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("address").to_string();
     let tasks = served.tasks.clone();
-    // A handshake that fails ends that connection only. The server knows plain streams: the TLS end is piped into one.
+    // A failed handshake closes only that connection. The server takes plain streams, so the TLS stream is piped into one.
     let incoming = TcpListenerStream::new(listener)
         .then(move |stream| {
             let (acceptor, tasks) = (acceptor.clone(), tasks.clone());

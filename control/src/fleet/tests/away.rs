@@ -1,8 +1,8 @@
-//! What a member that is gone costs the others.
+//! The load that an unreachable member causes on the others.
 
 use super::*;
 
-/// Three nodes, of which one that does not lead was killed.
+/// Three nodes, of which one follower was killed.
 async fn two_of_three() -> (TestFleet, Vec<TestNode>, Killed) {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
@@ -16,7 +16,7 @@ async fn two_of_three() -> (TestFleet, Vec<TestNode>, Killed) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_member_that_refuses_is_tried_a_few_times_a_second() {
-    /// The two others try it for Raft's log and heartbeats, the watch and the fleet's heartbeats.
+    /// The two other nodes dial it for Raft replication, Raft heartbeats, the watch stream and the fleet's heartbeats.
     const TRIES_PER_SECOND_MAX: u32 = 60;
     let (_fleet, nodes, killed) = two_of_three().await;
     let listener = listen(killed.addr).await;

@@ -1,4 +1,4 @@
-//! What becomes of Raft's log and snapshots, and of a node whose Raft has ended.
+//! Tests of Raft's log and snapshots on disk, and of a node whose Raft has stopped.
 
 use super::*;
 
@@ -74,7 +74,7 @@ async fn a_log_that_ends_early_is_repaired_by_the_leader() {
     let voters = ["a1", "b1", "c1"].map(str::to_owned).to_vec();
     nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
     all_healthy(&nodes).await;
-    // Of a learner: its votes are not at stake.
+    // Use a learner, which has no votes to lose.
     let killed = nodes.pop().unwrap().kill();
     let (log, copy) = (fleet.data_dir("d1").join("raft/0/log"), fleet.dir.path().join("copy"));
     copy_dir(&log, &copy);
@@ -95,7 +95,7 @@ async fn a_log_that_ends_early_is_repaired_by_the_leader() {
     all_healthy(&nodes).await;
     let digest = |node: &TestNode| node.handles.status.fleet.consensus.machine().read(|state| state.table.snapshot().digest());
     eventually("equal tables", async || nodes.iter().all(|node| digest(node) == digest(&nodes[0]))).await;
-    // Also at the leader that knew it to be further.
+    // Raft keeps running even on the leader, which had seen a longer log on that node.
     assert!(nodes.iter().all(|node| node.handles.status.raft_status().stopped_because.is_empty()));
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

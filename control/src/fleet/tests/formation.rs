@@ -78,7 +78,7 @@ async fn without_a_quorum_presence_flows_on_and_everything_heals() {
     eventually("a claim by watch alone", async || learner.handles.view.has_valid_claim(&key(3))).await;
     assert!(a1.committed(key(3)).await.is_none());
 
-    // A node started in this state serves and is heard.
+    // A node that starts in this state serves, and its peers reach it.
     let learner = fleet.restart(learner.kill()).await;
     learner.claim(key(4));
     eventually("the restarted node's claim", async || a1.handles.view.has_valid_claim(&key(4))).await;

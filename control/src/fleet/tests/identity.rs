@@ -1,4 +1,4 @@
-//! Nodes that are evicted, copied, restored or slandered.
+//! Nodes that are evicted, cloned, restored from a backup, or falsely reported as superseded.
 
 use causeway_rpc::wire::v1::change_request::Change;
 
@@ -28,12 +28,12 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
     all_healthy(&nodes).await;
     nodes[2].claim(key(7));
     eventually("a claim to end", async || nodes[1].handles.view.has_valid_claim(&key(7))).await;
-    // A stream that the evicted node holds open and that speaks every second.
+    // The evicted node holds a stream open, which carries a message every second.
     let channel = nodes[2].handles.peers.channel(nodes[1].id(), crate::ChannelUse::Watch).unwrap();
     let follow = v1::FollowRequest { follower_id: nodes[2].id().0, ..Default::default() };
     let mut open = v1::watch_client::WatchClient::new(channel.clone()).follow(follow.clone()).await.unwrap().into_inner();
     open.message().await.unwrap().expect("a hello");
-    // Only the word of voters changes who is in the fleet.
+    // Only voters may change the fleet's membership.
     let refused = nodes[2].handles.admin.evict("b1").await.unwrap_err().to_string();
     assert!(["does not vote", "node `a1`", "node `b1`", "node `d1`"].iter().all(|part| refused.contains(part)), "{refused}");
     let leader = NodeId(nodes[0].cluster().leader);
@@ -53,7 +53,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
     other_voter.handles.admin.evict("c1").await.unwrap();
     let ended = async { while let Ok(Some(_)) = open.message().await {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the open stream is cut within 5 s");
-    // Its own follower may have taken the stream's place before: what counts is that it is out for good.
+    // Its own follower may have replaced that stream already. What matters is that the node stays out permanently.
     eventually("it is not let in again", async || {
         v1::watch_client::WatchClient::new(channel.clone()).follow(follow.clone()).await.is_err()
     })
@@ -108,7 +108,7 @@ async fn the_word_of_a_peer_that_does_not_lead_ends_no_process() {
     let control = &told.handles.status.fleet;
     control.incarnations.stop_if_superseded(liar.id(), Some(&lie), false);
     assert!(told.handles.fatal.borrow().is_none());
-    // Over the wire at the next start: it is neither believed nor does it use up the counter.
+    // The next start receives this epoch from a peer. The node neither believes it nor exhausts its epoch counter.
     let process = crate::fleet::Incarnation { epoch: Epoch(u64::MAX), boot_id: causeway_proto::id::BootId([9; 16]) };
     let told_id = told.id();
     liar.handles.status.fleet.incarnations.observe(told_id, process);
@@ -132,7 +132,7 @@ async fn a_restored_disk_takes_an_epoch_above_the_highest_seen() {
     nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let killed = nodes.pop().unwrap().kill();
-    // As a backup from before the first start would have it.
+    // Simulate a backup from before the first start.
     fs::remove_file(fleet.data_dir("b1").join("identity/epoch")).unwrap();
     let again = fleet.restart(killed).await;
     assert_eq!(again.handles.epoch, Epoch(2));

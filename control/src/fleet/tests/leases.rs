@@ -1,4 +1,4 @@
-//! Who may be away for maintenance.
+//! Tests of maintenance leases.
 
 use causeway_rpc::reason::Reason;
 
@@ -16,7 +16,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     let holders = |node: &TestNode| node.cluster().leases.iter().map(|lease| NodeId(lease.node_id)).collect::<Vec<_>>();
     let [a1, a2, b1, b2] = &nodes[..] else { panic!("four nodes") };
 
-    // One that does not vote may ask for itself, and for nobody else.
+    // A non-voter may request a lease for itself, but not for another node.
     eventually("a lease for a relay", async || ask(b2).await == Ok(())).await;
     b2.handles.usability.say(Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() });
     let forged = v1::Lease { node_id: a1.id().0, ..v1::Lease::default() };
@@ -36,7 +36,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
         eventually("both are told", async || holders(node) == both).await;
     }
 
-    // Back in service: the fleet takes the lease back, and the next one may go.
+    // The node is back in service, so its lease ends and the next node may take one.
     b2.handles.usability.say(Usability::default());
     eventually("the end of a lease", async || holders(b1) == [a1.id()]).await;
     assert!(matches!(ask(b1).await, Err(AdminError::Refused(why)) if why.contains("at most one voter")));

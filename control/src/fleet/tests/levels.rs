@@ -1,4 +1,4 @@
-//! The fleet's feature level: when it rises, and who is kept out then.
+//! The fleet's feature level: when it rises, and which nodes it then excludes.
 
 #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
@@ -29,12 +29,12 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     let raise = async |node: &TestNode| node.handles.admin.raise_feature_level().await;
     let refusal = async |node: &TestNode| raise(node).await.expect_err("not everybody knows it").to_string();
 
-    // As if its release told none.
+    // Simulate a release that advertises no level.
     nodes.iter().for_each(|node| node.handles.status.fleet.levels.heard(id_of_b1, 0));
     let old = refusal(&nodes[0]).await;
     assert!(old.contains(&format!("feature level {LEVEL_KNOWN}")) && old.contains("node `b1` must be upgraded first"), "{old}");
     nodes.iter().for_each(|node| node.handles.status.fleet.levels.heard(id_of_b1, LEVEL_KNOWN));
-    // Nobody knows which release a dead node comes back with.
+    // A dead node may come back with any release.
     let id_of_c1 = nodes[2].id();
     let killed = nodes.remove(2).kill();
     eventually("the death is noticed", async || nodes.iter().all(|node| node.handles.status.fleet.levels.of(id_of_c1).is_none()))
@@ -74,7 +74,7 @@ async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_
     let claim = || door.handles.owner_log.claim(digest, false, crate::watch::micros(SystemTime::now()));
 
     old_knows(2);
-    // A node that no longer has such a door, as its next heartbeat says.
+    // The next heartbeat reports that no protocol on this node is waiting any more.
     let own = &old.handles.status.fleet.own;
     let heartbeat = v1::FleetHeartbeat {
         node_id: old.id().0,
@@ -89,7 +89,7 @@ async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_
     eventually("the end of its wish", async || !waits(&nodes[leader])).await;
     let refused = claim().unwrap_err().to_string();
     assert!(refused.contains("no claims on certificate digests until every node supports them"), "{refused}");
-    // The door's node told the leader, which says what is in the way.
+    // The node with the waiting protocol has notified the leader, which reports the obstacle.
     let reason = format!("node `{}` must be upgraded first", old.name);
     eventually("the reason", async || nodes[leader].cluster().warnings.iter().any(|warning| warning.contains(&reason))).await;
     nodes[leader].finds(Code::TunnelsWaiting).await;
@@ -117,7 +117,7 @@ async fn a_node_set_back_below_its_fleets_level_stops_and_says_what_to_install()
     all_healthy(std::slice::from_ref(&node)).await;
     let consensus = &node.handles.status.fleet.consensus;
     consensus.propose(raise_to(LEVEL_KNOWN)).await.unwrap();
-    // The directory says so to release 0.1.0, which reads no version.
+    // Release 0.1.0 reads no version, so the snapshot in the data directory must make it refuse to start.
     eventually("a snapshot that it refuses", async || {
         let snapshots = fs::read_dir(fleet.data_dir("a1").join("raft/0/snapshot")).unwrap();
         let mut files = snapshots.map(|entry| fs::read(entry.unwrap().path()).unwrap_or_default());
@@ -128,7 +128,7 @@ async fn a_node_set_back_below_its_fleets_level_stops_and_says_what_to_install()
     let mut fatal = node.handles.fatal.clone();
     let reason = tokio::time::timeout(PATIENCE, fatal.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
     assert!(matches!(reason, Fatal::TooNew(_)) && reason.to_string().contains("install the release"), "{reason}");
-    // What follows in the log may be unknown here: nothing of it is applied.
+    // Later log entries may be of unknown kinds, so none of them is applied.
     eventually("the end of raft here", async || node.handles.status.raft_status().state == "shutdown").await;
     node.kill();
 }
@@ -137,7 +137,7 @@ async fn a_node_set_back_below_its_fleets_level_stops_and_says_what_to_install()
 async fn a_new_fleet_starts_at_the_highest_level_that_its_founders_share() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    // At the node that will not lead, so that the level has to travel.
+    // Ask the node that will not lead, so that the level has to be forwarded.
     let form = async |feature_level| nodes[1].handles.admin.form_fleet(v1::InitClusterRequest { feature_level, ..init(2) }).await;
     for unsupported in [0, LEVEL_KNOWN + 1] {
         let refusal = form(Some(unsupported)).await.unwrap_err().to_string();

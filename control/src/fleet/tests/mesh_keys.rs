@@ -1,4 +1,4 @@
-//! Another mesh key, while the fleet runs.
+//! Rotation of the mesh key while the fleet runs.
 
 use super::*;
 
@@ -15,7 +15,7 @@ async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_t
     assert!(own[0].handles.mesh_keys.take_up(&old, Some(&new)) && !own[0].handles.mesh_keys.take_up(&old, Some(&new)));
     eventually("those who do not know it", async || warned(&own[0], "is not known to node `b1`")).await;
     own[1..].iter().for_each(|node| assert!(node.handles.mesh_keys.take_up(&old, Some(&new))));
-    // It is in the fleet until somebody evicts it, and nobody waits for it then.
+    // The node stays a member until it is evicted. After that, the rotation no longer waits for it.
     eventually("the last one is named", async || warned(&own[0], "is not known to node `d1` yet")).await;
     own[0].handles.admin.evict("d1").await.unwrap();
     for node in own {
@@ -27,7 +27,7 @@ async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_t
         eventually("the new key alone", async || node.handles.mesh_tls.fingerprint() == print && !warned(node, "mesh key")).await;
     }
     all_healthy(own).await;
-    // A thief of the old key makes himself a new node.
+    // An attacker with the old key starts a new node.
     let stranger = fleet.try_start(|addr| fleet.config("e1", 5, addr), None).await;
     assert!(matches!(stranger, Err(StartError::WrongMeshKey { .. })), "{:?}", stranger.err());
     nodes.into_iter().for_each(|node| drop(node.kill()));

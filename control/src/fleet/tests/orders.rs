@@ -1,4 +1,4 @@
-//! What operators have signed, passed on by a node that does not vote.
+//! Signed changes that a non-voter forwards.
 
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1::change_request::Change;
@@ -16,7 +16,7 @@ fn map_of(grace_s: u32) -> Wish {
     Wish::SetDerpMapSettings(v1::SetDerpMapSettingsRequest { settings: Some(settings(grace_s)), dry_run: false, signed: None })
 }
 
-/// Signs a wish for the fleet of `node`, by a clock that is `late` behind.
+/// Signs a request for the fleet of `node`, with a clock that is `late` behind.
 fn sign(node: &TestNode, operator: &Operator, wish: Wish, late: Duration) -> v1::SignedOrder {
     let signed_at_us = crate::watch::micros(SystemTime::now() - late);
     operator.sign(&v1::Order { fleet_id: node.handles.status.fleet_id(), signed_at_us, wish: Some(wish) })
@@ -67,7 +67,7 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     assert_eq!(a1.handles.admin.map_settings(), settings(60));
     a1.handles.admin.set_map_settings(settings(70), false).await.unwrap();
 
-    // Straight to the leader, as whoever has the mesh key could.
+    // Call the leader directly, as any holder of the mesh key could.
     let mut leader = b1.handles.status.fleet.client(a1.id()).unwrap();
     let mut refusal = async |signed: v1::SignedOrder, change: Change| {
         let asked = leader.change(v1::ChangeRequest { change: Some(change), signed: Some(signed) }).await;
@@ -96,7 +96,7 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     }
     assert_eq!(a1.handles.admin.map_settings(), settings(70), "nothing has changed");
 
-    // By the name that was typed, whoever the node that passes it on takes for it.
+    // The signature covers the typed name, whichever node the forwarder resolves it to.
     let evict =
         |even_if_alive| Wish::EvictNode(v1::EvictNodeRequest { node: "c1".to_owned(), even_if_alive, ..Default::default() });
     refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(false), now))).evict("c1").await, "a different change");
@@ -116,7 +116,7 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     let demand = v1::InitClusterRequest { signed_changes: Some(true), ..Default::default() };
     let unsigned = v1::InitClusterRequest { change_access: true, ..demand.clone() };
     refused(a1.handles.admin.form_fleet(unsigned).await, "--cert FILE --key FILE");
-    // It raises the level by itself.
+    // This change raises the feature level automatically.
     eventually("signatures are asked for", async || access(a1, &alice, demand.clone()).await.is_ok()).await;
     eventually("it everywhere", async || nodes.iter().all(|node| node.cluster().signed_changes)).await;
     refused(a1.handles.admin.set_map_settings(settings(60), false).await, "--cert FILE --key FILE");
@@ -140,7 +140,7 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     eventually("its cancellation, without a signature", async || holds(v1::LeaseKind::Maintenance)).await;
     b1.handles.usability.say(Usability::default());
 
-    // The operators' CA, with nobody locked out at any time.
+    // Rotate the operator CA without locking out any operator.
     let change =
         |keep_operator_ca| v1::InitClusterRequest { operator_ca_der: new.der.clone(), keep_operator_ca, ..Default::default() };
     refused(access(b1, &alice, change(false)).await, "--keep-operator-ca");

@@ -1,4 +1,4 @@
-//! What is refused, and by which words.
+//! Tests of refusals and their messages.
 
 use super::*;
 
@@ -65,7 +65,7 @@ async fn one_seed_of_another_mesh_key_stops_nobody() {
     let mut nodes = fleet.start_all(&[("a1", 1)]).await;
     fleet.seeds.push(stranger[0].addr.to_string());
     nodes.push(fleet.start("b1", 2).await);
-    // A seed that accepts and says nothing may be a node of ours that is starting.
+    // A seed that accepts a connection but does not answer may be a node of this fleet that is starting.
     let starting = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = starting.local_addr().unwrap();
     fleet.seeds = vec![stranger[0].addr.to_string(), silent.to_string()];
@@ -75,7 +75,7 @@ async fn one_seed_of_another_mesh_key_stops_nobody() {
         c1.not_ready_because().iter().any(|reason| reason.starts_with("mesh_key_file: wrong mesh key"))
     })
     .await;
-    // It was ours after all.
+    // The seed turns out to be a node of this fleet.
     drop(starting);
     let late = fleet.config("d1", 4, silent);
     nodes.push(fleet.try_start(|_| Config { seeds: Seeds::default(), ..late }, Some(silent)).await.unwrap());

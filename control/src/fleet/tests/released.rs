@@ -1,4 +1,4 @@
-//! Data directories that the programs of releases wrote (`control/tests/released/make`): opened whole, whatever has changed since.
+//! Every data directory that an earlier release wrote (`control/tests/released/make`) must still open with all its contents.
 
 #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::*;
 use crate::testing::released;
 
-/// What `causeway` said of the fleet at the end.
+/// What that release's `causeway` reported about the fleet at the end.
 fn said(release: &str, file: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(released::dir(release).join(file)).unwrap()).unwrap()
 }
@@ -94,7 +94,7 @@ async fn open(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
     assert_eq!(node.id(), id_of(own));
     assert_eq!(node.handles.epoch, Epoch(own["epoch"].as_u64().unwrap() + 1));
     assert_eq!(fs::read_to_string(fleet.data_dir("a-1").join("version")).unwrap(), "1\n");
-    // The only voter: it leads once it has applied all that was committed.
+    // The only voter becomes the leader once it has applied all committed entries.
     eventually("it leads again", async || node.handles.status.raft_status().state == "leader").await;
     let raft = node.handles.status.raft_status();
     assert!(0 < raft.snapshot_index && raft.snapshot_index < raft.applied_index, "{raft:?}");
@@ -125,7 +125,7 @@ async fn open(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
             assert_eq!((claim.behind_derper, Some(claim.home)), (false, said["home"].as_bool()));
         }
     });
-    // Clients are served the map of before until there is a newer one.
+    // Clients get the stored map until there is a newer one.
     assert!(node.handles.derp_map.borrow().is_some());
     node
 }

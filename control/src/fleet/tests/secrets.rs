@@ -1,4 +1,4 @@
-//! What only the fleet's nodes can read.
+//! Tests of the fleet's replicated secrets.
 
 #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
@@ -20,7 +20,7 @@ fn known(node: &TestNode) -> Vec<String> {
     known.into_iter().map(|secret| secret.name).collect()
 }
 
-/// Whether a node's disk shows the secret.
+/// Whether the secret appears in plain text on a node's disk.
 fn shows(dir: &std::path::Path) -> bool {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
         let holds = |path| fs::read(path).unwrap().windows(VALUE.len()).any(|part| part == VALUE.as_bytes());
@@ -28,7 +28,7 @@ fn shows(dir: &std::path::Path) -> bool {
     })
 }
 
-/// Until the fleet has one.
+/// Offers a first secret until the fleet has one.
 async fn offer(node: &TestNode) {
     eventually("a secret", async || match node.handles.tx3_identities.put_first(&secret(&node.name)).await {
         Ok(()) | Err(AdminError::Refused(_)) => true,
@@ -74,7 +74,7 @@ async fn secrets_outlive_the_mesh_key_that_sealed_them() {
             let config = |addr| Config { standalone: true, mesh_key, mesh_key_next, ..fleet.config("a1", 1, addr) };
             match fleet.try_start(config, None).await {
                 Ok(node) => break node,
-                // The tasks of the one before end a moment later.
+                // The tasks of the previous process stop a moment later.
                 Err(StartError::DataDir(_) | StartError::Raft(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
                 Err(error) => panic!("{error}"),
             }

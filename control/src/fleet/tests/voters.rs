@@ -1,4 +1,4 @@
-//! Who votes: rebuilt machines, evictions, operators' wishes.
+//! Changes of the voters, caused by rebuilt machines, evictions and operators' requests.
 
 use causeway_proto::id::BootId;
 
@@ -35,7 +35,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     let why = refused(careful(&nodes[0]).evict_accepting("b1", nothing).await);
     assert!(why.contains("is running") && why.ends_with("To proceed, add --even-if-alive"), "{why}");
 
-    // Each machine in turn, without anybody's help.
+    // Rebuild each machine in turn, without an operator's help.
     for name in ["c1", "b1"] {
         let position = nodes.iter().position(|node| node.name == name).unwrap();
         let (lost, region) = (nodes[position].id(), nodes[position].region);
@@ -58,7 +58,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
         all_healthy(&nodes).await;
     }
 
-    // With one of three away, no other may go.
+    // While one of three voters is down, no other may be removed.
     let gone = nodes.pop().unwrap().kill();
     eventually("the loss is told", async || nodes[0].cluster().voters_unreachable.len() == 1).await;
     let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, nothing).await);
@@ -75,7 +75,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     assert!(nodes[0].cluster().warnings.iter().any(|warning| warning.contains("2 nodes vote")));
     let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await);
     assert!(why.contains("2 of the 2 voters are needed, and of the others 1 is available"), "it could not be voted out: {why}");
-    // Two are no safer than one: the next node that comes gets the third vote.
+    // Two voters are no safer than one, so the next node that joins becomes the third.
     nodes.push(fleet.start("d1", 4).await);
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1], &nodes[2]]).await;
     assert_eq!(nodes[0].cluster().warnings, Vec::<String>::new());
@@ -89,13 +89,13 @@ async fn the_fleet_finds_its_voters_by_itself_and_replaces_those_that_are_lost()
     let mut nodes = vec![fleet.start("a1", 1).await];
     fleet.seeds = vec![nodes[0].addr.to_string()];
     nodes[0].handles.admin.form_fleet(init(1)).await.unwrap();
-    // Two more are worth two votes, and the next one waits for a loss.
+    // Two more nodes become voters. Any further node stays a learner until a voter is lost.
     for (name, region) in [("b1", 2), ("c1", 3)] {
         nodes.push(fleet.start(name, region).await);
     }
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1], &nodes[2]]).await;
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
-    // Every machine of the beginning is lost, one after the other, the leader first. Each time a new one comes, under a new name.
+    // All original machines are lost one after another, the leader first. Each is replaced by a node with a new name.
     for name in ["d1", "e1", "f1"] {
         nodes.push(fleet.start(name, 4).await);
         all_healthy(&nodes).await;
@@ -150,7 +150,7 @@ async fn a_leader_that_ends_in_good_order_lets_another_voter_lead_before() {
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     nodes.sort_by_key(|node| node.id() != leader);
-    // Whoever does not lead has nothing to hand over.
+    // A follower has no leadership to hand over.
     nodes[1].handles.admin.hand_over_leadership().await;
     assert_eq!(nodes[0].cluster().leader, leader.0);
     nodes[0].handles.admin.hand_over_leadership().await;
@@ -195,7 +195,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
     let change = |voters: &[&str]| v1::InitClusterRequest { change_voters: true, ..asked(voters, "", b"") };
     let three = ["a1", "b1", "c1"];
     assert!(matches!(admin.form_fleet(change(&three[..2])).await, Err(AdminError::Invalid(_))));
-    // Only a voter passes it on; the leader waits until all are up to date.
+    // Only a voter forwards the change. The leader waits until all new voters are up to date.
     assert!(matches!(admin.form_fleet(change(&three)).await, Err(AdminError::Unavailable(why)) if why.contains("does not vote")));
     eventually("three voters", async || nodes[0].handles.admin.form_fleet(change(&three)).await.is_ok()).await;
     eventually_vote(&nodes[2], &[&nodes[0], &nodes[1], &nodes[2]]).await;
@@ -208,7 +208,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
         eventually("the change at every node", known).await;
     }
     assert!(admin.form_fleet(asked(&["c1", "b1", "a1"], "closed", b"other")).await.unwrap().already);
-    // The number counts as the word does, and one that is not known is not taken for none.
+    // The enum has the same effect as the text, and an unknown value is not treated as unset.
     let by_number = |joining| v1::InitClusterRequest { joining, ..asked(&[], "", b"") };
     assert!(admin.form_fleet(by_number(v1::JoinPolicy::Closed.into())).await.unwrap().already);
     assert!(refused(admin.form_fleet(by_number(v1::JoinPolicy::Open.into())).await).contains("joining is closed, not open"));
@@ -263,7 +263,7 @@ async fn whoever_has_the_leader_evicted_is_told_that_it_is_done() {
     let leader = NodeId(nodes[0].cluster().leader);
     let leader = nodes.remove(nodes.iter().position(|node| node.id() == leader).unwrap());
     let (id, mut fatal) = (leader.id(), leader.handles.fatal.clone());
-    // As `causewayd` does, it ends as soon as it knows.
+    // Like `causewayd`, the node stops as soon as it learns of its eviction.
     let ending = async {
         drop(fatal.wait_for(|fatal| *fatal == Some(Fatal::Evicted)).await.unwrap());
         leader.kill()
@@ -297,7 +297,7 @@ async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
             }
         }
     };
-    // Its seeds tell before it serves anybody.
+    // Its seeds report the eviction before it serves any client.
     let error = start(vec![nodes[0].addr.to_string()]).await.err().expect("evicted").to_string();
     assert!(error.contains("was evicted from the fleet"), "{error}");
     // The eviction is final, even if no seed answers.
@@ -344,7 +344,7 @@ async fn a_copied_region_number_keeps_a_node_out_and_the_title_of_a_region_may_c
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
-/// The heir needs the leader's own vote, which the leader's lease would otherwise withhold.
+/// The successor needs the leader's own vote, which the leader's lease would otherwise withhold.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_of_two_voters_takes_over_in_one_election_and_can_change_the_voters_at_once() {
     let mut fleet = TestFleet::new();

@@ -56,7 +56,7 @@ fn a_snapshot_tells_releases_below_the_fleets_level_to_keep_out() {
         let (_, file) = store.write(&meta, fleet, &table.snapshot()).unwrap();
         fs::read(&file.path).unwrap()[..8].to_vec()
     };
-    // Release 0.1.0 takes the first, and says of the second that it is no snapshot of its version.
+    // Release 0.1.0 accepts the first magic, and rejects the second as a snapshot of another version.
     assert_eq!(magic_at(&fleet), b"CWSNAP01");
     assert!(store.is_marked_for(1) && !store.is_marked_for(2));
     fleet.feature_level = 2;

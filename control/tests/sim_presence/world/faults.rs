@@ -1,4 +1,4 @@
-//! Cuts, restarts, copied data directories, evictions; and the end of them all.
+//! Injects partitions, restarts, copied data directories and evictions, and heals them all at the end.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl World {
         self.proposals.push(Command::Apply { node: id, epoch, boot_id, first_seq: 1, ops: Vec::new() });
     }
 
-    /// A second process with a copy of a node's data directory: nothing of it may ever count.
+    /// Starts a second process on a copy of a node's data directory. None of its claims may ever be accepted.
     pub(super) fn impostor(&mut self) {
         let Some((from, to)) = self.pick_pair() else { return };
         let boot_id = self.boot_id();
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// Mends everything; then all nodes must agree, and with the truth.
+    /// Removes all faults. All nodes must then agree with each other and with the ground truth.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.unheard.clear();

@@ -1,4 +1,4 @@
-//! A node of the simulated fleet, and what is on its way to others.
+//! A node of the simulated fleet, and its messages in transit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Node {
         }
     }
 
-    /// Follows the events, with the jitter of `rng`; returns the clients told to be gone.
+    /// Processes the view's events with this `jitter`. Returns the clients that were reported as gone.
     pub(super) fn drain(&mut self, jitter: f64, now: Instant, coverage: &mut Coverage) -> Vec<NodePublic> {
         self.view.sweep();
         let mut told = Vec::new();
@@ -96,7 +96,8 @@ impl Node {
                         key.client().inspect(|client| self.gone.handle_claimed(client));
                     }
                     PresenceEvent::LastClaimGone { key, clean } => {
-                        // May be repeated: keys of changed owners are told after what happened since.
+                        // This event may be repeated, because the sweep reports the keys of changed owners after later
+                        // changes.
                         self.present.remove(&key);
                         told.extend(key.client().filter(|client| {
                             self.gone.handle_gone(*client, clean, jitter, now) && !self.view.has_valid_claim(&key)

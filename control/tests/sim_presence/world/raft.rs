@@ -27,7 +27,7 @@ impl World {
         self.proposals.push(command);
     }
 
-    /// The leader commits a proposal: any of those on their way, perhaps once more, or loses it.
+    /// The leader picks any proposal in transit, and commits it, commits it again, or loses it.
     pub(super) fn commit(&mut self) {
         if self.proposals.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Clients come and go; what their nodes tell each other of it.
+//! Clients connect and disconnect, and their nodes report that over watch streams.
 
 use causeway_control::presence::{IngestError, WatchInput};
 use causeway_proto::id::NodeId;
@@ -70,7 +70,7 @@ impl World {
         let hears = owner.view.live_nodes().borrow().to_vec();
         let (from, to, epoch) = (owner.id, observer.id, owner.epoch);
         self.watches.push(Watch { from, to, epoch, input: WatchInput::Heartbeat { hears } });
-        // What the log grew since, or a part of it from anywhere before.
+        // Send the new part of the log, or a part from any earlier position.
         let first_seq = self.rng.random_range(1..=owner.log.last_seq() + 1);
         if let Ok(batch) = owner.log.ops_from(first_seq, usize::MAX) {
             let keep = self.rng.random_range(0..=batch.ops.len());
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Delivers something on its way: mostly in order, sometimes from the middle, twice, or never.
+    /// Delivers a message in transit: mostly in order, but sometimes out of order, twice, or never.
     pub(super) fn deliver_watch(&mut self) {
         for _ in 0..self.rng.random_range(1..6) {
             if self.watches.is_empty() {

@@ -1,4 +1,5 @@
-//! Plans of the real Terraform for `terraform/fleets/local`, without what the guard does not read, and changes of them that only clouds make.
+//! Tests with real Terraform plans for `terraform/fleets/local`, reduced to the fields that the guard reads, and with variants
+//! that only cloud providers produce.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -8,13 +9,13 @@ use super::*;
 const NOTHING: &str = include_str!("plans/nothing.json");
 /// Raises the generation of fra-1.
 const ONE: &str = include_str!("plans/one.json");
-/// The same of fra-1 and nyc-1, two of three voters.
+/// Raises the generations of fra-1 and nyc-1, two of three voters.
 const TWO: &str = include_str!("plans/two.json");
 /// Gives region nyc another number.
 const RENUMBERED: &str = include_str!("plans/renumbered.json");
-/// Takes nyc-2 away.
+/// Removes nyc-2.
 const SMALLER: &str = include_str!("plans/smaller.json");
-/// Calls region fra ams, and keeps its number.
+/// Renames region fra to ams, and keeps its number.
 const MOVED: &str = include_str!("plans/moved.json");
 
 fn judged(plan: &str) -> Vec<(Rule, String)> {

@@ -73,7 +73,7 @@ fn cross_listed_appends_one_node_of_each_other_region_or_as_many_as_set() {
     set(&mut fleet, v1::DerpMapSettings { cross_listed_per_region: 2, ..of_mode(CrossListed) });
     let two = "1: a1 a2 b1@1- c1@1- b2@1- | 2: b1 b2 c1@2- a1@2- a2@2- | 3: c1 a1@3- b1@3- a2@3- b2@3-";
     assert_eq!(shown(&map(&fleet)), two);
-    // Only one region leans on others.
+    // Only one region lists substitutes from the others.
     let only = v1::DerpRegionSettings { id: 3, mode: Some(CrossListed.into()), ..Default::default() };
     set(&mut fleet, v1::DerpMapSettings { regions: vec![only], ..of_mode(Plain) });
     assert_eq!(shown(&map(&fleet)), "1: a1 a2 | 2: b1 b2 | 3: c1 a1@3- b1@3-");
@@ -121,7 +121,7 @@ fn balanced_lists_the_regions_own_name_and_a_region_without_one_stays_plain() {
     assert_eq!(without_balancer(&fleet.derp_map, &fleet.nodes), [RegionId(3)]);
     let node = &made.regions[&RegionId(1)].nodes[0];
     assert_eq!((node.host_name.as_str(), node.derp_port, node.can_port80), ("a.example", 8443, true));
-    // A node more or less behind a balancer edits nothing.
+    // Adding or removing a node behind a balancer does not change the map.
     apply(&mut fleet, Kind::PutNode(v1::PutNode { record: Some(sample_record("a3", 1)) }));
     unlist(&mut fleet, "b1");
     assert_eq!(map(&fleet), made);
@@ -144,7 +144,7 @@ fn single_region_lists_all_nodes_in_one_and_keeps_the_others_for_a_while() {
         apply(&mut fleet, Kind::DropRegion(v1::DropRegion { region_id }));
     }
     assert_eq!(shown(&map(&fleet)), "900: a1 a2 b1 b2 c1");
-    // And back.
+    // Return to the plain mode.
     set(&mut fleet, of_mode(Plain));
     assert_eq!(shown(&map(&fleet)), "1: a1 a2 | 2: b1 b2 | 3: c1 | 900: a1@900- b1@900- c1@900-");
 }
@@ -159,10 +159,10 @@ fn a_region_whose_nodes_are_all_gone_is_kept_with_substitutes_and_without_being_
     let retired = &made.regions[&RegionId(3)];
     assert!(retired.no_measure_no_home);
     assert_eq!((retired.region_code.as_str(), retired.region_name.as_str()), ("r3", "Region 3"));
-    // Back again: the very map of before.
+    // Relisting the node restores exactly the previous map.
     apply(&mut fleet, Kind::ListNode(v1::ListNode { node_id: id("c1").0, listed: true }));
     assert_eq!(map(&fleet), before);
-    // For good.
+    // Evict the node permanently.
     apply(&mut fleet, Kind::EvictNode(v1::EvictNode { node_id: id("c1").0, given_up: false }));
     assert_eq!(shown(&map(&fleet)), "1: a1 a2 | 2: b1 b2 | 3: a1@3- b1@3-");
     apply(&mut fleet, Kind::DropRegion(v1::DropRegion { region_id: 3 }));

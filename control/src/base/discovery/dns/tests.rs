@@ -55,7 +55,7 @@ impl Bench {
         }
     }
 
-    /// Waits until one more lookup has ended so.
+    /// Waits until one more lookup has ended with `outcome`.
     async fn until_counted(&self, outcome: &'static str) {
         let before = self.metrics.dns_lookups(outcome);
         let counted = async {
@@ -143,7 +143,7 @@ async fn a_service_gives_the_hosts_and_ports_of_its_records_as_far_as_they_resol
     bench.until(&["192.0.2.1:7001", "192.0.2.1:7002"]).await;
     bench.server().set_addresses("missing.test.", 0, &["2001:db8::3".parse().unwrap()]).await;
     bench.until(&["192.0.2.1:7001", "192.0.2.1:7002", "[2001:db8::3]:7003"]).await;
-    // The service is declared not to be available: the last good answer stands.
+    // The service is declared unavailable, so the last good answer stays in use.
     bench.server().set_service("_mesh._tcp.test.", 0, &[(".", 0)]).await;
     bench.until_counted("empty").await;
     assert_eq!(bench.seeds.seeds().len(), 3);

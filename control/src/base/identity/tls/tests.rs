@@ -10,7 +10,7 @@ fn node(seed: u8, current: &MeshKey, next: Option<&MeshKey>) -> MeshTls {
     MeshTls::new(FleetTrust::new(current, next), NodeKey::from_seed(&[seed; 32]))
 }
 
-/// What nodes of release 0.1.0 speak.
+/// The ALPN protocols of release 0.1.0.
 const FIRST_SPOKEN: [Alpn; 2] = [Alpn::GRPC, Alpn::LINK];
 
 type Accepted = Result<(MeshStream, PeerIdentity, Alpn), MeshTlsError>;

@@ -232,7 +232,7 @@ fn every_flag_and_variable_given_is_accounted_for() {
     ] {
         machine.variables.insert(name.to_owned(), value.to_owned());
     }
-    // Each with a value that changes nothing of importance; what cannot be given beside the others stands in other tests.
+    // Each flag has a harmless value. Flags that conflict with these are covered by other tests.
     let given = [
         "-a=:443",
         "-accept-connection-burst=5",
@@ -268,7 +268,7 @@ fn every_flag_and_variable_given_is_accounted_for() {
         "-version=false",
     ];
     let imported = machine.convert(&given).unwrap();
-    // Those that only mean something when they are set otherwise.
+    // These flags are reported only when they have another value.
     let silent = ["ace", "acme-ip-certs", "derp", "dev", "secrets-url", "version"];
     let subjects: Vec<&str> = imported.notes.iter().map(|note| note.subject.as_str()).collect();
     for flag in known_flags().filter(|flag| !silent.contains(&flag.name)) {
