@@ -24,7 +24,7 @@ impl QuicpipeAdmin {
             peer: registration.and_then(|id| fleet.registrations.describe(id)),
             xdp: Some(v1::QuicpipeXdp {
                 state: fleet.xdp.state(),
-                ways: fleet.registrations.ways() as u64,
+                ways: fleet.registrations.flows() as u64,
                 counts: fleet.xdp.counts().collect(),
             }),
         }

@@ -34,8 +34,8 @@ impl Claims {
 
     /// Claims or releases a peer according to `is_here`. An existing claim is renewed only if
     /// another node has superseded it.
-    pub(super) fn tell(&self, id: &RegistrationId, is_here: impl FnOnce() -> bool) {
-        let _until_told = self.turn.lock();
+    pub(super) fn sync_claim(&self, id: &RegistrationId, is_here: impl FnOnce() -> bool) {
+        let _guard = self.turn.lock();
         match (is_here(), self.log.rank_of(&key(id))) {
             (true, Some(_)) if self.elsewhere(id).is_none() => {}
             (true, _) => {
@@ -90,7 +90,7 @@ mod tests {
         let view = Arc::new(PresenceView::new(NodeId(7), RegionId(1)));
         let log = OwnerLog::new(NodeId(7), Epoch(1), BootId([1; 16]), Arc::clone(&view));
         let (claims, id) = (Claims::new(log.clone(), view), PeerKey::generate().registration());
-        claims.tell(&id, || true);
+        claims.sync_claim(&id, || true);
         assert_eq!(
             (log.last_seq(), claims.take_behind(), claims.take_behind()),
             (0, true, false),
@@ -98,7 +98,7 @@ mod tests {
         );
         log.allow_all_spaces();
         for (is_here, seq) in [(true, 1), (true, 1), (true, 1), (false, 2), (false, 2), (true, 3)] {
-            claims.tell(&id, || is_here);
+            claims.sync_claim(&id, || is_here);
             assert_eq!(log.last_seq(), seq);
         }
     }

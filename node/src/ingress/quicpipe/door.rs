@@ -32,7 +32,7 @@ use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// How often expired registrations are removed.
-const TIDY_PERIOD: Duration = Duration::from_secs(1);
+const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 /// Peers that have moved to another node are looked for once in this many periods, since each needs
 /// a presence lookup.
@@ -93,13 +93,13 @@ impl Door for QuicpipeDoor {
         if let Err(why) = node.claims.may_claim(KeySpace::ConnectionId) {
             tracing::debug!(%why, "cannot claim quicpipe peers yet; they are reachable through this node only");
         }
-        let (xdp, ways) = Xdp::start(&settings.xdp, local_addr.port(), settings.registrations);
+        let (xdp, flows) = Xdp::start(&settings.xdp, local_addr.port(), settings.registrations);
         let fleet = Arc::new(Fleet {
             claims: Claims::new(node.claims.clone(), Arc::clone(&node.view)),
             streams: Arc::clone(&node.streams),
             links: Links::new(Arc::clone(&node.streams), node.packet.clone(), node.tasks.clone()),
             registrations: Registrations::new(settings.registrations, Instant::now())
-                .with_ways(ways)
+                .with_flows(flows)
                 .with_networks(Arc::clone(&node.networks)),
             port: Arc::clone(&first),
             xdp,
@@ -149,17 +149,17 @@ impl Door for QuicpipeDoor {
             let forwarder = Forwarder { port, fleet: Arc::clone(&fleet), inbox: Arc::clone(&inbox), metrics: metrics.clone() };
             node.tasks.spawn_on(&node.packet, forwarder.run(node.tasks.cancel.clone()));
         }
-        let (cancel, tidied) = (node.tasks.cancel.clone(), Arc::clone(&fleet));
+        let (cancel, swept) = (node.tasks.cancel.clone(), Arc::clone(&fleet));
         node.tasks.spawn_on(&node.control, async move {
-            let mut ticks = interval(TIDY_PERIOD);
+            let mut ticks = interval(SWEEP_PERIOD);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             for period in (1..=FOLLOW_PERIODS).cycle() {
                 if cancel.run_until_cancelled(ticks.tick()).await.is_none() {
                     return;
                 }
-                tidied.tidy(Instant::now());
+                swept.sweep(Instant::now());
                 if period == FOLLOW_PERIODS {
-                    tidied.follow(Instant::now());
+                    swept.follow(Instant::now());
                 }
             }
         });
@@ -195,7 +195,7 @@ impl OpenDoor<QuicpipeSettings> for OpenQuicpipeDoor {
             let apart = over.div_f64(peers.len().max(1) as f64);
             for peer in peers {
                 self.fleet.registrations.end(&peer, Instant::now());
-                self.fleet.tell(&peer);
+                self.fleet.sync_claim(&peer);
                 if !apart.is_zero() {
                     sleep(apart).await;
                 }

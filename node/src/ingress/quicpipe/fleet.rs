@@ -52,32 +52,32 @@ impl std::fmt::Debug for Fleet {
 
 impl Fleet {
     /// Updates the claim on a peer to match whether it is currently registered here.
-    pub(super) fn tell(&self, id: &RegistrationId) {
-        self.claims.tell(id, || self.registrations.is_here(id));
+    pub(super) fn sync_claim(&self, id: &RegistrationId) {
+        self.claims.sync_claim(id, || self.registrations.is_here(id));
         self.metrics.registrations.set(self.registrations.count() as i64);
     }
 
     /// Adds the traffic that XDP has forwarded to the metrics and the egress count.
     pub(super) fn count_kernel(&self) {
-        let [datagrams, bytes] = self.xdp.news();
+        let [datagrams, bytes] = self.xdp.take_new_traffic();
         self.metrics.count_kernel(datagrams, bytes);
         self.registrations.account_for_xdp(datagrams, bytes);
     }
 
     /// Removes expired registrations, and retries failed claims.
-    pub(super) fn tidy(&self, now: Instant) {
+    pub(super) fn sweep(&self, now: Instant) {
         self.count_kernel();
-        let mut news = self.registrations.expire(now);
+        let mut changed = self.registrations.expire(now);
         if self.claims.take_behind() {
-            news.extend(self.registrations.here().into_iter().filter(|id| !self.claims.is_made(id)));
+            changed.extend(self.registrations.here().into_iter().filter(|id| !self.claims.is_made(id)));
         }
-        news.iter().for_each(|id| self.tell(id));
+        changed.iter().for_each(|id| self.sync_claim(id));
     }
 
     /// Drops the peers that registered at another node while this node was unreachable.
     pub(super) fn follow(&self, now: Instant) {
         let left = self.registrations.leave(|id| self.claims.is_made(id) && self.claims.elsewhere(id).is_some(), now);
-        left.iter().for_each(|id| self.tell(id));
+        left.iter().for_each(|id| self.sync_claim(id));
     }
 
     /// Takes over a peer that is registering here from its previous node, which also reports the peer's newest id.
@@ -151,7 +151,7 @@ impl Fleet {
                     Record::Found { key, newest } => self.registrations.learn(key, newest, now),
                     Record::Take { registration, subject } => {
                         self.registrations.give(&registration, subject, now).encode(&mut answer);
-                        self.tell(&registration);
+                        self.sync_claim(&registration);
                     }
                     Record::Taken { .. } | Record::Refused => {}
                 }
@@ -172,13 +172,13 @@ impl Fleet {
             Err(why) => return why.into(),
         };
         match self.registrations.arrive(from, &id, datagrams.count(), bytes.len(), *hops, now) {
-            Ok(Route::Here(place)) => {
-                if let Some((node, found)) = asking.zip(self.registrations.tell(&id)) {
+            Ok(Route::Here(location)) => {
+                if let Some((node, found)) = asking.zip(self.registrations.search_reply(&id)) {
                     let mut records = BytesMut::new();
                     found.encode(&mut records);
                     self.links.push(node, records.freeze());
                 }
-                let (destination, src_ip) = (place.address, place.ours);
+                let (destination, src_ip) = (location.address, location.ours);
                 let sent = Transmit { destination, ecn: None, contents: bytes, segment_size: Some(*each), src_ip };
                 if self.port.send(&sent).is_ok() { Outcome::FromNode } else { Outcome::Unsent }
             }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fleet::Fleet;
 use super::metrics::{Outcome, QuicpipeMetrics};
-use super::peer::Place;
+use super::peer::PeerAddress;
 use super::registrations::Route;
 use crate::server::listener::socket;
 
@@ -47,7 +47,7 @@ pub(super) fn bind(listen: SocketAddr) -> io::Result<(Vec<UdpSocket>, SocketAddr
 }
 
 /// Sends a batch of datagrams to a local peer.
-fn send(port: &Port, run: &Run<'_>, to: Place) -> Outcome {
+fn send(port: &Port, run: &Run<'_>, to: PeerAddress) -> Outcome {
     let (contents, ecn) = (run.bytes, run.meta.ecn);
     let sent = port.send(&Transmit { destination: to.address, ecn, contents, segment_size: Some(run.each), src_ip: to.ours });
     if sent.is_ok() { Outcome::Forwarded } else { Outcome::Unsent }
@@ -86,9 +86,9 @@ impl Forwarder {
             Ok(Destination::Peer(id)) => {
                 let (from, registrations) = (run.meta.addr, &self.fleet.registrations);
                 match registrations.route(from, &id, run.count(), run.bytes.len(), now) {
-                    Ok(Route::Here(place)) => {
-                        let outcome = send(&self.port, run, place);
-                        run.meta.dst_ip.iter().for_each(|at| registrations.leave_to_kernel(from, *at, &id));
+                    Ok(Route::Here(location)) => {
+                        let outcome = send(&self.port, run, location);
+                        run.meta.dst_ip.iter().for_each(|at| registrations.offload_to_xdp(from, *at, &id));
                         outcome
                     }
                     Ok(Route::Node(to, from)) => self.fleet.forward(run, &to, &from),

@@ -11,7 +11,7 @@ use causeway_proto::quicpipe::token::{Claims, Signed, TokenError};
 
 use super::budget::{Rates, TenantLimits};
 use super::certificate::{self, CertificateError};
-use super::peer::{Grant, Place};
+use super::peer::{Grant, PeerAddress};
 use crate::dataplane::limits::bucket::Rate;
 use crate::dataplane::limits::buckets::Buckets;
 
@@ -53,7 +53,7 @@ pub(super) struct Allowed {
 
 /// The credentials and source address of a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shown<'a> {
+pub(super) struct Credentials<'a> {
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<&'a str>,
     /// The client certificate, which TLS has verified.
@@ -112,13 +112,13 @@ impl Grants {
         Self { tokens, requests: Buckets::new(REQUESTS) }
     }
 
-    pub(super) fn check(&self, shown: &Shown<'_>, now: Instant, date: SystemTime) -> Result<Allowed, Denied> {
+    pub(super) fn check(&self, shown: &Credentials<'_>, now: Instant, date: SystemTime) -> Result<Allowed, Denied> {
         let allowed = self.identify(shown, now, date)?;
         let is_in_time = self.requests.take(Arc::clone(&allowed.grant.subject), now);
         if is_in_time { Ok(allowed) } else { Err(Denied::TooOften) }
     }
 
-    fn identify(&self, shown: &Shown<'_>, now: Instant, date: SystemTime) -> Result<Allowed, Denied> {
+    fn identify(&self, shown: &Credentials<'_>, now: Instant, date: SystemTime) -> Result<Allowed, Denied> {
         let token = shown.authorization.and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -167,15 +167,15 @@ fn anonymous(source: IpAddr, now: Instant) -> Allowed {
 
 /// Whether the relay may send packets to this address. Multicast, broadcast and unspecified addresses are refused, as
 /// is the relay's own `port`. Private addresses require `allow_private`.
-pub(super) fn is_reachable(peer: Place, port: u16, allow_private: bool) -> bool {
+pub(super) fn is_reachable(peer: PeerAddress, port: u16, allow_private: bool) -> bool {
     let ip = peer.address.ip().to_canonical();
     let is_private = match ip {
         IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
     };
-    let is_crowd = ip.is_multicast() || matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
+    let is_group = ip.is_multicast() || matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
     let is_own = peer.address.port() == port && (ip.is_loopback() || peer.ours.is_some_and(|ours| ours.to_canonical() == ip));
-    peer.address.port() != 0 && !ip.is_unspecified() && !is_crowd && !is_own && (allow_private || !is_private)
+    peer.address.port() != 0 && !ip.is_unspecified() && !is_group && !is_own && (allow_private || !is_private)
 }
 
 #[cfg(test)]
@@ -201,8 +201,9 @@ mod tests {
             claims
         };
         let sign = |message: &[u8]| signer.sign(message).as_ref().try_into().expect("64 bytes");
-        let nothing = Shown { authorization: None, certificate: None, source: SOURCE };
-        let check = |token: &str| grants.check(&Shown { authorization: Some(&format!("Bearer {token}")), ..nothing }, now, date);
+        let nothing = Credentials { authorization: None, certificate: None, source: SOURCE };
+        let check =
+            |token: &str| grants.check(&Credentials { authorization: Some(&format!("Bearer {token}")), ..nothing }, now, date);
 
         let good = issue(&claims(101), sign);
         let Allowed { grant, is_anonymous } = check(&good).expect("allowed");
@@ -226,12 +227,12 @@ mod tests {
         params.distinguished_name.push(rcgen::DnType::CommonName, "b");
         params.not_after = (date + Duration::from_secs(5)).into();
         let certificate = params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("a certificate");
-        let shown = Shown { certificate: Some(certificate.der()), ..nothing };
-        let subject = |shown: &Shown<'_>, date| grants.check(shown, now, date).map(|allowed| allowed.grant.subject);
+        let shown = Credentials { certificate: Some(certificate.der()), ..nothing };
+        let subject = |shown: &Credentials<'_>, date| grants.check(shown, now, date).map(|allowed| allowed.grant.subject);
         let Allowed { grant, is_anonymous } = grants.check(&shown, now, date).expect("allowed");
         assert_eq!((&*grant.subject, grant.until, is_anonymous), ("b", now + Duration::from_secs(5), false));
         assert_eq!(subject(&shown, date + Duration::from_secs(5)), Err(Denied::Expired));
-        assert_eq!(subject(&Shown { authorization: Some(&format!("Bearer {good}")), ..shown }, date), Ok("a".into()));
+        assert_eq!(subject(&Credentials { authorization: Some(&format!("Bearer {good}")), ..shown }, date), Ok("a".into()));
 
         let refused = (0..REQUESTS.burst).find_map(|_| check(&good).err());
         assert_eq!(refused, Some(Denied::TooOften));
@@ -254,7 +255,7 @@ mod tests {
             ("127.0.0.1:7443", false, false),
             ("[::ffff:198.51.100.1]:7443", false, false),
         ] {
-            let peer = Place { address: peer.parse().expect("an address"), ours };
+            let peer = PeerAddress { address: peer.parse().expect("an address"), ours };
             assert_eq!([true, false].map(|private| is_reachable(peer, 7443, private)), [with_private, without], "{peer:?}");
         }
     }

@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use causeway_client::quicpipe::Ids;
 use causeway_client::quicpipe::socket::Inbox;
 use causeway_proto::quicpipe::registration::{
-    ANONYMOUS_IDS_MAX, PATH, REQUEST_LEN_MAX, Registered as Told, Registration, RegistrationError,
+    ANONYMOUS_IDS_MAX, PATH, REQUEST_LEN_MAX, Registered as RegisterResponse, Registration, RegistrationError,
 };
 use h3::server::{RequestResolver, RequestStream};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER};
@@ -23,9 +23,9 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::fleet::Fleet;
-use super::grants::{Allowed, Denied, Grants, Shown, is_reachable};
+use super::grants::{Allowed, Credentials, Denied, Grants, is_reachable};
 use super::metrics::QuicpipeMetrics;
-use super::peer::{IDS_AHEAD, Place};
+use super::peer::{IDS_AHEAD, PeerAddress};
 use super::tls::{CONNECTION_TIME, Tls};
 use super::verdict::Refusal;
 use crate::base::lifecycle::clock::wall_clock;
@@ -69,16 +69,16 @@ pub(super) fn endpoint(inbox: Arc<Inbox>, tls: &Tls) -> anyhow::Result<Endpoint>
 }
 
 /// The address and certificate of a client that makes a request.
-struct Visitor {
-    place: Place,
+struct Requester {
+    location: PeerAddress,
     certificate: Option<CertificateDer<'static>>,
 }
 
-impl Visitor {
+impl Requester {
     fn of(connection: &quinn::Connection) -> Self {
-        let place = Place { address: connection.remote_address(), ours: connection.local_ip() };
+        let location = PeerAddress { address: connection.remote_address(), ours: connection.local_ip() };
         let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
-        Self { place, certificate: shown.and_then(|chain| chain.into_iter().next()) }
+        Self { location, certificate: shown.and_then(|chain| chain.into_iter().next()) }
     }
 }
 
@@ -134,18 +134,18 @@ impl Registrar {
     }
 
     async fn serve_requests(&self, connection: quinn::Connection) -> anyhow::Result<()> {
-        let visitor = Visitor::of(&connection);
+        let requester = Requester::of(&connection);
         let mut requests = h3::server::Connection::new(h3_quinn::Connection::new(connection)).await?;
         while let Some(request) = requests.accept().await? {
-            self.answer(request, &visitor).await?;
+            self.answer(request, &requester).await?;
         }
         Ok(())
     }
 
-    async fn answer(&self, request: RequestResolver<h3_quinn::Connection, Bytes>, visitor: &Visitor) -> anyhow::Result<()> {
+    async fn answer(&self, request: RequestResolver<h3_quinn::Connection, Bytes>, requester: &Requester) -> anyhow::Result<()> {
         let (request, mut stream) = request.resolve_request().await?;
         let body = read(&mut stream).await?;
-        let answer = self.decide(&request, &body, visitor, Instant::now(), wall_clock()).await;
+        let answer = self.decide(&request, &body, requester, Instant::now(), wall_clock()).await;
         self.metrics.answered(answer.status().as_u16());
         let (head, body) = answer.into_parts();
         stream.send_response(Response::from_parts(head, ())).await?;
@@ -158,7 +158,7 @@ impl Registrar {
         &self,
         request: &Request<()>,
         body: &Option<BytesMut>,
-        visitor: &Visitor,
+        requester: &Requester,
         now: Instant,
         date: SystemTime,
     ) -> Response<String> {
@@ -169,9 +169,12 @@ impl Registrar {
             return refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use POST to register or DELETE to unregister");
         }
         let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-        let place = visitor.place;
-        let shown =
-            Shown { authorization: text(AUTHORIZATION), certificate: visitor.certificate.as_deref(), source: place.address.ip() };
+        let location = requester.location;
+        let shown = Credentials {
+            authorization: text(AUTHORIZATION),
+            certificate: requester.certificate.as_deref(),
+            source: location.address.ip(),
+        };
         let Allowed { grant, is_anonymous } = match self.grants.check(&shown, now, date) {
             Ok(allowed) => allowed,
             Err(why @ Denied::NoToken) => return refuse(StatusCode::UNAUTHORIZED, why),
@@ -186,7 +189,7 @@ impl Registrar {
         if request.method() == Method::DELETE {
             let id = asked.key.registration();
             let was_there = self.fleet.registrations.release(&id, &grant.subject, now);
-            self.fleet.tell(&id);
+            self.fleet.sync_claim(&id);
             return if was_there {
                 Response::new("OK".to_owned())
             } else {
@@ -199,12 +202,12 @@ impl Registrar {
         if !self.accepting.is_for_clients() {
             return later(StatusCode::SERVICE_UNAVAILABLE, "this node is not accepting registrations: try another node");
         }
-        if !is_reachable(place, self.port, self.allow_private) {
-            return refuse(StatusCode::FORBIDDEN, format!("peers at {} are not allowed", place.address));
+        if !is_reachable(location, self.port, self.allow_private) {
+            return refuse(StatusCode::FORBIDDEN, format!("peers at {} are not allowed", location.address));
         }
         let idle = asked.idle.map_or(self.idle, |idle| idle.clamp(IDLE_MIN, IDLE_MAX));
         let registered = match self.fleet.fetch(&asked.key, &grant.subject).await {
-            Ok(()) => self.fleet.registrations.register(asked, grant, idle, place, now),
+            Ok(()) => self.fleet.registrations.register(asked, grant, idle, location, now),
             Err(why) => Err(why),
         };
         let registered = match registered {
@@ -213,16 +216,16 @@ impl Registrar {
             Err(why @ (Refusal::TooMany | Refusal::TenantFull)) => return later(StatusCode::TOO_MANY_REQUESTS, why),
             Err(why @ Refusal::Full) => return later(StatusCode::SERVICE_UNAVAILABLE, why),
         };
-        self.fleet.tell(&registered);
+        self.fleet.sync_claim(&registered);
         if !text(ACCEPT).is_some_and(|accepted| accepted.contains("json")) {
             return Response::new("OK".to_owned());
         }
-        let mut told = Told::default();
-        (told.ok, told.window, told.reg) = (true, IDS_AHEAD, registered.to_string());
-        told.ttl = u32::try_from(idle.as_secs()).unwrap_or(u32::MAX);
-        told.observed = Some(SocketAddr::new(place.address.ip().to_canonical(), place.address.port()));
-        told.node.clone_from(&self.node);
-        let mut answer = Response::new(told.to_json());
+        let mut response = RegisterResponse::default();
+        (response.ok, response.window, response.reg) = (true, IDS_AHEAD, registered.to_string());
+        response.ttl = u32::try_from(idle.as_secs()).unwrap_or(u32::MAX);
+        response.observed = Some(SocketAddr::new(location.address.ip().to_canonical(), location.address.port()));
+        response.node.clone_from(&self.node);
+        let mut answer = Response::new(response.to_json());
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         answer
     }

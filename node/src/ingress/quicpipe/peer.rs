@@ -23,7 +23,7 @@ pub(super) const IDS_AHEAD: u32 = 32;
 
 /// How to reach a peer: its validated address, and the local address that it sends to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct PeerAddress {
     pub(super) address: SocketAddr,
     pub(super) ours: Option<IpAddr>,
 }
@@ -55,7 +55,7 @@ pub(super) struct Registered {
     pub(super) grant: Grant,
     /// If set, the only peer that may send to this one.
     pub(super) only: Option<RegistrationId>,
-    pub(super) place: Place,
+    pub(super) location: PeerAddress,
     /// The idle timeout.
     pub(super) idle: Duration,
     /// When the registration expires unless the peer sends, in milliseconds on the table's clock.
@@ -74,7 +74,7 @@ impl Registered {
         Party { registration: self.id, tenant: self.grant.tenant }
     }
 
-    pub(super) fn lets_in(&self, from: &Party) -> bool {
+    pub(super) fn accepts_from(&self, from: &Party) -> bool {
         let Grant { tenant, peers, open_ingress, .. } = &self.grant;
         let is_meant = self.only.is_none_or(|only| only == from.registration);
         is_meant && (*open_ingress || from.tenant == *tenant || peers.contains(&from.tenant))
@@ -83,7 +83,7 @@ impl Registered {
     /// Picks the first peer of `there`, the registrations at the source address, that may send to this one. Returns
     /// `None` if the source is not registered and this peer accepts any sender.
     pub(super) fn sender<'a>(&self, there: &'a [Arc<Self>]) -> Result<Option<&'a Self>, Lost> {
-        match there.iter().find(|sender| self.lets_in(&sender.party())) {
+        match there.iter().find(|sender| self.accepts_from(&sender.party())) {
             Some(sender) => Ok(Some(sender)),
             None if !there.is_empty() => Err(Lost::NotAllowed),
             None if self.grant.open_ingress && self.only.is_none() => Ok(None),

@@ -16,10 +16,10 @@ use causeway_rpc::wire::v1;
 use parking_lot::{Mutex, RwLock};
 
 use super::NAME;
-use super::peer::{Grant, IDS_AHEAD, IDS_BEHIND, Peer, Place, Registered, spend};
+use super::peer::{Grant, IDS_AHEAD, IDS_BEHIND, Peer, PeerAddress, Registered, spend};
 use super::table::Table;
 use super::verdict::{Lost, Refusal};
-use super::ways::Ways;
+use super::ways::FlowTable;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::buckets::Buckets;
 use crate::dataplane::limits::slots::network_of;
@@ -45,7 +45,7 @@ const FLOWS_AT_ONCE: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     /// To a peer that is registered on this node.
-    Here(Place),
+    Here(PeerAddress),
     /// To the node that holds this registration.
     Node(RegistrationId, Party),
     /// To all nodes, since one of them may know the id.
@@ -84,10 +84,10 @@ impl Registrations {
 
     /// Adds what XDP has forwarded to the meters of its senders and receivers.
     pub(super) fn meter_xdp(&self) {
-        let flows: Vec<ConnectionId> = self.table.read().ways.all().map(|(to, _)| *to).collect();
+        let flows: Vec<ConnectionId> = self.table.read().flows.all().map(|(to, _)| *to).collect();
         for flows in flows.chunks(FLOWS_AT_ONCE) {
             let table = self.table.read();
-            flows.iter().for_each(|to| table.ways.meter(to));
+            flows.iter().for_each(|to| table.flows.meter(to));
         }
     }
 
@@ -95,23 +95,23 @@ impl Registrations {
     /// entries. The next datagram of each flow that is still unlimited adds its entry again.
     pub(super) fn account_for_xdp(&self, datagrams: u64, bytes: u64) {
         // XDP does not count by address family, so a sample of its flows stands for all.
-        let sample: Vec<_> = self.table.read().ways.all().take(FLOWS_AT_ONCE).map(|(_, from)| from.ip()).collect();
+        let sample: Vec<_> = self.table.read().flows.all().take(FLOWS_AT_ONCE).map(|(_, from)| from.ip()).collect();
         self.networks.egress().datagrams.count(&sample, datagrams, bytes);
         let changes = self.networks.limit_changes();
         if self.limit_changes.swap(changes, Ordering::Relaxed) != changes {
-            self.table.write().ways.end_all();
+            self.table.write().flows.end_all();
         }
     }
 
     /// Enables XDP forwarding through these flow entries.
-    pub(super) fn with_ways(mut self, ways: Ways) -> Self {
-        self.table.get_mut().ways = ways;
+    pub(super) fn with_flows(mut self, flows: FlowTable) -> Self {
+        self.table.get_mut().flows = flows;
         self
     }
 
     /// The number of XDP flow entries.
-    pub(super) fn ways(&self) -> usize {
-        self.table.read().ways.count()
+    pub(super) fn flows(&self) -> usize {
+        self.table.read().flows.count()
     }
 
     /// The number of peers that are registered here.
@@ -131,7 +131,7 @@ impl Registrations {
     /// Describes a local registration for the operator API.
     pub(super) fn describe(&self, id: &RegistrationId) -> Option<v1::QuicpipePeer> {
         let here = self.table.read().peers.get(id)?.here.clone()?;
-        let address = SocketAddr::new(here.place.address.ip().to_canonical(), here.place.address.port()).to_string();
+        let address = SocketAddr::new(here.location.address.ip().to_canonical(), here.location.address.port()).to_string();
         Some(v1::QuicpipePeer { address, subject: here.grant.subject.to_string() })
     }
 
@@ -141,7 +141,7 @@ impl Registrations {
         asked: Registration,
         grant: Grant,
         idle: Duration,
-        place: Place,
+        location: PeerAddress,
         now: Instant,
     ) -> Result<RegistrationId, Refusal> {
         let id = asked.key.registration();
@@ -175,7 +175,7 @@ impl Registrations {
         let budget = before.map_or_else(Arc::default, |before| Arc::clone(&before.budget));
         budget.set(grant.rates, now);
         let (ends_ms, seeks) = (AtomicU64::new(ends_ms), Mutex::new(TokenBucket::new(SEEKS, now)));
-        let here = Registered { id, grant, only: asked.peer, place, idle, ends_ms, budget, tenant, seeks, membership };
+        let here = Registered { id, grant, only: asked.peer, location, idle, ends_ms, budget, tenant, seeks, membership };
         let peer = Peer::new(asked.key, asked.ids.max(IDS_BEHIND), window, Some(Arc::new(here)), self.ms(now));
         known.iter().for_each(|known| table.remove(known));
         table.ended.remove(&id);
@@ -185,8 +185,8 @@ impl Registrations {
 
     /// Removes a registration. Returns false unless it exists and belongs to `subject`.
     pub(super) fn release(&self, id: &RegistrationId, subject: &str, now: Instant) -> bool {
-        let is_his = |here: &Registered| &*here.grant.subject == subject;
-        self.end_if(id, is_his, now)
+        let is_owner = |here: &Registered| &*here.grant.subject == subject;
+        self.end_if(id, is_owner, now)
     }
 
     /// Removes a registration regardless of its owner.
@@ -219,7 +219,7 @@ impl Registrations {
             return if may_seek { Ok(Route::Anywhere(first.party())) } else { Err(Lost::Unsought) };
         };
         let (sender, route) = match &receiver.here {
-            Some(here) => (here.sender(senders)?, Route::Here(here.place)),
+            Some(here) => (here.sender(senders)?, Route::Here(here.location)),
             None => (Some(first?), Route::Node(receiver.id, first?.party())),
         };
         spend([sender, receiver.here.as_deref()], packets, bytes, now)?;
@@ -231,15 +231,15 @@ impl Registrations {
     }
 
     /// Adds an XDP flow entry, if possible, for further packets from `from` to the local address `at` with this id.
-    pub(super) fn leave_to_kernel(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) {
+    pub(super) fn offload_to_xdp(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) {
         let is_new = {
             let table = self.table.read();
-            table.ways.lacks(from, to) && table.way(from, at, to).is_some()
+            table.flows.lacks(from, to) && table.flow_entry(from, at, to).is_some()
         };
         if is_new {
             let mut table = self.table.write();
-            if let Some((way, meters)) = table.way(from, at, to) {
-                table.ways.add(from, *to, way, meters);
+            if let Some((flow_entry, meters)) = table.flow_entry(from, at, to) {
+                table.flows.add(from, *to, flow_entry, meters);
             }
         }
     }
@@ -260,10 +260,10 @@ impl Registrations {
             _ if hops > HOPS_MAX => return Err(Lost::Hops),
             None if hops == HOPS_MAX => return Err(Lost::Hops),
             None => Route::Node(receiver.id, *from),
-            Some(here) if !here.lets_in(from) => return Err(Lost::NotAllowed),
+            Some(here) if !here.accepts_from(from) => return Err(Lost::NotAllowed),
             Some(here) => {
                 spend([None, Some(here)], packets, bytes, now)?;
-                Route::Here(here.place)
+                Route::Here(here.location)
             }
         };
         let advanced = self.note_used(receiver, *used, now);
@@ -287,7 +287,7 @@ impl Registrations {
     }
 
     /// Builds the reply to another node's search for this id, if its peer is registered here.
-    pub(super) fn tell(&self, id: &ConnectionId) -> Option<Record> {
+    pub(super) fn search_reply(&self, id: &ConnectionId) -> Option<Record> {
         let table = self.table.read();
         let (peer, used) = table.ids.get(id).filter(|(peer, _)| peer.here.is_some())?;
         Some(Record::Found { key: peer.key.clone(), newest: *used })
@@ -345,7 +345,7 @@ impl Registrations {
         let over: Vec<_> = {
             let table = self.table.read();
             let over = table.peers.values().filter(|peer| is_over(peer));
-            over.inspect(|peer| self.hear_kernel(&table, peer, now)).filter(|peer| is_over(peer)).cloned().collect()
+            over.inspect(|peer| self.refresh_from_xdp(&table, peer, now)).filter(|peer| is_over(peer)).cloned().collect()
         };
         let mut table = self.table.write();
         table.ended.retain(|_, (_, until)| *until > now);
@@ -357,9 +357,9 @@ impl Registrations {
     }
 
     /// Extends the deadline of a peer that seems idle if XDP has forwarded its packets.
-    fn hear_kernel(&self, table: &Table, peer: &Peer, now: Instant) {
+    fn refresh_from_xdp(&self, table: &Table, peer: &Peer, now: Instant) {
         let Some(here) = &peer.here else { return };
-        let heard = table.ways.silence(&here.place.address).and_then(|silence| now.checked_sub(silence));
+        let heard = table.flows.silence(&here.location.address).and_then(|silence| now.checked_sub(silence));
         if let Some(heard) = heard {
             here.ends_ms.fetch_max(self.ms(heard + here.idle), Ordering::Relaxed);
         }

@@ -14,7 +14,7 @@ use super::budget::{Budget, Tenant};
 use super::ids::Ids;
 use super::peer::{Grant, Peer, Registered};
 use super::verdict::Refusal;
-use super::ways::{Meters, Way, Ways};
+use super::ways::{FlowEntry, FlowTable, Meters};
 
 /// Maximum number of ended registrations that are remembered.
 const ENDED_MAX: usize = 100_000;
@@ -35,7 +35,7 @@ pub(super) struct Table {
     /// The owners of ended registrations, and when each reservation expires.
     pub(super) ended: HashMap<RegistrationId, (Arc<str>, Instant)>,
     /// The XDP flow entries.
-    pub(super) ways: Ways,
+    pub(super) flows: FlowTable,
 }
 
 impl Table {
@@ -52,7 +52,7 @@ impl Table {
             self.here += 1;
             *self.subjects.entry(Arc::clone(&here.grant.subject)).or_default() += 1;
             self.tenants.entry(here.grant.tenant).or_default().registrations += 1;
-            self.sources.entry(here.place.address).or_default().push(Arc::clone(here));
+            self.sources.entry(here.location.address).or_default().push(Arc::clone(here));
         }
         self.peers.insert(peer.id, peer);
     }
@@ -64,8 +64,8 @@ impl Table {
         }
         if let Some(here) = &peer.here {
             self.here -= 1;
-            self.ways.end_from(&here.place.address);
-            if let Entry::Occupied(mut there) = self.sources.entry(here.place.address) {
+            self.flows.end_from(&here.location.address);
+            if let Entry::Occupied(mut there) = self.sources.entry(here.location.address) {
                 there.get_mut().retain(|other| !Arc::ptr_eq(other, here));
                 if there.get().is_empty() {
                     there.remove();
@@ -85,7 +85,7 @@ impl Table {
 
     fn remove_id(&mut self, id: &ConnectionId) {
         self.ids.remove(id);
-        self.ways.end(id);
+        self.flows.end(id);
     }
 
     /// Returns the budget of a registering peer's tenant. The token's tenant limits apply from now on, even if they
@@ -96,28 +96,28 @@ impl Table {
         tenant.limit(&grant.tenant_limits, now);
         let (budget, has_room) = (Arc::clone(&tenant.budget), tenant.has_room());
         if budget.is_limited() && !was_limited {
-            self.end_ways_of(grant.tenant);
+            self.end_flows_of(grant.tenant);
         }
         if is_new && !has_room { Err(Refusal::TenantFull) } else { Ok(budget) }
     }
 
-    fn end_ways_of(&mut self, tenant: NameId) {
+    fn end_flows_of(&mut self, tenant: NameId) {
         let is_its = |here: &Arc<Registered>| here.grant.tenant == tenant;
         let is_to = |to| self.ids.get(to).and_then(|(peer, _)| peer.here.as_ref()).is_some_and(is_its);
         let is_from = |from| self.sources.get(from).is_some_and(|there| there.iter().any(is_its));
-        let ended = self.ways.all().filter(|(to, from)| is_to(to) || is_from(from));
+        let ended = self.flows.all().filter(|(to, from)| is_to(to) || is_from(from));
         let ended: Vec<_> = ended.map(|(to, _)| *to).collect();
-        ended.iter().for_each(|to| self.ways.end(to));
+        ended.iter().for_each(|to| self.flows.end(to));
     }
 
     /// Builds the XDP flow entry for packets from `from` to the local address `at` with this id. Returns `None` if the
     /// sender or the receiver has a rate limit.
-    pub(super) fn way(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) -> Option<(Way, Meters)> {
+    pub(super) fn flow_entry(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) -> Option<(FlowEntry, Meters)> {
         let (receiver, _) = self.ids.get(to)?;
         let here = receiver.here.as_ref().filter(|here| !here.is_limited())?;
-        let sender = self.sources.get(&from)?.iter().find(|sender| here.lets_in(&sender.party()))?;
-        let way = self.ways.way(from, at, here.place).filter(|_| !sender.is_limited())?;
-        Some((way, [sender, here].map(|end| Arc::clone(&end.membership.meter))))
+        let sender = self.sources.get(&from)?.iter().find(|sender| here.accepts_from(&sender.party()))?;
+        let flow_entry = self.flows.flow_entry(from, at, here.location).filter(|_| !sender.is_limited())?;
+        Some((flow_entry, [sender, here].map(|end| Arc::clone(&end.membership.meter))))
     }
 
     /// Marks a peer as registered at another node, so that packets still in flight are forwarded there.

@@ -26,7 +26,7 @@ pub(super) const CONNECTION_TIME: Duration = Duration::from_secs(10);
 const WINDOW: u32 = 32 * 1024;
 
 /// How often the CA file is checked for changes.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The relay's certificate, and the CAs that it trusts for client certificates.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Tls {
     /// Reloads the CA file whenever it changes. `read` is the version already loaded. Existing registrations stay
     /// until they expire.
     pub(super) async fn follow(self, endpoint: Endpoint, mut read: Option<FileStamp>, job: Job) {
-        let mut ticks = interval(LOOK_PERIOD);
+        let mut ticks = interval(CHECK_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;

@@ -12,11 +12,11 @@ use causeway_proto::key_hash::KeyHash;
 use causeway_proto::quicpipe::ConnectionId;
 use nix::time::ClockId;
 
-use super::peer::Place;
+use super::peer::PeerAddress;
 use crate::dataplane::networks::{Direction, Meter};
 
 /// One flow entry, in the layout of `struct way` in `xdp/forward.c`.
-pub(super) type Way = [u8; 88];
+pub(super) type FlowEntry = [u8; 88];
 
 /// The offsets of its fields `used_ns` and `bytes`.
 const USED_AT: usize = 72;
@@ -34,17 +34,17 @@ struct Flow {
 }
 
 /// The eBPF map of flow entries, keyed by connection id.
-pub(super) type KernelWays = KernelMap<MapData, [u8; size_of::<ConnectionId>()], Way>;
+pub(super) type FlowMap = KernelMap<MapData, [u8; size_of::<ConnectionId>()], FlowEntry>;
 
 /// A flow entry that has been idle for this long may be evicted when its sender adds another.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A sender's entries are not checked for eviction until it has this many.
-const WAYS_MIN: usize = 8;
+const EVICTION_THRESHOLD: usize = 8;
 
 #[derive(Debug)]
 struct Kernel {
-    ways: KernelWays,
+    flows: FlowMap,
     most: usize,
     /// The relay's UDP port.
     port: u16,
@@ -52,17 +52,17 @@ struct Kernel {
 
 /// All flow entries. Empty if the XDP program is not attached.
 #[derive(Debug, Default)]
-pub(super) struct Ways {
+pub(super) struct FlowTable {
     kernel: Option<Kernel>,
     /// The flow to each id. An id has one flow at a time, and datagrams from other senders go through user space.
     senders: HashMap<ConnectionId, Flow, KeyHash>,
     ids: HashMap<SocketAddr, Vec<ConnectionId>>,
 }
 
-impl Ways {
-    /// Creates the table for a relay on `port`. The map `ways` holds at most `most` entries.
-    pub(super) fn new(ways: KernelWays, most: usize, port: u16) -> Self {
-        Self { kernel: Some(Kernel { ways, most, port }), ..Self::default() }
+impl FlowTable {
+    /// Creates the table for a relay on `port`. The map `flows` holds at most `most` entries.
+    pub(super) fn new(flows: FlowMap, most: usize, port: u16) -> Self {
+        Self { kernel: Some(Kernel { flows, most, port }), ..Self::default() }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -80,31 +80,32 @@ impl Ways {
             && self.senders.get(to).is_none_or(|flow| flow.from != from)
     }
 
-    /// Builds the entry for packets that come from `from` to the local address `at` and leave for `place`. Returns
+    /// Builds the entry for packets that come from `from` to the local address `at` and leave for `location`. Returns
     /// `None` if the addresses mix IPv4 and IPv6.
-    pub(super) fn way(&self, from: SocketAddr, at: IpAddr, place: Place) -> Option<Way> {
+    pub(super) fn flow_entry(&self, from: SocketAddr, at: IpAddr, location: PeerAddress) -> Option<FlowEntry> {
         let port = self.kernel.as_ref()?.port;
-        let ends = [(from.ip(), from.port()), (at, port), (place.ours?, port), (place.address.ip(), place.address.port())];
+        let ends =
+            [(from.ip(), from.port()), (at, port), (location.ours?, port), (location.address.ip(), location.address.port())];
         let ends = ends.map(|(ip, port)| (ip.to_canonical(), port));
         if !ends.iter().all(|(ip, _)| ip.is_ipv4() == at.to_canonical().is_ipv4()) {
             return None;
         }
-        let mut way = Vec::with_capacity(size_of::<Way>());
+        let mut flow_entry = Vec::with_capacity(size_of::<FlowEntry>());
         for ends in ends.chunks(2) {
-            ends.iter().for_each(|(ip, _)| way.extend(octets(*ip)));
-            ends.iter().for_each(|(_, port)| way.extend(port.to_be_bytes()));
+            ends.iter().for_each(|(ip, _)| flow_entry.extend(octets(*ip)));
+            ends.iter().for_each(|(_, port)| flow_entry.extend(port.to_be_bytes()));
         }
-        way.extend(u64::try_from(now().as_nanos()).ok()?.to_ne_bytes());
-        way.extend(0u64.to_ne_bytes());
-        way.try_into().ok()
+        flow_entry.extend(u64::try_from(now().as_nanos()).ok()?.to_ne_bytes());
+        flow_entry.extend(0u64.to_ne_bytes());
+        flow_entry.try_into().ok()
     }
 
     /// Adds a flow entry to the map, replacing any other for this id.
-    pub(super) fn add(&mut self, from: SocketAddr, to: ConnectionId, way: Way, meters: Meters) {
+    pub(super) fn add(&mut self, from: SocketAddr, to: ConnectionId, flow_entry: FlowEntry, meters: Meters) {
         self.end(&to);
         self.make_room(from);
         let Some(kernel) = &mut self.kernel else { return };
-        match kernel.ways.insert(to.as_bytes(), way, 0) {
+        match kernel.flows.insert(to.as_bytes(), flow_entry, 0) {
             Ok(()) => {
                 self.senders.insert(to, Flow { from, meters, metered: AtomicU64::new(0) });
                 self.ids.entry(from).or_default().push(to);
@@ -116,7 +117,9 @@ impl Ways {
     /// Evicts a sender's idle entries, which accumulate as its connections change ids. To keep this cheap, it runs only
     /// when their number is a power of two.
     fn make_room(&mut self, from: SocketAddr) {
-        let Some(ids) = self.ids.get(&from).filter(|ids| ids.len() >= WAYS_MIN && ids.len().is_power_of_two()) else { return };
+        let Some(ids) = self.ids.get(&from).filter(|ids| ids.len() >= EVICTION_THRESHOLD && ids.len().is_power_of_two()) else {
+            return;
+        };
         let unused = |to: &&ConnectionId| self.silence_of(to).is_none_or(|silence| silence > SILENCE_MAX);
         let unused: Vec<_> = ids.iter().filter(unused).copied().collect();
         unused.iter().for_each(|to| self.end(to));
@@ -150,7 +153,7 @@ impl Ways {
     fn forget(&mut self, to: &ConnectionId) -> Option<SocketAddr> {
         self.meter(to);
         let flow = self.senders.remove(to)?;
-        if let Some(Err(error)) = self.kernel.as_mut().map(|kernel| kernel.ways.remove(to.as_bytes())) {
+        if let Some(Err(error)) = self.kernel.as_mut().map(|kernel| kernel.flows.remove(to.as_bytes())) {
             tracing::warn!(%error, "failed to remove an XDP flow entry");
         }
         Some(flow.from)
@@ -167,8 +170,8 @@ impl Ways {
 
     /// The `u64` at `offset` in the kernel's entry.
     fn field(&self, to: &ConnectionId, offset: usize) -> Option<u64> {
-        let way = self.kernel.as_ref()?.ways.get(to.as_bytes(), 0).ok()?;
-        way[offset..].first_chunk().map(|bytes| u64::from_ne_bytes(*bytes))
+        let flow_entry = self.kernel.as_ref()?.flows.get(to.as_bytes(), 0).ok()?;
+        flow_entry[offset..].first_chunk().map(|bytes| u64::from_ne_bytes(*bytes))
     }
 
     /// The time since XDP last forwarded a packet from this address, or `None` if the address has no flow entry.
@@ -182,19 +185,19 @@ impl Ways {
 }
 
 #[cfg(test)]
-impl Ways {
+impl FlowTable {
     /// Like [`Self::add`], with dummy meters.
-    pub(super) fn add_unmetered(&mut self, from: SocketAddr, to: ConnectionId, way: Way) {
+    pub(super) fn add_unmetered(&mut self, from: SocketAddr, to: ConnectionId, flow_entry: FlowEntry) {
         let membership = crate::dataplane::networks::Networks::default().exempt(crate::dataplane::networks::Client::other(
             super::NAME,
             "",
             "",
         ));
-        self.add(from, to, way, [Arc::clone(&membership.meter), Arc::clone(&membership.meter)]);
+        self.add(from, to, flow_entry, [Arc::clone(&membership.meter), Arc::clone(&membership.meter)]);
     }
 
     pub(super) fn count_in_kernel(&self) -> usize {
-        self.kernel.as_ref().map_or(0, |kernel| kernel.ways.keys().count())
+        self.kernel.as_ref().map_or(0, |kernel| kernel.flows.keys().count())
     }
 }
 

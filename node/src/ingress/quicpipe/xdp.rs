@@ -13,7 +13,7 @@ use causeway_secret_file::input;
 use nix::net::if_::if_nametoindex;
 use parking_lot::Mutex;
 
-use super::ways::{KernelWays, Ways};
+use super::ways::{FlowMap, FlowTable};
 
 /// `xdp/forward.c`, compiled by `xdp/build`.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("xdp/forward.o");
@@ -23,7 +23,7 @@ const LINUX: KernelVersion = KernelVersion::new(5, 9, 0);
 
 /// Flow entries for each allowed registration: enough for a few connections in both directions. Only entries in use
 /// take memory.
-const WAYS_EACH: usize = 4;
+const FLOWS_PER_REGISTRATION: usize = 4;
 
 /// The names of the program's counters, in the order of its array.
 const COUNTS: [&str; 4] = ["forwarded", "forwarded_bytes", "new_way", "no_exit"];
@@ -63,7 +63,7 @@ pub(super) struct Attached {
     is_native: bool,
     counts: PerCpuArray<MapData, u64>,
     /// Datagrams and bytes already reported to the metrics.
-    told: Mutex<[u64; 2]>,
+    reported: Mutex<[u64; 2]>,
     /// Dropping these detaches the program.
     _links: Vec<FdLink>,
 }
@@ -76,22 +76,22 @@ impl std::fmt::Debug for Attached {
 
 impl Xdp {
     /// Attaches the program, if configured and possible, for a relay on `port` that allows this many registrations.
-    pub(super) fn start(settings: &XdpSettings, port: u16, registrations: usize) -> (Self, Ways) {
+    pub(super) fn start(settings: &XdpSettings, port: u16, registrations: usize) -> (Self, FlowTable) {
         if settings.interfaces.is_empty() {
-            return (Self::Off("quicpipe.xdp lists no network interface".to_owned()), Ways::default());
+            return (Self::Off("quicpipe.xdp lists no network interface".to_owned()), FlowTable::default());
         }
-        match attach(settings, port, registrations.saturating_mul(WAYS_EACH)) {
-            Ok((attached, ways)) => {
+        match attach(settings, port, registrations.saturating_mul(FLOWS_PER_REGISTRATION)) {
+            Ok((attached, flows)) => {
                 let xdp = Self::On(attached);
                 tracing::info!(state = xdp.state(), "attached the quicpipe XDP program");
-                (xdp, ways)
+                (xdp, flows)
             }
             Err(why) => {
                 tracing::warn!(
                     why = format!("{why:#}"),
                     "quicpipe.xdp: failed to attach the XDP program; forwarding in user space"
                 );
-                (Self::Off(format!("quicpipe.xdp: {why:#}")), Ways::default())
+                (Self::Off(format!("quicpipe.xdp: {why:#}")), FlowTable::default())
             }
         }
     }
@@ -124,12 +124,12 @@ impl Xdp {
     }
 
     /// Returns the datagrams and bytes that XDP has forwarded since the last call.
-    pub(super) fn news(&self) -> [u64; 2] {
+    pub(super) fn take_new_traffic(&self) -> [u64; 2] {
         let Self::On(attached) = self else { return [0; 2] };
-        let mut told = attached.told.lock();
-        let before = *told;
-        *told = [0, 1].map(|at| attached.count(at as u32).max(before[at]));
-        [0, 1].map(|at| told[at] - before[at])
+        let mut reported = attached.reported.lock();
+        let before = *reported;
+        *reported = [0, 1].map(|at| attached.count(at as u32).max(before[at]));
+        [0, 1].map(|at| reported[at] - before[at])
     }
 }
 
@@ -145,9 +145,9 @@ fn may_forward(family: &str, interface: &str) -> bool {
     option.is_ok_and(|option| option.trim() != "0")
 }
 
-fn load(object: &[u8], port: u16, ways: usize) -> anyhow::Result<Ebpf> {
-    let (port, ways) = (port.to_be(), u32::try_from(ways).unwrap_or(u32::MAX));
-    let mut ebpf = EbpfLoader::new().override_global("relay_port", &port, true).map_max_entries("ways", ways).load(object)?;
+fn load(object: &[u8], port: u16, flows: usize) -> anyhow::Result<Ebpf> {
+    let (port, flows) = (port.to_be(), u32::try_from(flows).unwrap_or(u32::MAX));
+    let mut ebpf = EbpfLoader::new().override_global("relay_port", &port, true).map_max_entries("ways", flows).load(object)?;
     program(&mut ebpf)?.load()?;
     Ok(ebpf)
 }
@@ -156,16 +156,16 @@ fn program(ebpf: &mut Ebpf) -> anyhow::Result<&mut programs::Xdp> {
     Ok(ebpf.program_mut("forward").context("the eBPF object has no program `forward`")?.try_into()?)
 }
 
-fn attach(settings: &XdpSettings, port: u16, ways_max: usize) -> anyhow::Result<(Attached, Ways)> {
+fn attach(settings: &XdpSettings, port: u16, flows_max: usize) -> anyhow::Result<(Attached, FlowTable)> {
     ensure!(KernelVersion::current().is_ok_and(|kernel| kernel >= LINUX), "XDP forwarding requires Linux 5.9 or later");
     let names = &settings.interfaces;
     let interfaces =
         names.iter().map(|name| if_nametoindex(name.as_str()).with_context(|| format!("network interface `{name}`")));
     let interfaces = interfaces.collect::<anyhow::Result<Vec<_>>>()?;
-    let mut ebpf = load(PROGRAM, port, ways_max)
+    let mut ebpf = load(PROGRAM, port, flows_max)
         .context("loading the XDP program requires root, or CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN")?;
     let mut map = |name| ebpf.take_map(name).with_context(|| format!("the eBPF object has no map `{name}`"));
-    let ways: KernelWays = map("ways")?.try_into()?;
+    let flows: FlowMap = map("ways")?.try_into()?;
     let counts = map("counts")?.try_into()?;
     let mut exits: KernelMap<_, u32, [u32; 2]> = map("exits")?.try_into()?;
     let (links, is_native) = attach_at(program(&mut ebpf)?, names, settings.mode)?;
@@ -176,8 +176,8 @@ fn attach(settings: &XdpSettings, port: u16, ways_max: usize) -> anyhow::Result<
     for (interface, exit) in exits_of(&interfaces, &vlans, is_native) {
         exits.insert(interface, exit, 0)?;
     }
-    let attached = Attached { interfaces: names.clone(), is_native, counts, told: Mutex::default(), _links: links };
-    Ok((attached, Ways::new(ways, ways_max, port)))
+    let attached = Attached { interfaces: names.clone(), is_native, counts, reported: Mutex::default(), _links: links };
+    Ok((attached, FlowTable::new(flows, flows_max, port)))
 }
 
 /// Attaches the program to all interfaces in the same mode, because a driver that does not run the program does not

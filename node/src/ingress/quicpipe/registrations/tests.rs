@@ -1,6 +1,6 @@
 use super::super::budget::{Rates, TenantLimits};
 use super::super::table::MEMORY;
-use super::super::ways::KernelWays;
+use super::super::ways::FlowMap;
 use super::*;
 use causeway_test_support::skip;
 
@@ -22,8 +22,8 @@ fn grant(subject: &str, now: Instant) -> Grant {
     }
 }
 
-fn at(port: u16) -> Place {
-    Place { address: SocketAddr::from(([192, 0, 2, 1], port)), ours: Some(OURS) }
+fn at(port: u16) -> PeerAddress {
+    PeerAddress { address: SocketAddr::from(([192, 0, 2, 1], port)), ours: Some(OURS) }
 }
 
 /// A table with two peers, `a` at port 1 and `b` at port 2.
@@ -47,15 +47,15 @@ impl Pair {
         self.table.register(Registration::new(key.clone(), 10), grant, IDLE, at(port), self.now)
     }
 
-    fn route(&self, from: u16, to: &ConnectionId) -> Result<Place, Lost> {
+    fn route(&self, from: u16, to: &ConnectionId) -> Result<PeerAddress, Lost> {
         match self.table.route(at(from).address, to, 1, 1200, self.now) {
-            Ok(Route::Here(place)) => Ok(place),
+            Ok(Route::Here(location)) => Ok(location),
             Ok(_) => Err(Lost::UnknownId),
             Err(why) => Err(why),
         }
     }
 
-    fn to_b(&self, counter: u32) -> Result<Place, Lost> {
+    fn to_b(&self, counter: u32) -> Result<PeerAddress, Lost> {
         self.route(1, &self.b.id(counter))
     }
 }
@@ -256,26 +256,26 @@ fn whoever_opens_his_door_is_reached_by_everybody_at_his_node() {
 /// allowed.
 #[test]
 fn the_kernel_follows_peers_that_come_move_and_end() {
-    let kernel = match KernelWays::create(100, 0) {
+    let kernel = match FlowMap::create(100, 0) {
         Ok(kernel) => kernel,
         Err(why) => return skip(format!("the kernel takes no ways from this user: {why}")),
     };
     let mut pair = Pair::new();
-    pair.table = pair.table.with_ways(Ways::new(kernel, 100, 7443));
+    pair.table = pair.table.with_flows(FlowTable::new(kernel, 100, 7443));
     let leave = |pair: &Pair, from, to: ConnectionId| {
-        pair.table.leave_to_kernel(at(from).address, OURS, &to);
-        let ways = &pair.table.table.read().ways;
-        assert_eq!(ways.count(), ways.count_in_kernel());
-        ways.count()
+        pair.table.offload_to_xdp(at(from).address, OURS, &to);
+        let flows = &pair.table.table.read().flows;
+        assert_eq!(flows.count(), flows.count_in_kernel());
+        flows.count()
     };
     let (a, b) = (pair.a.id(1), pair.b.id(1));
     assert_eq!([leave(&pair, 1, b), leave(&pair, 1, b), leave(&pair, 2, a), leave(&pair, 3, b)], [1, 1, 2, 2]);
     assert_eq!(leave(&pair, 1, PeerKey::generate().id(1)), 2);
 
     pair.register(&pair.b, grant("b", pair.now), 5).expect("registered");
-    assert_eq!((pair.table.ways(), leave(&pair, 1, b)), (0, 1), "it has moved");
+    assert_eq!((pair.table.flows(), leave(&pair, 1, b)), (0, 1), "it has moved");
     (1..200).for_each(|counter| assert_eq!(pair.to_b(counter), Ok(at(5))));
-    assert_eq!(pair.table.ways(), 0, "its first id does not hold any more");
+    assert_eq!(pair.table.flows(), 0, "its first id does not hold any more");
     let b = pair.b.id(199);
     for grant in [
         Grant { rates: Rates { packets: 1000, bytes: 0 }, ..grant("b", pair.now) },
@@ -293,7 +293,7 @@ fn the_kernel_follows_peers_that_come_move_and_end() {
         pair.register(&PeerKey::generate(), Grant { tenant_limits, ..grant("c", pair.now) }, 6).expect("registered");
     };
     limit(1000);
-    assert_eq!([pair.table.ways(), leave(&pair, 1, b)], [0, 0]);
+    assert_eq!([pair.table.flows(), leave(&pair, 1, b)], [0, 0]);
     limit(0);
 
     // A peer whose packets XDP forwards is not idle, although user space sees none of them.
@@ -303,25 +303,25 @@ fn the_kernel_follows_peers_that_come_move_and_end() {
     assert_eq!(pair.table.expire(pair.now), []);
     assert!(pair.table.release(&pair.b.registration(), "b", pair.now));
     pair.now += IDLE;
-    assert_eq!((pair.table.ways(), pair.table.expire(pair.now)), (0, vec![pair.a.registration()]));
+    assert_eq!((pair.table.flows(), pair.table.expire(pair.now)), (0, vec![pair.a.registration()]));
 }
 
 /// A connection uses one id after another, and the kernel has room for a few of them.
 #[test]
 fn ways_that_nothing_goes_make_room() {
-    let Ok(kernel) = KernelWays::create(100, 0) else { return skip("the kernel takes no ways from this user") };
-    let mut ways = Ways::new(kernel, 100, 7443);
+    let Ok(kernel) = FlowMap::create(100, 0) else { return skip("the kernel takes no ways from this user") };
+    let mut flows = FlowTable::new(kernel, 100, 7443);
     let (key, from) = (PeerKey::generate(), at(1).address);
-    let fresh = ways.way(from, OURS, at(2)).expect("one family");
+    let fresh = flows.flow_entry(from, OURS, at(2)).expect("one family");
     let mut old = fresh;
     // Last used at boot time.
     old[72..80].copy_from_slice(&0u64.to_ne_bytes());
-    (1..=7).for_each(|counter| ways.add_unmetered(from, key.id(counter), old));
-    ways.add_unmetered(from, key.id(8), fresh);
-    assert_eq!(ways.count(), 8);
-    ways.add_unmetered(from, key.id(9), fresh);
-    assert_eq!((ways.count(), ways.count_in_kernel()), (2, 2));
-    assert!(ways.silence(&from).is_some_and(|silence| silence < IDLE) && ways.silence(&at(2).address).is_none());
+    (1..=7).for_each(|counter| flows.add_unmetered(from, key.id(counter), old));
+    flows.add_unmetered(from, key.id(8), fresh);
+    assert_eq!(flows.count(), 8);
+    flows.add_unmetered(from, key.id(9), fresh);
+    assert_eq!((flows.count(), flows.count_in_kernel()), (2, 2));
+    assert!(flows.silence(&from).is_some_and(|silence| silence < IDLE) && flows.silence(&at(2).address).is_none());
 }
 
 /// Two keys on one socket do not displace each other.
@@ -353,13 +353,13 @@ fn nodes_find_a_peer_once_and_follow_it() {
         (b.arrive(&party, &called.id(40), 1, 1200, 1, now), c.arrive(&party, &called.id(40), 1, 1200, 1, now)),
         (Ok(Route::Here(at(2))), Err(Lost::UnknownId))
     );
-    let Some(Record::Found { key, newest: 40 }) = b.tell(&called.id(40)) else { panic!("it is here") };
+    let Some(Record::Found { key, newest: 40 }) = b.search_reply(&called.id(40)) else { panic!("it is here") };
     a.learn(key, 40, now);
     for counter in [1, 40, 72, 104, 136] {
         assert_eq!(from_a(counter), Ok(Route::Node(id, party)), "id {counter}");
         b.arrive(&party, &called.id(counter), 1, 1200, 1, now).expect("here");
     }
-    assert!(c.tell(&called.id(40)).is_none() && a.tell(&called.id(136)).is_none(), "who has it tells");
+    assert!(c.search_reply(&called.id(40)).is_none() && a.search_reply(&called.id(136)).is_none(), "who has it tells");
 
     // The peer moves. No other subject may take it over, and packets in flight follow it.
     assert_eq!(b.give(&id, NameId::of("thief"), now), Record::Refused);
@@ -396,7 +396,7 @@ fn other_nodes_are_asked_a_few_times_in_a_second() {
 
     // Many keys, or many neighbouring addresses, do not raise that limit.
     let table = Registrations::new(1000, pair.now);
-    let from = |host| Place { address: SocketAddr::from(([198, 51, 100, host], 1)), ours: Some(OURS) };
+    let from = |host| PeerAddress { address: SocketAddr::from(([198, 51, 100, host], 1)), ours: Some(OURS) };
     for host in 0..100 {
         let asked = Registration::new(PeerKey::generate(), 1);
         table.register(asked, grant("many", pair.now), IDLE, from(host), pair.now).expect("registered");

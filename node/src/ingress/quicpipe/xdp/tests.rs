@@ -9,7 +9,7 @@ use causeway_proto::quicpipe::ConnectionId;
 use causeway_test_support::skip;
 use nix::sched::{CloneFlags, unshare};
 
-use super::super::peer::Place;
+use super::super::peer::PeerAddress;
 use super::*;
 
 /// The network of the relay, whose other hosts are at `.9` and `:9`.
@@ -110,7 +110,7 @@ struct Site {
     ebpf: Ebpf,
     exits: KernelMap<MapData, u32, [u32; 2]>,
     counts: PerCpuArray<MapData, u64>,
-    ways: Ways,
+    flows: FlowTable,
 }
 
 const FAR: [&str; 2] = ["198.51.100.7:1000", "[2001:db8:7::7]:1000"];
@@ -121,18 +121,19 @@ impl Site {
     fn new(object: &[u8]) -> Self {
         let mut ebpf = load(object, PORT, 10).expect("the kernel takes the program");
         let mut map = |name| ebpf.take_map(name).expect("a map");
-        let ways = Ways::new(map("ways").try_into().expect("ways"), 10, PORT);
+        let flows = FlowTable::new(map("ways").try_into().expect("ways"), 10, PORT);
         let (exits, counts) = (map("exits").try_into().expect("exits"), map("counts").try_into().expect("counts"));
-        let mut site = Self { ebpf, exits, counts, ways };
+        let mut site = Self { ebpf, exits, counts, flows };
         site.exit(0, 0);
         site
     }
 
     /// Sets the flow entry. An id can have only one.
-    fn way(&mut self, from: &str, at: &str, to: &str) {
+    fn flow_entry(&mut self, from: &str, at: &str, to: &str) {
         let [from, at, to] = [from, at, to].map(|address| address.parse::<SocketAddr>().expect("an address"));
-        let way = self.ways.way(from, at.ip(), Place { address: to, ours: Some(at.ip()) }).expect("one family");
-        self.ways.add_unmetered(from, ConnectionId::from_bytes(ID), way);
+        let flow_entry =
+            self.flows.flow_entry(from, at.ip(), PeerAddress { address: to, ours: Some(at.ip()) }).expect("one family");
+        self.flows.add_unmetered(from, ConnectionId::from_bytes(ID), flow_entry);
     }
 
     /// Makes frames that are routed via `out` leave by interface `by` (0 for `out` itself) in this VLAN.
@@ -155,7 +156,7 @@ fn behaves(object: &[u8]) {
     for (family, ip_len) in [(0, 20), (1, 40)] {
         let sent = frame(FAR[family], OURS[family]);
         assert_eq!(site.run(&sent), (PASS, sent.clone()), "a way that is not known");
-        site.way(FAR[family], OURS[family], NEXT[family]);
+        site.flow_entry(FAR[family], OURS[family], NEXT[family]);
         let (action, left) = site.run(&sent);
         assert_eq!(action, REDIRECT, "{}", FAR[family]);
 
@@ -237,7 +238,7 @@ fn passes_on_to_the_node(site: &mut Site, family: usize, ip_len: usize) {
         assert_eq!((action, &left[udp + 6..udp + 8]), (REDIRECT, &[0, 0][..]), "IPv4 may go without a sum");
     }
     let nobody = ["192.0.2.8:2000", "[2001:db8::8]:2000"][family];
-    site.way(FAR[family], OURS[family], nobody);
+    site.flow_entry(FAR[family], OURS[family], nobody);
     assert_eq!(site.run(&good), (PASS, good.clone()), "a neighbour whose card is not known");
 }
 
