@@ -114,7 +114,7 @@ async fn read_hello(io: &mut Transport, received: &mut BytesMut, remote: SocketA
 }
 
 /// Where a connection's session is.
-enum Way {
+enum SessionLocation {
     Here(Carriers),
     Elsewhere(Box<PeerStream>),
 }
@@ -128,13 +128,13 @@ pub(super) async fn carry(
     hello: Hello,
     mut permit: Permit,
 ) -> Result<(), Refused> {
-    let way = timeout(UNKNOWN_MAX, find_way(sessions, &mut io, &mut received, &hello)).await;
-    let way = way.map_err(|_| Refused::UnknownSession)??;
+    let location = timeout(UNKNOWN_MAX, locate_session(sessions, &mut io, &mut received, &hello)).await;
+    let location = location.map_err(|_| Refused::UnknownSession)??;
     permit.authenticate().map_err(Refused::Limit)?;
     sessions.metrics().carriers.inc();
-    match way {
-        Way::Here(here) => sessions.carry(here, io, received, &hello).await,
-        Way::Elsewhere(stream) => {
+    match location {
+        SessionLocation::Here(here) => sessions.carry(here, io, received, &hello).await,
+        SessionLocation::Elsewhere(stream) => {
             sessions.run_apart(pass_on(io, received, *stream)).await;
             Ok(())
         }
@@ -144,26 +144,26 @@ pub(super) async fn carry(
 /// Finds a connection's session. The lookup is repeated whenever other nodes claim sessions and whenever a packet
 /// arrives, because the client may be faster than the claim. If no node has the session, only an opening packet creates
 /// it here. Other packets are dropped without an acknowledgement, which would promise delivery.
-async fn find_way(
+async fn locate_session(
     sessions: &Arc<Sessions>,
     io: &mut Box<dyn Io>,
     received: &mut BytesMut,
     hello: &Hello,
-) -> Result<Way, Refused> {
+) -> Result<SessionLocation, Refused> {
     loop {
-        let news = sessions.news.notified();
+        let claims_changed = sessions.claims_changed.notified();
         if let Some(here) = sessions.find(&hello.session) {
-            return Ok(Way::Here(here));
+            return Ok(SessionLocation::Here(here));
         }
         if let Some(stream) = sessions.reach(hello).await {
-            return Ok(Way::Elsewhere(Box::new(stream)));
+            return Ok(SessionLocation::Elsewhere(Box::new(stream)));
         }
         tokio::select! {
-            () = news => {}
+            () = claims_changed => {}
             packet = next_packet(io, received) => {
                 let packet = packet?;
                 if let Some(conversation) = opens_session(packet) {
-                    return sessions.open(hello, conversation).map(Way::Here);
+                    return sessions.open(hello, conversation).map(SessionLocation::Here);
                 }
                 let len = PREFIX_LEN + packet.len();
                 received.advance(len);

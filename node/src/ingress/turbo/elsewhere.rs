@@ -51,10 +51,10 @@ impl Sessions {
         let sessions = Arc::clone(self);
         self.tasks.spawn_on(&self.packet, async move {
             let carried = async {
-                let hello = listen(&mut stream).await.as_ref().and_then(Hello::from_bytes).ok_or(Refused::Silent)?;
+                let hello = read_message(&mut stream).await.as_ref().and_then(Hello::from_bytes).ok_or(Refused::Silent)?;
                 let here = sessions.find(&hello.session);
                 let answer = if here.is_some() { Answer::Taken } else { Answer::Refused };
-                say(&mut stream, &[answer as u8]).await.ok_or(Refused::Silent)?;
+                send_flushed(&mut stream, &[answer as u8]).await.ok_or(Refused::Silent)?;
                 sessions.carry(here.ok_or(Refused::UnknownSession)?, Box::new(stream), BytesMut::new(), &hello).await
             };
             if let Some(Err(why)) = sessions.tasks.cancel.run_until_cancelled(carried).await {
@@ -87,7 +87,7 @@ impl Sessions {
                     carriers.abort(SessionEnd::Replaced);
                 }
             }
-            self.news.notify_waiters();
+            self.claims_changed.notify_waiters();
         }
     }
 
@@ -109,20 +109,20 @@ impl Sessions {
 /// Sends a request to another node. Returns `None` unless a valid answer arrives in time.
 pub(super) async fn ask(stream: &mut PeerStream, question: &[u8]) -> Option<Answer> {
     let asked = async {
-        say(stream, question).await?;
+        send_flushed(stream, question).await?;
         Answer::from_byte(stream.read_u8().await.ok()?)
     };
     timeout(ANSWER_DEADLINE, asked).await.ok()?
 }
 
 /// Reads another node's request. Returns `None` if it does not arrive in time.
-pub(super) async fn listen<const N: usize>(stream: &mut PeerStream) -> Option<[u8; N]> {
+pub(super) async fn read_message<const N: usize>(stream: &mut PeerStream) -> Option<[u8; N]> {
     let mut question = [0; N];
     timeout(ANSWER_DEADLINE, stream.read_exact(&mut question)).await.ok()?.ok()?;
     Some(question)
 }
 
-pub(super) async fn say(stream: &mut PeerStream, bytes: &[u8]) -> Option<()> {
+pub(super) async fn send_flushed(stream: &mut PeerStream, bytes: &[u8]) -> Option<()> {
     stream.write_all(bytes).await.ok()?;
     stream.flush().await.ok()
 }
@@ -130,7 +130,7 @@ pub(super) async fn say(stream: &mut PeerStream, bytes: &[u8]) -> Option<()> {
 /// Copies bytes between a carrier and its session's node. Stops as soon as either side closes, since a half-open
 /// carrier is useless.
 pub(super) async fn pass_on(carrier: Box<dyn Io>, received: BytesMut, mut stream: PeerStream) {
-    if say(&mut stream, &received).await.is_none() {
+    if send_flushed(&mut stream, &received).await.is_none() {
         return;
     }
     drop(received);

@@ -80,7 +80,7 @@ struct Reason {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Became {
+struct OutcomeLabel {
     outcome: &'static str,
 }
 
@@ -95,7 +95,7 @@ pub(super) struct TurboMetrics {
     taken: Counter,
     ended: Family<Reason, Counter>,
     refused: Family<Reason, Counter>,
-    outcomes: Family<Became, Counter>,
+    outcomes: Family<OutcomeLabel, Counter>,
 }
 
 impl TurboMetrics {
@@ -132,7 +132,7 @@ impl TurboMetrics {
             Outcome::Unreachable => "unreachable",
             Outcome::Silent => "silent",
         };
-        self.outcomes.get_or_create(&Became { outcome }).inc();
+        self.outcomes.get_or_create(&OutcomeLabel { outcome }).inc();
     }
 
     #[cfg(test)]

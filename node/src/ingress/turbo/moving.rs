@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, copy_bidirectio
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::Dialect;
-use super::elsewhere::{ANSWER_DEADLINE, ask, listen, say};
+use super::elsewhere::{ANSWER_DEADLINE, ask, read_message, send_flushed};
 use super::metrics::Refused;
 use super::services::join_stock;
 use super::sessions::{Sessions, key};
@@ -84,13 +84,13 @@ impl Sessions {
         if ask(stream, &[&offer.to_bytes(), state].concat()).await? == Answer::Refused {
             return Some(());
         }
-        let Some(away) = standing.give_away() else { return say(stream, &[Answer::Refused as u8]).await };
+        let Some(away) = standing.give_away() else { return send_flushed(stream, &[Answer::Refused as u8]).await };
         // From here on, the session either continues on the other node or is lost.
         self.away.lock().insert(session, away);
         self.table.lock().remove(&session);
-        let told = timeout(ANSWER_DEADLINE, say(stream, &[Answer::Taken as u8])).await.ok().flatten();
+        let confirmed = timeout(ANSWER_DEADLINE, send_flushed(stream, &[Answer::Taken as u8])).await.ok().flatten();
         self.fleet.release(key(&session), claim);
-        if told.is_none() {
+        if confirmed.is_none() {
             tracing::info!(%session, "failed to migrate a turbo session to another node; the session is lost");
             self.away.lock().remove(&session);
         }
@@ -104,30 +104,30 @@ impl Sessions {
     }
 
     async fn take_session(self: &Arc<Self>, stream: &mut PeerStream, from: NodeId) -> Option<()> {
-        let offer = Offer::from_bytes(&listen::<OFFER_LEN>(stream).await?)?;
+        let offer = Offer::from_bytes(&read_message::<OFFER_LEN>(stream).await?)?;
         let len = Some(offer.len as usize).filter(|len| *len <= STATE_LEN_MAX)?;
         let mut state = Vec::new();
         timeout(ANSWER_DEADLINE, (&mut *stream).take(len as u64).read_to_end(&mut state)).await.ok()?.ok()?;
-        let place = self.place(&self.table.lock(), &offer.hello);
-        let prepared = place.and_then(|place| match Session::restore(&state, self.config()) {
-            Ok(restored) if offer.hello.client.is_none() == (self.dialect == Dialect::Stock) => Ok((place, restored)),
+        let slot = self.slot(&self.table.lock(), &offer.hello);
+        let prepared = slot.and_then(|slot| match Session::restore(&state, self.config()) {
+            Ok(restored) if offer.hello.client.is_none() == (self.dialect == Dialect::Stock) => Ok((slot, restored)),
             _ => Err(Refused::State),
         });
-        let (place, Restored { session, driver, streams, .. }) = match prepared {
+        let (slot, Restored { session, driver, streams, .. }) = match prepared {
             Ok(prepared) => prepared,
             Err(Refused::Ending) => return None,
             Err(why) => {
                 self.metrics().refused(why);
-                return say(stream, &[Answer::Refused as u8]).await;
+                return send_flushed(stream, &[Answer::Refused as u8]).await;
             }
         };
-        say(stream, &[Answer::Taken as u8]).await?;
-        if listen(stream).await? != [Answer::Taken as u8] {
+        send_flushed(stream, &[Answer::Taken as u8]).await?;
+        if read_message(stream).await? != [Answer::Taken as u8] {
             return Some(());
         }
         self.fleet.view.clock().observe(offer.claimed_us);
         self.metrics().session_begun(true);
-        self.begin(self.table.lock(), &offer.hello, session, driver, place);
+        self.begin(self.table.lock(), &offer.hello, session, driver, slot);
         for (id, stream) in streams {
             let left = Left { session: offer.hello.session, stream: id };
             self.spawn(self.streams.track_future(Arc::clone(self).join_left(stream, left, from)));
@@ -153,10 +153,10 @@ impl Sessions {
     pub(super) fn take_stream(self: &Arc<Self>, mut stream: PeerStream) {
         let sessions = Arc::clone(self);
         self.spawn(async move {
-            let Some(left) = listen::<LEFT_LEN>(&mut stream).await.as_ref().and_then(Left::from_bytes) else { return };
+            let Some(left) = read_message::<LEFT_LEN>(&mut stream).await.as_ref().and_then(Left::from_bytes) else { return };
             let here = sessions.away.lock().get(&left.session).and_then(|away| away.go_on(left.stream));
             let answer = if here.is_some() { Answer::Taken } else { Answer::Refused };
-            if let (Some(()), Some(here)) = (say(&mut stream, &[answer as u8]).await, here) {
+            if let (Some(()), Some(here)) = (send_flushed(&mut stream, &[answer as u8]).await, here) {
                 sessions.pass(here, stream).await;
             }
         });

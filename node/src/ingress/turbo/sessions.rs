@@ -36,7 +36,7 @@ pub(super) const fn key(session: &SessionName) -> ClaimKey {
 }
 
 /// How long services and clients have to deliver and read their last data after the drain deadline.
-const FAREWELL_TIME: Duration = Duration::from_secs(1);
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Minimum time allowed for migrating sessions to other nodes.
 const MOVING_TIME: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ type Table = HashMap<SessionName, Entry>;
 /// All sessions of a node.
 pub(super) struct Sessions {
     pub(super) table: Mutex<Table>,
-    places: Slots<Holder>,
+    slots: Slots<Holder>,
     memory: Memory,
     live: ArcSwap<Live>,
     metrics: TurboMetrics,
@@ -91,7 +91,7 @@ pub(super) struct Sessions {
     pub(super) fleet: Fleet,
     pub(super) networks: Arc<Networks>,
     /// Notified when other nodes claim sessions.
-    pub(super) news: Notify,
+    pub(super) claims_changed: Notify,
     /// Sessions that have migrated to other nodes.
     pub(super) away: Mutex<HashMap<SessionName, Away>>,
     /// Counts sessions and streams.
@@ -115,7 +115,7 @@ impl Sessions {
         let SessionsParts { dialect, live, buffer_bytes_total, derp, accepting, packet, tasks, fleet, networks } = parts;
         Arc::new(Self {
             table: Mutex::default(),
-            places: Slots::default(),
+            slots: Slots::default(),
             memory: Memory::new(buffer_bytes_total),
             live: ArcSwap::from_pointee(live),
             metrics: TurboMetrics::default(),
@@ -126,7 +126,7 @@ impl Sessions {
             tasks,
             fleet,
             networks,
-            news: Notify::new(),
+            claims_changed: Notify::new(),
             away: Mutex::default(),
             running: TaskTracker::new(),
             streams: TaskTracker::new(),
@@ -166,14 +166,14 @@ impl Sessions {
         if let Some(same) = table.get(&hello.session).filter(|before| before.conversation == conversation) {
             return Ok(same.carriers.clone());
         }
-        let place = self.place(&table, hello)?;
+        let slot = self.slot(&table, hello)?;
         let (session, driver) = Session::server(conversation, self.config());
         self.metrics.session_begun(false);
-        Ok(self.begin(table, hello, session, driver, place))
+        Ok(self.begin(table, hello, session, driver, slot))
     }
 
     /// Reserves a slot for a session, within the limits.
-    pub(super) fn place(&self, table: &Table, hello: &Hello) -> Result<Slot<Holder>, Refused> {
+    pub(super) fn slot(&self, table: &Table, hello: &Hello) -> Result<Slot<Holder>, Refused> {
         let live = self.live.load();
         if !self.accepting.is_for_clients() {
             return Err(Refused::Ending);
@@ -182,7 +182,7 @@ impl Sessions {
             return Err(Refused::Sessions);
         }
         let holder = hello.client.map_or_else(|| Holder::Source(source_of(hello.remote.ip())), Holder::Client);
-        self.places.enter(holder, live.sessions_per_client).ok_or(Refused::SessionsOfClient)
+        self.slots.enter(holder, live.sessions_per_client).ok_or(Refused::SessionsOfClient)
     }
 
     /// Claims a new or migrated session, adds it to the table and starts its tasks.
@@ -192,7 +192,7 @@ impl Sessions {
         hello: &Hello,
         session: Session,
         driver: Driver,
-        place: Slot<Holder>,
+        slot: Slot<Holder>,
     ) -> Carriers {
         let (conversation, carriers) = (driver.conversation(), session.carriers());
         // Claim under the lock, so that the newest session has the newest claim, and before replying to the client.
@@ -203,7 +203,7 @@ impl Sessions {
             before.carriers.abort(SessionEnd::Replaced);
         }
         tracing::debug!(session = %hello.session, client = ?hello.client, remote = %hello.remote, "turbo session started on this node");
-        let run = Arc::clone(self).run(driver, hello.session, conversation, place);
+        let run = Arc::clone(self).run(driver, hello.session, conversation, slot);
         self.tasks.spawn_on(&self.packet, self.running.track_future(run));
         self.tasks.spawn_on(&self.packet, Arc::clone(self).accept(session, *hello));
         carriers
@@ -258,7 +258,7 @@ impl Sessions {
         config
     }
 
-    async fn run(self: Arc<Self>, driver: Driver, session: SessionName, conversation: u32, place: Slot<Holder>) {
+    async fn run(self: Arc<Self>, driver: Driver, session: SessionName, conversation: u32, slot: Slot<Holder>) {
         let end = self.tasks.cancel.run_until_cancelled(driver).await.unwrap_or(SessionEnd::Closed);
         let mut table = self.table.lock();
         // A newer session may have taken this name.
@@ -268,7 +268,7 @@ impl Sessions {
             self.fleet.release(key(&session), claim);
         }
         drop(table);
-        drop(place);
+        drop(slot);
         tracing::debug!(%session, %end, "turbo session closed");
         self.metrics.session_ended(end);
     }
@@ -306,7 +306,7 @@ impl Sessions {
             all.iter().for_each(Carriers::close);
             self.ending.load().cancel();
         }
-        if timeout(FAREWELL_TIME, self.running.wait()).await.is_err() {
+        if timeout(CLOSE_GRACE, self.running.wait()).await.is_err() {
             tracing::info!(
                 left = self.running.len(),
                 "closing turbo sessions and streams whose clients or services did not respond in time"
