@@ -55,10 +55,10 @@ impl Control {
     pub(super) async fn run(mut self, missed: Vec<Notice>, mailbox: MailboxReceiver) -> ControlEnd {
         self.output.put_u8(ALL_CLEAR);
         self.queue_update();
-        missed.into_iter().for_each(|notice| self.say(&Record::Notice(notice)));
+        missed.into_iter().for_each(|notice| self.queue_record(&Record::Notice(notice)));
         match self.keep(&mailbox).await {
             Ok(farewell) => {
-                self.say(&farewell.record());
+                self.queue_record(&farewell.record());
                 drop(end(&mut self.tls, &mut self.output).await);
                 ControlEnd::Farewell(farewell)
             }
@@ -77,11 +77,11 @@ impl Control {
             self.input.reserve(READ_LEN);
             tokio::select! {
                 biased;
-                word = mailbox.next() => {
-                    let mut next = Some(word);
-                    while let Some(word) = next {
-                        match word {
-                            Outgoing::Notice(notice) => self.say(&Record::Notice(notice)),
+                message = mailbox.next() => {
+                    let mut next = Some(message);
+                    while let Some(message) = next {
+                        match message {
+                            Outgoing::Notice(notice) => self.queue_record(&Record::Notice(notice)),
                             Outgoing::Farewell(farewell) => return Ok(farewell),
                         }
                         next = mailbox.try_next();
@@ -96,7 +96,7 @@ impl Control {
                         Err(_) => return Err(ControlEnd::Io),
                         Ok(_) => {}
                     }
-                    self.hear()?;
+                    self.handle_input()?;
                     (heard_at, asked) = (Instant::now(), false);
                 }
                 () = sleep_until(quiet_until), if self.dialect == Dialect::C => {
@@ -104,20 +104,20 @@ impl Control {
                         return Err(ControlEnd::Silent);
                     }
                     asked = true;
-                    self.say(&Record::Ping(rand::random()));
+                    self.queue_record(&Record::Ping(rand::random()));
                 }
             }
         }
     }
 
     /// Handles received records. Targets of the upstream dialects must not send any.
-    fn hear(&mut self) -> Result<(), ControlEnd> {
+    fn handle_input(&mut self) -> Result<(), ControlEnd> {
         if self.dialect != Dialect::C {
             return Err(ControlEnd::Spoke);
         }
         while let Some(record) = self.decoder.decode(&mut self.input).map_err(|_| ControlEnd::Spoke)? {
             if let Record::Ping(data) = record {
-                self.say(&Record::Pong(data));
+                self.queue_record(&Record::Pong(data));
             }
         }
         Ok(())
@@ -129,7 +129,7 @@ impl Control {
         }
     }
 
-    fn say(&mut self, record: &Record) {
+    fn queue_record(&mut self, record: &Record) {
         self.dialect.encode(record, &mut self.output);
     }
 }

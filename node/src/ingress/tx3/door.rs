@@ -150,7 +150,7 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     node.health.add_check(Code::Tx3Open, move || {
         watched.upgrade().and_then(|relay| relay.access.warning()).map(str::to_owned).into_iter().collect()
     });
-    node.tasks.spawn_on(&node.control, Arc::clone(relay).keep_time());
+    node.tasks.spawn_on(&node.control, Arc::clone(relay).expire_waiting());
     Ok(())
 }
 

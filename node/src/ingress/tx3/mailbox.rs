@@ -119,8 +119,8 @@ impl MailboxReceiver {
     /// Waits for the next message. Cancel safe.
     pub(super) async fn next(&self) -> Outgoing {
         loop {
-            if let Some(word) = self.try_next() {
-                return word;
+            if let Some(message) = self.try_next() {
+                return message;
             }
             self.0.changed.notified().await;
         }

@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 use super::mailbox::Farewell;
 use super::rules::Refusal;
-use super::splice::Parted;
+use super::splice::SpliceEnd;
 use crate::dataplane::limits::connections;
 use crate::server::listener::refusal::RefusalReason;
 
@@ -44,7 +44,7 @@ pub(super) enum Refused {
     /// The relay's rules refused the connection.
     Rule(Refusal),
     /// The target's queue of notices is full.
-    Deaf,
+    MailboxFull,
     /// The node that has the target does not answer.
     Unreachable,
     /// The target's node refused the initiator, or the target did not accept it in time.
@@ -78,7 +78,7 @@ impl Refused {
             Self::Rule(Refusal::WaitingOfSource) => "waiting_of_source",
             Self::Rule(Refusal::Splices) => "splices",
             Self::NetworkFull => "network_full",
-            Self::Deaf => "deaf_target",
+            Self::MailboxFull => "deaf_target",
             Self::Unreachable => "node_unreachable",
             Self::Elsewhere => "elsewhere",
             Self::Ending => "ending",
@@ -191,11 +191,11 @@ impl Tx3Metrics {
         self.controls_ended.get_or_create(&Reason { reason: end.label() }).inc();
     }
 
-    pub(super) fn parted(&self, parted: Option<Parted>) {
-        let reason = match parted {
-            Some(Parted::Finished) => "finished",
-            Some(Parted::Io) => "io",
-            Some(Parted::Idle) => "idle",
+    pub(super) fn splice_ended(&self, end: Option<SpliceEnd>) {
+        let reason = match end {
+            Some(SpliceEnd::Finished) => "finished",
+            Some(SpliceEnd::Io) => "io",
+            Some(SpliceEnd::Idle) => "idle",
             // Cut by a drain, a shutdown, a kick or a revocation.
             None => "cut",
         };

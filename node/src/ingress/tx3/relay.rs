@@ -27,7 +27,7 @@ use super::metrics::{Refused, Tx3Metrics, Waited};
 use super::overview::Overview;
 use super::rules::{Refusal, Rules};
 use super::served::Served;
-use super::splice::{Flow, Leg, Parted, splice};
+use super::splice::{Flow, Leg, SpliceEnd, splice};
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::connections::{ConnectionLimits, Permit};
 use crate::dataplane::limits::shared_rate::SharedRate;
@@ -41,7 +41,7 @@ use crate::server::protocol::contract::DrainPlan;
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long targets have to read their last control message.
-const FAREWELL_TIME: Duration = Duration::from_millis(500);
+const GO_AWAY_GRACE: Duration = Duration::from_millis(500);
 
 /// How long streams outlive their target's access, so that the target can close its sessions gracefully.
 const WITHDRAWAL_GRACE: Duration = Duration::from_secs(1);
@@ -87,13 +87,13 @@ struct Target {
 
 /// A waiting initiator. The relay does not read from it, so its data stays in the kernel's buffer.
 #[derive(Debug)]
-pub(super) enum Caller {
+pub(super) enum Initiator {
     Here(Connection),
     /// An initiator that another node forwards, and the port on which it arrived there.
     Elsewhere(Box<PeerStream>, Port),
 }
 
-impl Caller {
+impl Initiator {
     const fn port(&self) -> Port {
         match self {
             Self::Here(connection) => connection.port,
@@ -102,12 +102,12 @@ impl Caller {
     }
 
     /// Splices the initiator to its target until the stream ends.
-    async fn join(self, target: Leg, flow: &Flow) -> Parted {
+    async fn join(self, target: Leg, flow: &Flow) -> SpliceEnd {
         match self {
             Self::Here(Connection { io, permit: _permit, .. }) => splice(target, io.into(), flow).await,
             Self::Elsewhere(mut stream, _) => match answer(&mut stream, Answer::Joined).await {
                 Ok(()) => splice(target, Leg::Layered(stream), flow).await,
-                Err(_) => Parted::Io,
+                Err(_) => SpliceEnd::Io,
             },
         }
     }
@@ -138,7 +138,7 @@ pub(super) struct Relay {
     pub(super) access: Access,
     pub(super) overview: watch::Sender<Overview>,
     acceptor: Arc<Acceptor>,
-    rules: Mutex<Rules<Target, Caller>>,
+    rules: Mutex<Rules<Target, Initiator>>,
     live: ArcSwap<Live>,
     /// Notified when an initiator starts to wait, which may change the next deadline.
     called: Notify,
@@ -226,18 +226,18 @@ impl Relay {
     }
 
     /// Queues an initiator for its target, on this node or on the node that holds the target.
-    async fn call(self: &Arc<Self>, call: &Call, is_here: bool, mut caller: Connection) -> Result<(), Refused> {
+    async fn call(self: &Arc<Self>, call: &Call, is_here: bool, mut initiator: Connection) -> Result<(), Refused> {
         if !is_here && self.fleet.elsewhere(&key(&call.target)).is_none() {
             return Err(Refused::Unknown);
         }
-        caller.permit.authenticate().map_err(Refused::Limit)?;
+        initiator.permit.authenticate().map_err(Refused::Limit)?;
         let until = Instant::now() + self.live.load().claim;
         while let Some(holder) = self.fleet.elsewhere(&key(&call.target)) {
-            let port = caller.port;
+            let port = initiator.port;
             let may_use_legacy = || self.access.may_reach(port, (self.only_port)(holder.node).unwrap_or(Port::Listener));
             match timeout_at(until, hand_over(&self.fleet, call, port, holder, may_use_legacy)).await {
                 Ok(Ok(stream)) => {
-                    self.pass_on(stream, caller);
+                    self.pass_on(stream, initiator);
                     return Ok(());
                 }
                 // The claim was stale. Try the next one.
@@ -254,7 +254,7 @@ impl Relay {
                 Err(_) => return Err(Refused::Elsewhere),
             }
         }
-        self.park(call, Caller::Here(caller))
+        self.park(call, Initiator::Here(initiator))
     }
 
     /// Takes an initiator that another node forwards to a target on this one.
@@ -273,9 +273,9 @@ impl Relay {
             let Ok(Some((call, port))) = timeout(OPENING_DEADLINE, read_call(&mut stream, legacy_port)).await else {
                 return relay.metrics.refused(Refused::Silent);
             };
-            let is_here = relay.rules.lock().told(&call.target).is_some();
+            let is_here = relay.rules.lock().handle(&call.target).is_some();
             let parked = if is_here {
-                relay.park(&call, Caller::Elsewhere(Box::new(stream), port))
+                relay.park(&call, Initiator::Elsewhere(Box::new(stream), port))
             } else {
                 drop(answer(&mut stream, Answer::Unknown).await);
                 Err(Refused::Unknown)
@@ -287,35 +287,35 @@ impl Relay {
     }
 
     /// Queues an initiator for a local target, and notifies the target. A waiting initiator needs no task.
-    fn park(&self, call: &Call, caller: Caller) -> Result<(), Refused> {
+    fn park(&self, call: &Call, initiator: Initiator) -> Result<(), Refused> {
         let until = Instant::now() + self.live.load().claim;
         let mut rules = self.rules.lock();
-        if rules.told(&call.target).is_some_and(|target| !self.access.may_reach(caller.port(), target.port)) {
+        if rules.handle(&call.target).is_some_and(|target| !self.access.may_reach(initiator.port(), target.port)) {
             return Err(Refused::PrivateTarget);
         }
-        let token = rules.call(call.target, call.origin, caller, until.into_std()).map_err(Refused::Rule)?;
+        let token = rules.call(call.target, call.origin, initiator, until.into_std()).map_err(Refused::Rule)?;
         let notice = Notice { token: token.clone(), origin: Some(call.origin) };
-        let told = rules.told(&call.target).is_some_and(|target| target.mailbox.send(notice));
-        let deaf = if told { None } else { rules.give_up(&token) };
+        let is_notified = rules.handle(&call.target).is_some_and(|target| target.mailbox.send(notice));
+        let abandoned = if is_notified { None } else { rules.give_up(&token) };
         self.count(&rules);
         drop(rules);
         self.called.notify_one();
-        if deaf.is_some() { Err(Refused::Deaf) } else { Ok(()) }
+        if abandoned.is_some() { Err(Refused::MailboxFull) } else { Ok(()) }
     }
 
     /// Splices a target to the initiator that waits for `token`. A connection through another node has its `permit` there.
     fn join(self: &Arc<Self>, token: &Token, target: Leg, is_resumable: bool, permit: Option<Permit>) -> Result<(), Refused> {
         let mut rules = self.rules.lock();
         let claimed = rules.claim(token, Instant::now().into_std());
-        let registered = claimed.as_ref().ok().and_then(|claimed| rules.told(&claimed.target));
+        let registered = claimed.as_ref().ok().and_then(|claimed| rules.handle(&claimed.target));
         let registered = registered.map(|target| (target.grant, target.port, Arc::clone(&target.meter)));
         self.count(&rules);
         drop(rules);
         let claimed = claimed.map_err(Refused::Rule)?;
-        let joined = Joined::new(self, claimed.target);
+        let joined = SpliceSlot::new(self, claimed.target);
         let (grant, port, meter) = registered.ok_or(Refused::Rule(Refusal::Unknown))?;
         // The target may have registered again, on the other port, while the initiator waited.
-        if !self.access.may_reach(claimed.caller.port(), port) {
+        if !self.access.may_reach(claimed.initiator.port(), port) {
             return Err(Refused::PrivateTarget);
         }
         self.metrics.waited(Waited::Joined);
@@ -329,7 +329,7 @@ impl Relay {
             meter: Some(meter),
             egress: None,
         };
-        let ((drained, counted), kicked, caller) = (self.drain_handles(is_resumable), claimed.cut, claimed.caller);
+        let ((drained, counted), kicked, initiator) = (self.drain_handles(is_resumable), claimed.cut, claimed.initiator);
         self.tasks.spawn_on(&self.acceptor.packet, async move {
             let _until_over = (counted, permit);
             let withdrawn = async {
@@ -337,14 +337,14 @@ impl Relay {
                 sleep(WITHDRAWAL_GRACE).await;
             };
             let parted = tokio::select! {
-                parted = caller.join(target, &flow) => Some(parted),
+                parted = initiator.join(target, &flow) => Some(parted),
                 () = drained.cancelled() => None,
                 () = kicked.cancelled() => None,
                 () = withdrawn => None,
                 () = joined.relay.until_target_leaves_throttle(&joined.target), if is_resumable => None,
             };
             tracing::debug!(target = %joined.target, ?parted, "tx3 stream closed");
-            joined.relay.metrics.parted(parted);
+            joined.relay.metrics.splice_ended(parted);
         });
         Ok(())
     }
@@ -381,7 +381,7 @@ impl Relay {
     }
 
     /// Closes initiators whose target does not accept them in time. One task serves all deadlines.
-    pub(super) async fn keep_time(self: Arc<Self>) {
+    pub(super) async fn expire_waiting(self: Arc<Self>) {
         loop {
             let next = self.rules.lock().next_deadline();
             let due = async {
@@ -417,7 +417,7 @@ impl Relay {
                 sleep(apart).await;
             }
         }
-        let _late = timeout(FAREWELL_TIME, self.controls.wait()).await;
+        let _late = timeout(GO_AWAY_GRACE, self.controls.wait()).await;
         // A shutdown need not wait for streams that resume by themselves. A drain does, since this may be their only relay.
         if plan.grace.is_zero() {
             self.cuts.load().resumable.cancel();
@@ -438,7 +438,7 @@ impl Relay {
         self.controls.reopen();
     }
 
-    fn count(&self, rules: &Rules<Target, Caller>) {
+    fn count(&self, rules: &Rules<Target, Initiator>) {
         let (targets, waiting) = rules.counts();
         self.metrics.targets.set(targets as i64);
         self.metrics.waiting.set(waiting as i64);
@@ -446,21 +446,21 @@ impl Relay {
 }
 
 /// Releases a stream's slot on drop.
-struct Joined {
+struct SpliceSlot {
     relay: Arc<Relay>,
     target: CertDigest,
 }
 
-impl Joined {
+impl SpliceSlot {
     fn new(relay: &Arc<Relay>, target: CertDigest) -> Self {
         relay.metrics.splices.inc();
         Self { relay: Arc::clone(relay), target }
     }
 }
 
-impl Drop for Joined {
+impl Drop for SpliceSlot {
     fn drop(&mut self) {
         self.relay.metrics.splices.dec();
-        self.relay.rules.lock().parted(&self.target);
+        self.relay.rules.lock().splice_ended(&self.target);
     }
 }

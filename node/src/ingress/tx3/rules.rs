@@ -63,7 +63,7 @@ pub(super) struct Registration<T> {
 #[derive(Debug)]
 pub(super) struct Claimed<C> {
     pub(super) target: CertDigest,
-    pub(super) caller: C,
+    pub(super) initiator: C,
     /// The rate limit that all streams of the target share.
     pub(super) pace: Arc<SharedRate>,
     /// Cuts all streams of the target.
@@ -74,7 +74,7 @@ pub(super) struct Claimed<C> {
 struct Registered<T> {
     generation: u64,
     source: Option<IpAddr>,
-    told: T,
+    handle: T,
 }
 
 /// A target's state. It is kept while the target is registered or has streams, so that the streams of all its
@@ -94,7 +94,7 @@ struct Waiting<C> {
     source: IpAddr,
     origin: SocketAddr,
     until: Instant,
-    caller: C,
+    initiator: C,
 }
 
 #[derive(Debug)]
@@ -129,13 +129,13 @@ impl<T, C> Rules<T, C> {
 
     /// Classifies a connection by its first bytes. `is_relay` says whether they are the digest of a relay certificate.
     pub(super) fn opening(&self, first: [u8; OPENING_LEN], is_relay: bool) -> Option<Opening> {
-        let is_target = |digest: &CertDigest| self.told(digest).is_some();
+        let is_target = |digest: &CertDigest| self.handle(digest).is_some();
         Opening::of(first, |_| is_relay, is_target, |token| self.waiting.contains_key(token))
     }
 
     /// The handle of this target, if it is registered.
-    pub(super) fn told(&self, target: &CertDigest) -> Option<&T> {
-        Some(&self.targets.get(target)?.registered.as_ref()?.told)
+    pub(super) fn handle(&self, target: &CertDigest) -> Option<&T> {
+        Some(&self.targets.get(target)?.registered.as_ref()?.handle)
     }
 
     /// Whether `generation` is the target's current registration.
@@ -148,12 +148,12 @@ impl<T, C> Rules<T, C> {
     pub(super) fn kick(&mut self, target: &CertDigest) -> Option<&T> {
         let target = self.targets.get_mut(target)?;
         std::mem::take(&mut target.cut).cancel();
-        Some(&target.registered.as_ref()?.told)
+        Some(&target.registered.as_ref()?.handle)
     }
 
     /// All registered targets.
     pub(super) fn registered(&self) -> impl Iterator<Item = (&CertDigest, &T)> {
-        self.targets.iter().filter_map(|(digest, target)| Some((digest, &target.registered.as_ref()?.told)))
+        self.targets.iter().filter_map(|(digest, target)| Some((digest, &target.registered.as_ref()?.handle)))
     }
 
     /// Registers a target. The newest registration wins, and inherits the slot and the waiting initiators of the
@@ -162,7 +162,7 @@ impl<T, C> Rules<T, C> {
         &mut self,
         digest: CertDigest,
         source: impl Into<Option<IpAddr>>,
-        told: T,
+        handle: T,
     ) -> Result<Registration<T>, Refusal> {
         let source = source.into().map(source_of);
         let before = self.targets.get(&digest).and_then(|target| target.registered.as_ref());
@@ -185,7 +185,7 @@ impl<T, C> Rules<T, C> {
             pace: Arc::default(),
             cut: CancellationToken::new(),
         });
-        let replaced = target.registered.replace(Registered { generation, source, told }).map(|before| before.told);
+        let replaced = target.registered.replace(Registered { generation, source, handle }).map(|before| before.handle);
         let missed = target.waiting.iter().filter_map(|token| {
             let waiting = self.waiting.get(token)?;
             Some(Notice { token: token.clone(), origin: Some(waiting.origin) })
@@ -206,11 +206,17 @@ impl<T, C> Rules<T, C> {
         self.registered -= 1;
         let tokens = std::mem::take(&mut target.waiting);
         self.forget(digest);
-        tokens.into_iter().filter_map(|token| Some(self.take(&token)?.caller)).collect()
+        tokens.into_iter().filter_map(|token| Some(self.take(&token)?.initiator)).collect()
     }
 
     /// Queues an initiator for a target until the deadline `until`. Returns the token to send to the target.
-    pub(super) fn call(&mut self, digest: CertDigest, origin: SocketAddr, caller: C, until: Instant) -> Result<Token, Refusal> {
+    pub(super) fn call(
+        &mut self,
+        digest: CertDigest,
+        origin: SocketAddr,
+        initiator: C,
+        until: Instant,
+    ) -> Result<Token, Refusal> {
         let limits = self.limits;
         let target = self.targets.get_mut(&digest).filter(|target| target.registered.is_some()).ok_or(Refusal::Unknown)?;
         if target.splices >= limits.splices_per_target {
@@ -229,23 +235,23 @@ impl<T, C> Rules<T, C> {
         let token = token_of(self.node);
         target.waiting.insert(token.clone());
         self.deadlines.insert((until, token.clone()));
-        self.waiting.insert(token.clone(), Waiting { target: digest, source, origin, until, caller });
+        self.waiting.insert(token.clone(), Waiting { target: digest, source, origin, until, initiator });
         Ok(token)
     }
 
     /// Redeems a token for the waiting initiator, which is then to be spliced. The token is consumed even on failure.
     pub(super) fn claim(&mut self, token: &Token, now: Instant) -> Result<Claimed<C>, Refusal> {
-        let Waiting { target: digest, until, caller, .. } = self.take(token).ok_or(Refusal::Unknown)?;
+        let Waiting { target: digest, until, initiator, .. } = self.take(token).ok_or(Refusal::Unknown)?;
         let target = self.targets.get_mut(&digest).filter(|_| now < until).ok_or(Refusal::Unknown)?;
         if target.splices >= self.limits.splices_per_target {
             return Err(Refusal::Splices);
         }
         target.splices += 1;
-        Ok(Claimed { target: digest, caller, pace: Arc::clone(&target.pace), cut: target.cut.clone() })
+        Ok(Claimed { target: digest, initiator, pace: Arc::clone(&target.pace), cut: target.cut.clone() })
     }
 
     /// Records that a stream of this target has ended.
-    pub(super) fn parted(&mut self, digest: &CertDigest) {
+    pub(super) fn splice_ended(&mut self, digest: &CertDigest) {
         if let Some(target) = self.targets.get_mut(digest) {
             target.splices -= 1;
         }
@@ -258,7 +264,7 @@ impl<T, C> Rules<T, C> {
         while let Some((until, token)) = self.deadlines.first().cloned()
             && until <= now
         {
-            expired.extend(self.take(&token).map(|waiting| waiting.caller));
+            expired.extend(self.take(&token).map(|waiting| waiting.initiator));
         }
         expired
     }
@@ -275,7 +281,7 @@ impl<T, C> Rules<T, C> {
 
     /// Removes a waiting initiator, and returns its connection.
     pub(super) fn give_up(&mut self, token: &Token) -> Option<C> {
-        self.take(token).map(|waiting| waiting.caller)
+        self.take(token).map(|waiting| waiting.initiator)
     }
 
     fn take(&mut self, token: &Token) -> Option<Waiting<C>> {

@@ -55,7 +55,7 @@ impl Flow {
 
 /// How a stream ended. Each variant is a value of a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Parted {
+pub(super) enum SpliceEnd {
     /// Both sides closed gracefully.
     Finished,
     /// A connection broke.
@@ -102,8 +102,8 @@ impl From<Transport> for Leg {
 
 /// Copies in both directions until both have closed or a connection fails. A half-close is forwarded, and the other
 /// direction continues.
-pub(super) async fn splice(mut target: Leg, mut caller: Leg, flow: &Flow) -> Parted {
-    join(target.halves(), caller.halves(), flow).await
+pub(super) async fn splice(mut target: Leg, mut initiator: Leg, flow: &Flow) -> SpliceEnd {
+    join(target.halves(), initiator.halves(), flow).await
 }
 
 /// The read or write half of a connection.
@@ -140,7 +140,7 @@ impl<L: End, R: End> End for Either<L, R> {
 }
 
 /// Like [`splice`], for any two connections that are already split into halves.
-async fn join<R1, W1, R2, W2>(target: (R1, W1), caller: (R2, W2), flow: &Flow) -> Parted
+async fn join<R1, W1, R2, W2>(target: (R1, W1), initiator: (R2, W2), flow: &Flow) -> SpliceEnd
 where
     R1: AsyncRead + End,
     W1: AsyncWrite + End,
@@ -150,13 +150,13 @@ where
     let moved = Moved::new();
     let both = async {
         tokio::try_join!(
-            one_way(caller.0, target.1, flow, &moved, Direction::Received),
-            one_way(target.0, caller.1, flow, &moved, Direction::Sent)
+            one_way(initiator.0, target.1, flow, &moved, Direction::Received),
+            one_way(target.0, initiator.1, flow, &moved, Direction::Sent)
         )
     };
     tokio::select! {
-        ended = both => if ended.is_ok() { Parted::Finished } else { Parted::Io },
-        () = moved.nothing_for(flow.idle) => Parted::Idle,
+        ended = both => if ended.is_ok() { SpliceEnd::Finished } else { SpliceEnd::Io },
+        () = moved.nothing_for(flow.idle) => SpliceEnd::Idle,
     }
 }
 
@@ -256,10 +256,11 @@ mod tests {
     async fn each_side_may_end_first_and_is_still_told_the_rest() {
         for target_ends_first in [false, true] {
             let (mut target, for_target) = pair().await;
-            let (mut caller, for_caller) = pair().await;
+            let (mut initiator, for_initiator) = pair().await;
             let flow = flow(0, 0, HOUR);
             let talk = async {
-                let (first, second) = if target_ends_first { (&mut target, &mut caller) } else { (&mut caller, &mut target) };
+                let (first, second) =
+                    if target_ends_first { (&mut target, &mut initiator) } else { (&mut initiator, &mut target) };
                 let question = vec![7; 1_000_000];
                 let mut heard = Vec::new();
                 let ask = async {
@@ -275,17 +276,17 @@ mod tests {
                 first.read_to_string(&mut answer).await.expect("read to the end");
                 assert_eq!(answer, "answer");
             };
-            let (parted, ()) = tokio::join!(splice(Leg::Socket(for_target), Leg::Socket(for_caller), &flow), talk);
-            assert_eq!(parted, Parted::Finished);
+            let (outcome, ()) = tokio::join!(splice(Leg::Socket(for_target), Leg::Socket(for_initiator), &flow), talk);
+            assert_eq!(outcome, SpliceEnd::Finished);
             let [to_target, to_caller] = flow.written.map(|count| count.get());
             assert_eq!(to_target + to_caller, 1_000_006);
         }
     }
 
     /// Splices two in-memory connections, so that the test can advance the clock.
-    fn in_memory(flow: &Flow) -> (DuplexStream, DuplexStream, impl Future<Output = Parted>) {
-        let [(target, for_target), (caller, for_caller)] = [duplex(BUFFER_LEN), duplex(BUFFER_LEN)];
-        (target, caller, join(split(for_target), split(for_caller), flow))
+    fn in_memory(flow: &Flow) -> (DuplexStream, DuplexStream, impl Future<Output = SpliceEnd>) {
+        let [(target, for_target), (initiator, for_initiator)] = [duplex(BUFFER_LEN), duplex(BUFFER_LEN)];
+        (target, initiator, join(split(for_target), split(for_initiator), flow))
     }
 
     #[tokio::test(start_paused = true)]
@@ -296,10 +297,10 @@ mod tests {
             let started = Instant::now();
             let one = async || {
                 let flow = Flow { target: Arc::clone(&shared.target), ..flow(own, 0, HOUR) };
-                let (mut target, mut caller, joined) = in_memory(&flow);
+                let (mut target, mut initiator, joined) = in_memory(&flow);
                 let send = async {
-                    caller.write_all(&vec![1; 5 * RATE as usize / streams]).await.expect("written");
-                    caller.shutdown().await.expect("ended");
+                    initiator.write_all(&vec![1; 5 * RATE as usize / streams]).await.expect("written");
+                    initiator.shutdown().await.expect("ended");
                 };
                 let receive = async {
                     let mut received = Vec::new();
@@ -318,30 +319,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_ends_when_nothing_moves_and_not_before() {
         let flow = flow(0, 0, HOUR);
-        let (mut target, mut caller, joined) = in_memory(&flow);
+        let (mut target, mut initiator, joined) = in_memory(&flow);
         let started = Instant::now();
         let talk = async {
             for _ in 0..3 {
                 sleep(HOUR * 3 / 4).await;
-                caller.write_all(b"x").await.expect("written");
+                initiator.write_all(b"x").await.expect("written");
                 target.read_u8().await.expect("read");
             }
         };
-        let (parted, ()) = tokio::join!(joined, talk);
-        assert_eq!((parted, started.elapsed().as_secs() / 60), (Parted::Idle, 3 * 45 + 60));
+        let (outcome, ()) = tokio::join!(joined, talk);
+        assert_eq!((outcome, started.elapsed().as_secs() / 60), (SpliceEnd::Idle, 3 * 45 + 60));
         assert_eq!(target.read(&mut [0]).await.expect("closed"), 0);
     }
 
     #[tokio::test]
     async fn a_connection_that_breaks_ends_the_other_one() {
         let (target, for_target) = pair().await;
-        let (mut caller, for_caller) = pair().await;
+        let (mut initiator, for_initiator) = pair().await;
         // A zero linger time makes the close a reset.
         socket2::SockRef::from(&target).set_linger(Some(Duration::ZERO)).expect("set");
         drop(target);
         let flow = flow(0, 0, HOUR);
-        let parted = splice(Leg::Socket(for_target), Leg::Socket(for_caller), &flow).await;
-        assert_eq!(parted, Parted::Io);
-        assert_eq!(caller.read(&mut [0]).await.expect("closed"), 0);
+        let outcome = splice(Leg::Socket(for_target), Leg::Socket(for_initiator), &flow).await;
+        assert_eq!(outcome, SpliceEnd::Io);
+        assert_eq!(initiator.read(&mut [0]).await.expect("closed"), 0);
     }
 }

@@ -87,7 +87,7 @@ impl Open {
             tasks.spawn_on(&Handle::current(), listener.run(tasks.cancel.clone(), accepts, take));
             address
         });
-        tasks.spawn_on(&Handle::current(), Arc::clone(&relay).keep_time());
+        tasks.spawn_on(&Handle::current(), Arc::clone(&relay).expire_waiting());
         Self { relay, digest, listens, derp_port, tasks }
     }
 

@@ -121,7 +121,7 @@ impl Relay {
         if self.controls.is_closed() {
             return Err(Refused::Ending);
         }
-        let (client, is_registered) = (Client::other(NAME, &target.to_string(), &user), rules.told(&target).is_some());
+        let (client, is_registered) = (Client::other(NAME, &target.to_string(), &user), rules.handle(&target).is_some());
         let membership =
             self.networks.join(self.networks.of_tenant(&network), client, is_registered).map_err(|_| Refused::NetworkFull)?;
         // The limit per source protects against strangers; an office of invited users shares one address.

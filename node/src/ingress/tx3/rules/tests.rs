@@ -35,8 +35,8 @@ fn a_caller_is_joined_once_and_a_token_is_worth_nothing_before_and_after() {
     let token = rules.call(digest(1), from("192.0.2.1"), 7, now + WAIT).expect("waits");
     assert_eq!(rules.opening(*token.expose_bytes(), false), Some(Opening::Claim(token.clone())));
     let claimed = rules.claim(&token, now).expect("joined");
-    assert_eq!((claimed.target, claimed.caller), (digest(1), 7));
-    assert_eq!(rules.claim(&token, now).map(|claimed| claimed.caller), Err(Refusal::Unknown));
+    assert_eq!((claimed.target, claimed.initiator), (digest(1), 7));
+    assert_eq!(rules.claim(&token, now).map(|claimed| claimed.initiator), Err(Refusal::Unknown));
     assert_eq!(rules.opening(*token.expose_bytes(), false), None);
 }
 
@@ -64,10 +64,10 @@ fn the_newest_registration_wins_and_the_late_end_of_the_old_one_changes_nothing(
     // The new registration is notified of the initiators that already wait.
     assert_eq!(second.missed, [Notice { token: token.clone(), origin: Some(from("192.0.2.1")) }]);
     assert!(rules.ended(&digest(1), first.generation).is_empty());
-    assert_eq!((rules.told(&digest(1)), rules.counts()), (Some(&"second"), (1, 1)));
+    assert_eq!((rules.handle(&digest(1)), rules.counts()), (Some(&"second"), (1, 1)));
     rules.claim(&token, now).expect("joined");
     assert!(rules.ended(&digest(1), second.generation).is_empty());
-    assert_eq!(rules.told(&digest(1)), None);
+    assert_eq!(rules.handle(&digest(1)), None);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn streams_of_all_registrations_count_together() {
     }
     register(&mut rules, 1, "192.0.2.9").expect("registered");
     assert_eq!(join(&mut rules), Err(Refusal::Splices));
-    rules.parted(&digest(1));
+    rules.splice_ended(&digest(1));
     assert_eq!(join(&mut rules), Ok(()));
 }
 
@@ -93,8 +93,8 @@ fn who_waits_for_a_target_that_goes_is_closed_with_it() {
     let (mut rules, now) = (rules(LIMITS), Instant::now());
     let generation = register(&mut rules, 1, "192.0.2.9").expect("registered");
     register(&mut rules, 2, "192.0.2.9").expect("registered");
-    for caller in 0..3 {
-        rules.call(digest(1), from("192.0.2.1"), caller, now + WAIT).expect("waits");
+    for initiator in 0..3 {
+        rules.call(digest(1), from("192.0.2.1"), initiator, now + WAIT).expect("waits");
     }
     rules.call(digest(2), from("192.0.2.1"), 9, now + WAIT).expect("waits");
     let mut closed = rules.ended(&digest(1), generation);
@@ -146,7 +146,7 @@ fn ten_thousand_callers_leave_nothing_behind() {
     for _ in 0..10_000 {
         let token = rules.call(digest(1), from("192.0.2.1"), 7, now + WAIT).expect("waits");
         rules.claim(&token, now).expect("joined");
-        rules.parted(&digest(1));
+        rules.splice_ended(&digest(1));
     }
     assert!(rules.deadlines.is_empty() && rules.waiting.is_empty());
     rules.ended(&digest(1), generation);
@@ -200,18 +200,18 @@ proptest! {
                     }
                 }
                 Step::Claim(nth) if nth < tokens.len() => {
-                    let waits = rules.waiting.get(&tokens[nth]).map(|waiting| waiting.caller);
+                    let waits = rules.waiting.get(&tokens[nth]).map(|waiting| waiting.initiator);
                     match rules.claim(&tokens.swap_remove(nth), now) {
                         Ok(claimed) => {
-                            prop_assert_eq!(waits, Some(claimed.caller));
+                            prop_assert_eq!(waits, Some(claimed.initiator));
                             joined.push(claimed.target);
-                            returned.push(claimed.caller);
+                            returned.push(claimed.initiator);
                         }
                         // Dropped, which closes it.
                         Err(_) => returned.extend(waits),
                     }
                 }
-                Step::Part(nth) if nth < joined.len() => rules.parted(&joined.swap_remove(nth)),
+                Step::Part(nth) if nth < joined.len() => rules.splice_ended(&joined.swap_remove(nth)),
                 Step::Wait(seconds) => {
                     now += Duration::from_secs(seconds);
                     returned.extend(rules.expired(now));
@@ -226,7 +226,7 @@ proptest! {
         }
         returned.extend(rules.expired(now + WAIT));
         registrations.iter().for_each(|(target, generation)| returned.extend(rules.ended(target, *generation)));
-        joined.iter().for_each(|target| rules.parted(target));
+        joined.iter().for_each(|target| rules.splice_ended(target));
         returned.sort_unstable();
         prop_assert_eq!(returned, (0..called).collect::<Vec<_>>());
         prop_assert!(rules.targets.is_empty() && rules.counts() == (0, 0));
