@@ -38,9 +38,9 @@ const PONG_RATE: Rate = Rate { per_second: 10, burst: 20 };
 const KEEP_ALIVE_JITTER: Duration = Duration::from_secs(5);
 
 /// How long the node keeps reading after it has closed a connection, to receive packets that are in flight.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 /// The same while clients wait for the node to restart, which a sleeping phone must not delay.
-const LAST_WORDS_HURRIED: Duration = Duration::from_millis(10);
+const LINGER_HURRIED: Duration = Duration::from_millis(10);
 
 /// Why the node closed a connection after its login.
 #[derive(Debug, thiserror::Error)]
@@ -119,12 +119,12 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {
         // Half-close, and keep reading the packets in flight until the client closes too.
-        let last_words = async {
+        let linger = async {
             drop(io.shutdown().await);
             cancel.cancelled().await;
         };
-        let patience = if server.parts.registry.is_hurried() { LAST_WORDS_HURRIED } else { LAST_WORDS };
-        drop(timeout(patience, last_words).await);
+        let linger_max = if server.parts.registry.is_hurried() { LINGER_HURRIED } else { LINGER };
+        drop(timeout(linger_max, linger).await);
     }
     match &end {
         WriterEnd::Stalled => server.ended(&connection, "write_stalled"),

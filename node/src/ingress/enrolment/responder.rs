@@ -24,7 +24,7 @@ pub struct EnrolmentResponder {
     incarnation: Incarnation,
     keys: MeshKeys,
     tls: Arc<ServerConfig>,
-    places: Semaphore,
+    slots: Semaphore,
 }
 
 impl EnrolmentResponder {
@@ -33,8 +33,8 @@ impl EnrolmentResponder {
     /// # Errors
     /// Fails if the ephemeral certificate cannot be generated.
     pub fn new(name: &str, incarnation: Incarnation, keys: MeshKeys) -> std::io::Result<Self> {
-        let places = Semaphore::new(EXCHANGES_MAX);
-        Ok(Self { name: name.to_owned(), incarnation, keys, tls: server_config()?, places })
+        let slots = Semaphore::new(EXCHANGES_MAX);
+        Ok(Self { name: name.to_owned(), incarnation, keys, tls: server_config()?, slots })
     }
 
     /// Serves a client that has no fleet certificate.
@@ -42,7 +42,7 @@ impl EnrolmentResponder {
     /// # Errors
     /// Returns the reason why the exchange failed.
     pub async fn serve(&self, begun: StartHandshake<TcpStream>, remote: SocketAddr) -> Result<(), RefusalReason> {
-        let Ok(_place) = self.places.try_acquire() else { return Err(RefusalReason::HandshakeQueue) };
+        let Ok(_slot) = self.slots.try_acquire() else { return Err(RefusalReason::HandshakeQueue) };
         let exchange = async {
             let mut channel = Channel::new(begun.into_stream(Arc::clone(&self.tls)).await?)?;
             self.answer(&mut channel).await?;

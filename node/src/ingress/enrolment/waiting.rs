@@ -29,7 +29,7 @@ pub struct Waiting {
     name: String,
     nonce: Nonce,
     tls: Arc<ServerConfig>,
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     metrics: IngressMetrics,
     /// Dropped after enrolment, because the node then needs the data directory.
     newcomer: Mutex<Option<Newcomer>>,
@@ -46,7 +46,7 @@ impl Waiting {
             name: name.to_owned(),
             nonce,
             tls: server_config()?,
-            places: Arc::new(Semaphore::new(EXCHANGES_MAX)),
+            slots: Arc::new(Semaphore::new(EXCHANGES_MAX)),
             metrics,
             newcomer: Mutex::new(Some(newcomer)),
             enrolled: CancellationToken::new(),
@@ -60,7 +60,7 @@ impl Waiting {
     }
 
     fn take(self: &Arc<Self>, socket: TcpStream, remote: SocketAddr, runtime: &Handle, tasks: &Tasks) {
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
             return self.metrics.refused(MESH, RefusalReason::HandshakeQueue);
         };
         let Ok(socket) = adopt(runtime, socket) else {
@@ -82,7 +82,7 @@ impl Waiting {
                     log_refused(remote, &error);
                 }
             }
-            drop(place);
+            drop(slot);
         });
     }
 

@@ -213,8 +213,8 @@ impl StunServer {
 fn is_answerable(from: SocketAddr, local: SocketAddr) -> bool {
     let ip = from.ip().to_canonical();
     let own = from.port() == local.port() && (ip == local.ip().to_canonical() || ip.is_loopback());
-    let crowd = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
-    from.port() != 0 && !ip.is_unspecified() && !crowd && !own
+    let is_group = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
+    from.port() != 0 && !ip.is_unspecified() && !is_group && !own
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::server::listener::advertise::Advertise;
 
 /// This many source ports of one address indicate many clients, or one that keeps opening new sockets.
-const PORTS_TELLING: usize = 8;
+const PORTS_THRESHOLD: usize = 8;
 
 /// Detection restarts after this time, because a proxy may have been added.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -79,7 +79,7 @@ impl Sources {
             Seen::Several => {}
             Seen::Nobody => self.seen = Seen::One(ip, BTreeSet::from([from.port()])),
             Seen::One(one, ports) if *one == ip => {
-                if ports.len() < PORTS_TELLING && ports.insert(from.port()) && ports.len() == PORTS_TELLING {
+                if ports.len() < PORTS_THRESHOLD && ports.insert(from.port()) && ports.len() == PORTS_THRESHOLD {
                     *self.only.lock() = Some(ip);
                 }
             }
