@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::ids::Ids;
-use super::way::Way;
+use super::way::RelaySocket;
 
 /// Maximum received probes that wait to be processed.
 const PROBES_MAX: usize = 32;
@@ -38,35 +38,40 @@ const SEARCH_MAX: Duration = Duration::from_secs(600);
 const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Searches for a direct path to the other peer of one connection. Dropping it returns the connection to the relay.
-pub(super) struct Search<'a, Told> {
-    way: &'a Way,
+pub(super) struct Search<'a, OnChange> {
+    relay_socket: &'a RelaySocket,
     ids: &'a Ids,
     registered: watch::Receiver<Registered>,
     key: ProbeKey,
     probes: mpsc::Receiver<(Probe, SocketAddr)>,
     /// The other peer's connection ids that are currently routed over a direct path.
     routed: Vec<ConnectionId>,
-    told: Told,
+    on_change: OnChange,
 }
 
-impl<Told> Drop for Search<'_, Told> {
+impl<OnChange> Drop for Search<'_, OnChange> {
     fn drop(&mut self) {
         self.leave();
-        self.way.paths.forget(&self.key);
+        self.relay_socket.paths.forget(&self.key);
     }
 }
 
-impl<Told> Search<'_, Told> {
+impl<OnChange> Search<'_, OnChange> {
     fn leave(&mut self) {
-        self.way.paths.leave(self.routed.drain(..));
+        self.relay_socket.paths.leave(self.routed.drain(..));
     }
 }
 
-impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
-    pub(super) fn new(way: &'a Way, ids: &'a Ids, registered: watch::Receiver<Registered>, told: Told) -> Self {
+impl<'a, OnChange: FnMut(Option<SocketAddr>)> Search<'a, OnChange> {
+    pub(super) fn new(
+        relay_socket: &'a RelaySocket,
+        ids: &'a Ids,
+        registered: watch::Receiver<Registered>,
+        on_change: OnChange,
+    ) -> Self {
         let (key, (sender, probes)) = (ProbeKey::generate(), mpsc::channel(PROBES_MAX));
-        way.paths.listen(key, sender);
-        Self { way, ids, registered, key, probes, routed: Vec::new(), told }
+        relay_socket.paths.listen(key, sender);
+        Self { relay_socket, ids, registered, key, probes, routed: Vec::new(), on_change }
     }
 
     /// Runs until the stream closes. The peer that `leads` starts each search, and repeats it after a while without a
@@ -75,14 +80,14 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         let mut backoff = Backoff::new(SEARCH_MIN, SEARCH_MAX);
         if leads {
             loop {
-                self.tell(&mut send).await?;
+                self.advertise(&mut send).await?;
                 let theirs = read(&mut receive).await?;
                 self.follow(&theirs, backoff.next_delay()).await;
             }
         }
         let mut theirs = read(&mut receive).await?;
         loop {
-            self.tell(&mut send).await?;
+            self.advertise(&mut send).await?;
             theirs = tokio::select! {
                 next = read(&mut receive) => next?,
                 () = self.follow(&theirs, NEVER) => return None,
@@ -90,7 +95,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         }
     }
 
-    async fn tell(&self, send: &mut SendStream) -> Option<()> {
+    async fn advertise(&self, send: &mut SendStream) -> Option<()> {
         let reach = Reach::new(self.key, self.addresses(), self.ids.near()).encode();
         send.write_all(&u16::try_from(reach.len()).ok()?.to_be_bytes()).await.ok()?;
         send.write_all(&reach).await.ok()
@@ -98,14 +103,14 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
 
     /// This peer's candidate addresses: the one that the relay observes, and those of the local interfaces.
     fn addresses(&self) -> Vec<SocketAddr> {
-        let port = self.way.port();
+        let port = self.relay_socket.port();
         let interfaces =
             if_addrs::get_if_addrs().into_iter().flatten().filter(|interface| interface.is_oper_up() || interface.is_loopback());
         let own = interfaces.map(|interface| SocketAddr::new(interface.ip(), port));
         let mut addresses: Vec<SocketAddr> = Vec::new();
         let observed = self.registered.borrow().observed;
         for address in observed.into_iter().chain(own).map(canonical) {
-            if may_be_peer(address, self.way.relay()) && !addresses.contains(&address) {
+            if may_be_peer(address, self.relay_socket.relay()) && !addresses.contains(&address) {
                 addresses.push(address);
             }
         }
@@ -119,7 +124,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
         let began = Instant::now();
         let mut places: Vec<SocketAddr> = Vec::new();
         for address in theirs.addresses.iter().copied().map(canonical) {
-            if may_be_peer(address, self.way.relay()) && !places.contains(&address) {
+            if may_be_peer(address, self.relay_socket.relay()) && !places.contains(&address) {
                 places.push(address);
             }
         }
@@ -134,7 +139,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
                     let from = canonical(from);
                     match probe {
                         // The sender knows our probe key, so it is the other peer.
-                        Probe::Ask(nonce) if may_be_peer(from, self.way.relay()) => {
+                        Probe::Ask(nonce) if may_be_peer(from, self.relay_socket.relay()) => {
                             if !places.contains(&from) {
                                 if places.len() >= ADDRESSES_MAX + UNNAMED_MAX {
                                     continue;
@@ -145,7 +150,7 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
                             if path.is_none() {
                                 self.ask(theirs, from, &mut asked);
                             }
-                            self.way.probe(&theirs.key.seal(Probe::Answer(nonce)), from);
+                            self.relay_socket.probe(&theirs.key.seal(Probe::Answer(nonce)), from);
                         }
                         Probe::Answer(nonce)
                             if asked.remove(&nonce) == Some(from) && path.is_none_or(|(address, _)| address == from) =>
@@ -181,21 +186,21 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
             asked.clear();
         }
         asked.insert(nonce, place);
-        self.way.probe(&theirs.key.seal(Probe::Ask(nonce)), place);
+        self.relay_socket.probe(&theirs.key.seal(Probe::Ask(nonce)), place);
     }
 
     fn enter(&mut self, theirs: &Reach, address: SocketAddr) {
         if self.routed.is_empty() && !theirs.ids.is_empty() {
             self.routed.clone_from(&theirs.ids);
-            self.way.paths.enter(&theirs.ids, self.way.mapped(address));
-            (self.told)(Some(address));
+            self.relay_socket.paths.enter(&theirs.ids, self.relay_socket.mapped(address));
+            (self.on_change)(Some(address));
         }
     }
 
     fn go_back(&mut self) {
         if !self.routed.is_empty() {
             self.leave();
-            (self.told)(None);
+            (self.on_change)(None);
         }
     }
 }

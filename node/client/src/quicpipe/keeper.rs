@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::builder::PeerBuilder;
 use super::ids::Ids;
 use super::register::{RegisterError, Registrar};
-use super::way::{Way, mapped};
+use super::way::{RelaySocket, mapped};
 use crate::dial::resolve;
 use crate::endpoint::Endpoint;
 
@@ -22,7 +22,7 @@ use crate::endpoint::Endpoint;
 const IDS_PER_CONNECTION: u32 = 8;
 
 /// How often a peer checks whether it must register again.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Bounds of the backoff between registrations while the peer's packets go unanswered.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -73,25 +73,25 @@ impl Keeper {
         Err(failure)
     }
 
-    pub(super) async fn leave(&self, way: &Way) {
+    pub(super) async fn leave(&self, relay_socket: &RelaySocket) {
         let asked = Registration::new(self.setup.key.clone(), 1);
-        self.registrar.leave(way.relay(), &self.setup.relays[self.at].host_name, &asked).await;
+        self.registrar.leave(relay_socket.relay(), &self.setup.relays[self.at].host_name, &asked).await;
     }
 
     /// Renews the registration after half of its lifetime, and sooner if packets go unanswered.
-    pub(super) async fn keep(&mut self, way: &Way, told: watch::Sender<Registered>) -> Infallible {
+    pub(super) async fn keep(&mut self, relay_socket: &RelaySocket, told: watch::Sender<Registered>) -> Infallible {
         let half_life = |told: &Registered| Duration::from_secs(told.ttl.into()) / 2;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let (mut last, mut due) = (Instant::now(), half_life(&told.borrow()));
         loop {
-            sleep(LOOK).await;
-            let is_silent = way.is_silent();
+            sleep(CHECK_INTERVAL).await;
+            let is_silent = relay_socket.is_silent();
             if last.elapsed() < if is_silent { backoff.delay() } else { due } {
                 continue;
             }
             match self.register().await {
                 Ok((relay, now)) => {
-                    way.lead_to(relay);
+                    relay_socket.set_relay(relay);
                     due = half_life(&now);
                     told.send_replace(now);
                 }
@@ -102,7 +102,7 @@ impl Keeper {
             }
             last = Instant::now();
             // Back off, because the other peer may be gone permanently.
-            if way.is_silent() {
+            if relay_socket.is_silent() {
                 backoff.advance();
             } else {
                 backoff.reset();

@@ -24,7 +24,7 @@ use super::keeper::Keeper;
 use super::paths::Paths;
 use super::register::{RegisterError, Registrar};
 use super::socket::{Batch, Inbox, Port};
-use super::way::{FirstId, Way};
+use super::way::{FirstId, RelaySocket};
 use crate::endpoint::Endpoint;
 use crate::sender::Sender;
 use crate::tls::Trust;
@@ -71,16 +71,17 @@ impl PeerBuilder {
         let ids = Ids::for_peers(self.key.clone());
         let mut keeper = Keeper { registrar, ids, setup: self, at: 0 };
         let (relay, told) = keeper.register().await?;
-        let way = Arc::new(Way::new(to_peers, relay, paths));
-        let socket: Arc<Way> = Arc::clone(&way);
+        let relay_socket = Arc::new(RelaySocket::new(to_peers, relay, paths));
+        let socket: Arc<RelaySocket> = Arc::clone(&relay_socket);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(keeper.ids.endpoint(), None, socket, Arc::new(TokioRuntime));
         let endpoint = endpoint.map_err(|source| RegisterError::Socket { relay: keeper.setup.relays[0].name.clone(), source })?;
         let (key, ids, told) = (keeper.setup.key.clone(), keeper.ids.clone(), watch::Sender::new(told));
-        let peer = Peer { endpoint, way: Arc::clone(&way), key, ids, told: told.subscribe(), _until_dropped: guard };
+        let peer =
+            Peer { endpoint, relay_socket: Arc::clone(&relay_socket), key, ids, told: told.subscribe(), _until_dropped: guard };
         tasks.spawn(async move {
             let _until_left = until_left;
-            cancel.run_until_cancelled(keeper.keep(&way, told)).await;
-            keeper.leave(&way).await;
+            cancel.run_until_cancelled(keeper.keep(&relay_socket, told)).await;
+            keeper.leave(&relay_socket).await;
         });
         Ok(peer)
     }
@@ -126,7 +127,7 @@ async fn read(port: Arc<Port>, to_relay: Arc<Inbox>, to_peers: Arc<Inbox>, paths
 /// [`quinn::TransportConfig::keep_alive_interval`] on one side of each connection.
 pub struct Peer {
     endpoint: quinn::Endpoint,
-    way: Arc<Way>,
+    relay_socket: Arc<RelaySocket>,
     key: PeerKey,
     ids: Ids,
     told: watch::Receiver<Registered>,
@@ -176,8 +177,8 @@ impl Peer {
     ) -> Result<Connection, ConnectError> {
         let id: FirstId = rand::random();
         config.initial_dst_cid_provider(Arc::new(move || quinn::ConnectionId::new(&id)));
-        let mut call = self.way.call(id);
-        let mut connecting = self.endpoint.connect_with(config, self.way.alias(), name)?;
+        let mut call = self.relay_socket.call(id);
+        let mut connecting = self.endpoint.connect_with(config, self.relay_socket.alias(), name)?;
         loop {
             tokio::select! {
                 connected = &mut connecting => return Ok(connected?),
@@ -214,7 +215,7 @@ impl Peer {
 
     /// Processes an initial datagram that an initiator delivered out of band.
     pub fn take_first(&self, datagram: &[u8]) {
-        self.way.take_first(datagram);
+        self.relay_socket.take_first(datagram);
     }
 
     /// Processes a DERP packet if it contains an initial datagram. Returns `false` for any other packet.
@@ -242,7 +243,7 @@ impl Peer {
         (send, receive): (SendStream, RecvStream),
         told: impl FnMut(Option<SocketAddr>),
     ) {
-        let mut search = Search::new(&self.way, &self.ids, self.told.clone(), told);
+        let mut search = Search::new(&self.relay_socket, &self.ids, self.told.clone(), told);
         tokio::select! {
             _ = connection.closed() => {}
             _ = search.run(connection.side().is_client(), send, receive) => {}

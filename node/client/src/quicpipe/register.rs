@@ -26,7 +26,7 @@ use crate::tls::Trust;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Timeout for unregistering.
-const FAREWELL_TIME: Duration = Duration::from_secs(1);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Registration at a relay failed.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +108,7 @@ impl Registrar {
     /// Removes a registration.
     pub(super) async fn leave(&self, relay: SocketAddr, name: &str, asked: &Registration) {
         // If this fails, the registration expires by itself.
-        drop(timeout(FAREWELL_TIME, self.ask(Method::DELETE, relay, name, asked)).await);
+        drop(timeout(UNREGISTER_TIMEOUT, self.ask(Method::DELETE, relay, name, asked)).await);
     }
 
     /// Registers at a relay whose certificate carries `name`.

@@ -33,7 +33,7 @@ const SILENCE: Duration = Duration::from_millis(1500);
 
 /// The socket of a peer's QUIC endpoint.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct RelaySocket {
     inbox: Arc<Inbox>,
     /// The address that QUIC sees for every other peer. It stays the same when the relay changes.
     alias: SocketAddr,
@@ -56,18 +56,18 @@ pub(super) fn mapped(address: SocketAddr, own: SocketAddr) -> SocketAddr {
 /// An outgoing connection attempt, with the queue of its initial datagrams.
 #[derive(Debug)]
 pub(super) struct Call {
-    way: Arc<Way>,
+    relay_socket: Arc<RelaySocket>,
     id: FirstId,
     pub(super) first: mpsc::Receiver<Bytes>,
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        lock(&self.way.calls).remove(&self.id);
+        lock(&self.relay_socket.calls).remove(&self.id);
     }
 }
 
-impl Way {
+impl RelaySocket {
     pub(super) fn new(inbox: Arc<Inbox>, relay: SocketAddr, paths: Arc<Paths>) -> Self {
         Self { inbox, alias: relay, relay: Mutex::new(relay), calls: Mutex::default(), unanswered: Mutex::default(), paths }
     }
@@ -78,7 +78,7 @@ impl Way {
     }
 
     /// Switches to the relay at this address.
-    pub(super) fn lead_to(&self, relay: SocketAddr) {
+    pub(super) fn set_relay(&self, relay: SocketAddr) {
         *lock(&self.relay) = relay;
     }
 
@@ -91,7 +91,7 @@ impl Way {
     pub(super) fn call(self: &Arc<Self>, id: FirstId) -> Call {
         let (sender, first) = mpsc::channel(FIRST_MAX);
         lock(&self.calls).insert(id, sender);
-        Call { way: Arc::clone(self), id, first }
+        Call { relay_socket: Arc::clone(self), id, first }
     }
 
     /// Injects another peer's initial datagram as if it had come through the relay.
@@ -135,7 +135,7 @@ impl Way {
     }
 }
 
-impl AsyncUdpSocket for Way {
+impl AsyncUdpSocket for RelaySocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Arc::clone(&self.inbox).create_io_poller()
     }

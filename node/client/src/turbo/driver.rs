@@ -16,7 +16,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::carrier::Carrier;
 use super::memory::Share;
-use super::state::{Course, SessionEnd, Shared};
+use super::state::{Migration, SessionEnd, Shared};
 
 /// Maximum concurrent carriers. Adding another closes the oldest.
 const CARRIERS_MAX: usize = 4;
@@ -33,7 +33,7 @@ const LINGER: Duration = Duration::from_secs(5);
 const EMPTY_MAX_CLIENT: Duration = Duration::from_secs(5);
 const EMPTY_MAX_SERVER: Duration = Duration::from_secs(10);
 /// Most bytes that move from the streams to KCP at once.
-const SAID_LEN_MAX: usize = 64 * 1024;
+const OUTGOING_LEN_MAX: usize = 64 * 1024;
 /// Maximum loop iterations before yielding to other tasks.
 const ROUNDS_MAX: usize = 16;
 
@@ -48,14 +48,14 @@ pub struct Driver {
     /// Bytes that KCP has delivered in order, and smux has not consumed yet.
     received: BytesMut,
     /// Output of smux, on its way to KCP.
-    said: BytesMut,
+    outgoing: BytesMut,
     /// Oldest first.
     carriers: Vec<Carrier>,
     next_carrier: u64,
     /// The carrier that is used for sending.
     current: Option<u64>,
     /// Set only on a client, since only a client opens new carriers and sessions.
-    patience: Option<Patience>,
+    response_timers: Option<ResponseTimers>,
     memory: Option<Share>,
     closes_at: Option<Instant>,
     /// When the session ends for having neither a carrier nor a stream.
@@ -71,7 +71,7 @@ impl std::fmt::Debug for Driver {
 
 /// Tracks how long a client has been waiting for the server.
 #[derive(Default)]
-struct Patience {
+struct ResponseTimers {
     /// The time spent waiting on earlier carriers since the last valid packet.
     silence: Duration,
     /// When the wait on the current carriers began.
@@ -80,7 +80,7 @@ struct Patience {
     stalls_at: Option<Instant>,
 }
 
-impl Patience {
+impl ResponseTimers {
     fn note_waiting(&mut self, waits: bool, now: Instant) {
         if !waits {
             self.silence += self.since.take().map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
@@ -100,11 +100,11 @@ impl Driver {
             shared,
             kcp,
             received: BytesMut::new(),
-            said: BytesMut::new(),
+            outgoing: BytesMut::new(),
             carriers: Vec::new(),
             next_carrier: 0,
             current: None,
-            patience: is_client.then(Patience::default),
+            response_timers: is_client.then(ResponseTimers::default),
             memory,
             closes_at: None,
             forgets_at: None,
@@ -125,9 +125,9 @@ impl Driver {
     }
 
     /// Makes all progress that is possible now. Returns `false` if the task must wait.
-    fn go_on(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+    fn make_progress(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let now = tokio::time::Instant::now().into_std();
-        if self.stands_still(cx, now)? {
+        if self.is_paused(cx, now)? {
             return Ok(false);
         }
         self.take_carriers(now);
@@ -142,17 +142,17 @@ impl Driver {
     }
 
     /// Whether the session is paused for migration. Saves its state if a pause has just been requested.
-    fn stands_still(&self, cx: &Context<'_>, now: Instant) -> Result<bool, SessionEnd> {
+    fn is_paused(&self, cx: &Context<'_>, now: Instant) -> Result<bool, SessionEnd> {
         let mut state = self.shared.lock();
         state.set_driver(cx.waker());
-        match (state.end, &state.course) {
+        match (state.end, &state.migration) {
             (Some(end), _) => Err(end),
-            (None, Course::Here) => Ok(false),
-            (None, Course::StandingStill) => Ok(true),
-            (None, Course::Elsewhere(_)) => Err(SessionEnd::Moved),
-            (None, Course::Stopping(_)) => {
+            (None, Migration::Here) => Ok(false),
+            (None, Migration::Paused) => Ok(true),
+            (None, Migration::Elsewhere(_)) => Err(SessionEnd::Moved),
+            (None, Migration::Stopping(_)) => {
                 let saved = state.save(self.kcp.save(now), &self.received);
-                if let Course::Stopping(waits) = mem::replace(&mut state.course, Course::StandingStill) {
+                if let Migration::Stopping(waits) = mem::replace(&mut state.migration, Migration::Paused) {
                     // If the requester is gone, dropping its guard has resumed the session.
                     drop(waits.send(saved));
                 }
@@ -177,14 +177,14 @@ impl Driver {
     }
 
     fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let (kcp, patience, mut has_received) = (&mut self.kcp, &mut self.patience, false);
+        let (kcp, response_timers, mut has_received) = (&mut self.kcp, &mut self.response_timers, false);
         self.carriers.retain_mut(|carrier| {
             match carrier.poll_receive(cx) {
                 Poll::Pending => return carrier.retires_at.is_none_or(|at| at > now),
                 Poll::Ready(Err(_)) => return false,
                 Poll::Ready(Ok(())) => has_received = true,
             }
-            if patience.is_none() && carrier.opens_other(kcp.conversation()) {
+            if response_timers.is_none() && carrier.opens_other(kcp.conversation()) {
                 carrier.give_back();
                 return false;
             }
@@ -192,8 +192,8 @@ impl Driver {
                 // An invalid packet, or one of another session, is treated as lost.
                 if kcp.input(now, &packet).is_ok() {
                     carrier.carried.was_heard = true;
-                    if let Some(patience) = patience {
-                        *patience = Patience::default();
+                    if let Some(response_timers) = response_timers {
+                        *response_timers = ResponseTimers::default();
                     }
                 }
             }
@@ -206,11 +206,11 @@ impl Driver {
     /// server uses the newest that has delivered a valid packet, or the newest of all if none has or if retransmissions
     /// time out.
     fn choose_carrier(&mut self, now: Instant) {
-        if let Some(patience) = &mut self.patience {
-            patience.note_waiting(!self.carriers.is_empty() && self.kcp.unacknowledged() > 0, now);
+        if let Some(response_timers) = &mut self.response_timers {
+            response_timers.note_waiting(!self.carriers.is_empty() && self.kcp.unacknowledged() > 0, now);
         }
         let heard = self.carriers.iter().rfind(|carrier| carrier.carried.was_heard);
-        let is_client = self.patience.is_some();
+        let is_client = self.response_timers.is_some();
         let is_better = |newest: &&Carrier| is_client || heard.is_none() || self.kcp.counters().timeouts > newest.timeouts_before;
         let newest = self.carriers.last().filter(is_better);
         let chosen = newest.or(heard).map(|carrier| carrier.id);
@@ -243,17 +243,17 @@ impl Driver {
                 break;
             }
         }
-        self.shared.tell(&mut state);
+        self.shared.dispatch_events(&mut state);
         // A client's response timeout starts with its first output, so none is generated without a carrier.
         if self.current.is_some() {
-            state.smux.poll_output(now, self.kcp.send_room().min(SAID_LEN_MAX), &mut self.said);
-            self.shared.tell(&mut state);
+            state.smux.poll_output(now, self.kcp.send_room().min(OUTGOING_LEN_MAX), &mut self.outgoing);
+            self.shared.dispatch_events(&mut state);
         }
         drop(state);
-        if !self.said.is_empty() {
-            let taken = self.kcp.send(&self.said);
-            debug_assert_eq!(taken, self.said.len(), "no more was said than there was room for");
-            self.said.clear();
+        if !self.outgoing.is_empty() {
+            let taken = self.kcp.send(&self.outgoing);
+            debug_assert_eq!(taken, self.outgoing.len(), "no more was said than there was room for");
+            self.outgoing.clear();
             has_moved = true;
         }
         Ok(has_moved)
@@ -296,7 +296,7 @@ impl Driver {
             return Ok(true);
         }
         drop(state);
-        let empty_max = if self.patience.is_some() { EMPTY_MAX_CLIENT } else { EMPTY_MAX_SERVER };
+        let empty_max = if self.response_timers.is_some() { EMPTY_MAX_CLIENT } else { EMPTY_MAX_SERVER };
         let is_useless = self.carriers.is_empty() && !has_streams;
         self.forgets_at = is_useless.then(|| self.forgets_at.unwrap_or(now + empty_max));
         let ends_at = self.closes_at.into_iter().chain(self.forgets_at).min();
@@ -304,8 +304,8 @@ impl Driver {
             return Err(SessionEnd::Closed);
         }
         next = ends_at.map_or(next, |at| next.min(at));
-        self.said = BytesMut::new();
-        if let Some(stalled) = self.impatience(now, &mut next)? {
+        self.outgoing = BytesMut::new();
+        if let Some(stalled) = self.stalled_carrier(now, &mut next)? {
             self.carriers.retain(|carrier| carrier.id != stalled);
             return Ok(true);
         }
@@ -322,24 +322,24 @@ impl Driver {
     }
 
     /// Checks a client's timeouts, and returns the carrier to abandon, if any.
-    fn impatience(&mut self, now: Instant, next: &mut Instant) -> Result<Option<u64>, SessionEnd> {
-        let Some(patience) = &mut self.patience else { return Ok(None) };
-        if let Some(forgotten_at) = patience.forgotten_at() {
+    fn stalled_carrier(&mut self, now: Instant, next: &mut Instant) -> Result<Option<u64>, SessionEnd> {
+        let Some(response_timers) = &mut self.response_timers else { return Ok(None) };
+        if let Some(forgotten_at) = response_timers.forgotten_at() {
             if forgotten_at <= now {
                 return Err(SessionEnd::Forgotten(FORGOTTEN_AFTER));
             }
             *next = forgotten_at.min(*next);
         }
         if self.current.is_none() || self.kcp.unacknowledged() == 0 {
-            patience.stalls_at = None;
+            response_timers.stalls_at = None;
             return Ok(None);
         }
-        let stalls_at = *patience.stalls_at.get_or_insert(now + STALL_MAX);
+        let stalls_at = *response_timers.stalls_at.get_or_insert(now + STALL_MAX);
         *next = stalls_at.min(*next);
         if stalls_at > now {
             return Ok(None);
         }
-        patience.stalls_at = None;
+        response_timers.stalls_at = None;
         Ok(self.current)
     }
 }
@@ -349,7 +349,7 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<SessionEnd> {
         for _ in 0..ROUNDS_MAX {
-            match self.go_on(cx) {
+            match self.make_progress(cx) {
                 Ok(true) => {}
                 Ok(false) => return Poll::Pending,
                 Err(end) => {

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::driver::Driver;
 use super::session::{Carriers, Session, SessionConfig};
-use super::state::{Course, Shared};
+use super::state::{Migration, Shared};
 use super::stream::Stream;
 
 /// Buffer size, in each direction, of the pipe to a stream whose session has migrated.
@@ -51,10 +51,10 @@ impl Carriers {
         let (stopped, state) = oneshot::channel();
         let mut standing = {
             let mut state = self.0.lock();
-            if state.end.is_some() || !matches!(state.course, Course::Here) {
+            if state.end.is_some() || !matches!(state.migration, Migration::Here) {
                 return None;
             }
-            state.course = Course::Stopping(stopped);
+            state.migration = Migration::Stopping(stopped);
             state.wake_driver();
             Standing { shared: Arc::clone(&self.0), state: Vec::new() }
         };
@@ -99,7 +99,7 @@ impl Standing {
         if state.end.is_some() {
             return None;
         }
-        state.course = Course::Elsewhere(state.used().map(|id| (id, None)).collect());
+        state.migration = Migration::Elsewhere(state.used().map(|id| (id, None)).collect());
         state.wake_driver();
         drop(state);
         Some(Away(Arc::clone(&self.shared)))
@@ -109,11 +109,11 @@ impl Standing {
 impl Drop for Standing {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
-        if matches!(state.course, Course::Stopping(_) | Course::StandingStill) {
-            state.course = Course::Here;
+        if matches!(state.migration, Migration::Stopping(_) | Migration::Paused) {
+            state.migration = Migration::Here;
             state.wake_streams();
             state.wake_driver();
-            self.shared.news.notify_one();
+            self.shared.incoming_or_ended.notify_one();
         }
     }
 }
@@ -136,7 +136,7 @@ impl Away {
     #[must_use]
     pub fn go_on(&self, id: StreamId) -> Option<DuplexStream> {
         let mut state = self.0.lock();
-        let Course::Elsewhere(streams) = &mut state.course else { return None };
+        let Migration::Elsewhere(streams) = &mut state.migration else { return None };
         let waits = streams.get_mut(&id).filter(|joined| joined.is_none())?;
         let (near, far) = duplex(PIPE_LEN);
         *waits = Some(near);
@@ -148,7 +148,7 @@ impl Away {
 impl Drop for Away {
     fn drop(&mut self) {
         let mut state = self.0.lock();
-        if let Course::Elsewhere(streams) = &mut state.course {
+        if let Migration::Elsewhere(streams) = &mut state.migration {
             streams.retain(|_, joined| joined.is_some());
             state.wake_streams();
         }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::carrier::{Carried, Carrier, Io};
 use super::driver::Driver;
 use super::memory::Memory;
-use super::state::{Course, Held, SessionEnd, Shared};
+use super::state::{Held, Migration, SessionEnd, Shared};
 use super::stream::Stream;
 
 /// The configuration of a [`Session`].
@@ -93,13 +93,13 @@ impl Session {
             let (incoming, is_over) = {
                 let mut state = self.0.0.lock();
                 // During a migration, streams that are not yet accepted are left to the new process.
-                let incoming = if matches!(state.course, Course::Here) { state.incoming.pop_front() } else { None };
+                let incoming = if matches!(state.migration, Migration::Here) { state.incoming.pop_front() } else { None };
                 (incoming, state.end.is_some() || state.is_closing)
             };
             match incoming {
                 Some(id) => return Some(Stream::new(self.0.clone(), id)),
                 None if is_over => return None,
-                None => self.0.0.news.notified().await,
+                None => self.0.0.incoming_or_ended.notified().await,
             }
         }
     }
@@ -153,7 +153,7 @@ impl Carriers {
     /// Closes all streams gracefully, and then the session.
     pub fn close(&self) {
         self.0.lock().close();
-        self.0.news.notify_one();
+        self.0.incoming_or_ended.notify_one();
     }
 
     /// Ends the session immediately, without notifying the peer.

@@ -59,12 +59,12 @@ impl SessionEnd {
 
 /// The migration state of a session.
 #[derive(Default)]
-pub(super) enum Course {
+pub(super) enum Migration {
     #[default]
     Here,
     /// A pause was requested, and the requester waits for the saved state.
     Stopping(oneshot::Sender<Vec<u8>>),
-    StandingStill,
+    Paused,
     /// The session has migrated. Holds the streams still in use here, each with its pipe to the new process once that
     /// exists.
     Elsewhere(HashMap<StreamId, Option<DuplexStream>>),
@@ -74,7 +74,7 @@ pub(super) enum Course {
 pub(super) struct Shared {
     state: Mutex<State>,
     /// Notified when the peer opens a stream or the session ends.
-    pub(super) news: Notify,
+    pub(super) incoming_or_ended: Notify,
     pub(super) ended: CancellationToken,
 }
 
@@ -90,7 +90,7 @@ pub(super) struct State {
     /// Set during a drain: the session ends with its last stream.
     pub(super) is_leaving: bool,
     pub(super) end: Option<SessionEnd>,
-    pub(super) course: Course,
+    pub(super) migration: Migration,
     driver: Option<Waker>,
 }
 
@@ -154,10 +154,10 @@ impl Shared {
             is_closing: false,
             is_leaving: false,
             end: None,
-            course: Course::default(),
+            migration: Migration::default(),
             driver: None,
         };
-        Arc::new(Self { state: Mutex::new(state), news: Notify::new(), ended: CancellationToken::new() })
+        Arc::new(Self { state: Mutex::new(state), incoming_or_ended: Notify::new(), ended: CancellationToken::new() })
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -165,7 +165,7 @@ impl Shared {
     }
 
     /// Wakes the tasks that wait for the pending smux events.
-    pub(super) fn tell(&self, state: &mut State) {
+    pub(super) fn dispatch_events(&self, state: &mut State) {
         while let Some(event) = state.smux.poll_event() {
             let waker = match event {
                 smux::Event::Opened(id) if state.is_closing => {
@@ -174,7 +174,7 @@ impl Shared {
                 }
                 smux::Event::Opened(id) => {
                     state.incoming.push_back(id);
-                    self.news.notify_one();
+                    self.incoming_or_ended.notify_one();
                     None
                 }
                 smux::Event::Readable(id) => state.readers.remove(&id),
@@ -195,7 +195,7 @@ impl Shared {
         state.wake_driver();
         drop(state);
         self.ended.cancel();
-        self.news.notify_one();
+        self.incoming_or_ended.notify_one();
     }
 }
 

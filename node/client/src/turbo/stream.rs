@@ -10,7 +10,7 @@ use causeway_proto::turbo::smux::StreamId;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::state::{Course, Held, SessionEnd, State};
+use super::state::{Held, Migration, SessionEnd, State};
 
 /// How long a write may block after the peer's end of stream. An upstream peer that has closed a stream silently stops
 /// reading it.
@@ -29,7 +29,7 @@ pub struct Stream {
     id: StreamId,
     /// Whether the peer has closed its direction.
     is_ended: bool,
-    patience: Option<Pin<Box<Sleep>>>,
+    write_deadline: Option<Pin<Box<Sleep>>>,
     /// The pipe that carries the stream after its session has migrated.
     elsewhere: Option<DuplexStream>,
 }
@@ -61,40 +61,40 @@ fn wait(state: &mut State, id: StreamId, waits: Waits, cx: &Context<'_>) {
 
 impl Stream {
     pub(super) const fn new(held: Held, id: StreamId) -> Self {
-        Self { held, id, is_ended: false, patience: None, elsewhere: None }
+        Self { held, id, is_ended: false, write_deadline: None, elsewhere: None }
     }
 }
 
 /// Where a stream is now.
-enum Place<'a> {
+enum Backend<'a> {
     Here(MutexGuard<'a, State>),
     Elsewhere(Pin<&'a mut DuplexStream>),
 }
 
 /// Returns where the stream's I/O goes. Pending while a migration is in progress.
-fn poll_place<'a>(
+fn poll_backend<'a>(
     held: &'a Held,
     id: StreamId,
     elsewhere: &'a mut Option<DuplexStream>,
     waits: Waits,
     cx: &Context<'_>,
-) -> Poll<io::Result<Place<'a>>> {
+) -> Poll<io::Result<Backend<'a>>> {
     if elsewhere.is_none() {
         let mut state = held.0.lock();
-        match &mut state.course {
-            Course::Here => return Poll::Ready(Ok(Place::Here(state))),
-            Course::Elsewhere(streams) => match streams.get(&id) {
+        match &mut state.migration {
+            Migration::Here => return Poll::Ready(Ok(Backend::Here(state))),
+            Migration::Elsewhere(streams) => match streams.get(&id) {
                 Some(Some(_)) => *elsewhere = streams.remove(&id).flatten(),
                 Some(None) => {}
                 None => return Poll::Ready(Err(over(SessionEnd::Moved))),
             },
-            Course::Stopping(_) | Course::StandingStill => {}
+            Migration::Stopping(_) | Migration::Paused => {}
         }
         if elsewhere.is_none() {
             wait(&mut state, id, waits, cx);
         }
     }
-    elsewhere.as_mut().map_or(Poll::Pending, |elsewhere| Poll::Ready(Ok(Place::Elsewhere(Pin::new(elsewhere)))))
+    elsewhere.as_mut().map_or(Poll::Pending, |elsewhere| Poll::Ready(Ok(Backend::Elsewhere(Pin::new(elsewhere)))))
 }
 
 impl AsyncRead for Stream {
@@ -104,9 +104,9 @@ impl AsyncRead for Stream {
         if room == 0 {
             return Poll::Ready(Ok(()));
         }
-        let mut state = match ready!(poll_place(&this.held, this.id, &mut this.elsewhere, Waits::Reader, cx))? {
-            Place::Here(state) => state,
-            Place::Elsewhere(stream) => return stream.poll_read(cx, buf),
+        let mut state = match ready!(poll_backend(&this.held, this.id, &mut this.elsewhere, Waits::Reader, cx))? {
+            Backend::Here(state) => state,
+            Backend::Elsewhere(stream) => return stream.poll_read(cx, buf),
         };
         let Some(len) = state.smux.read(this.id, buf.initialize_unfilled_to(room)) else {
             if let Some(end) = state.end {
@@ -136,9 +136,9 @@ impl AsyncWrite for Stream {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        let mut state = match ready!(poll_place(&this.held, this.id, &mut this.elsewhere, Waits::Writer, cx))? {
-            Place::Here(state) => state,
-            Place::Elsewhere(stream) => return stream.poll_write(cx, bytes),
+        let mut state = match ready!(poll_backend(&this.held, this.id, &mut this.elsewhere, Waits::Writer, cx))? {
+            Backend::Here(state) => state,
+            Backend::Elsewhere(stream) => return stream.poll_write(cx, bytes),
         };
         if let Some(end) = state.end {
             return Poll::Ready(Err(over(end)));
@@ -147,15 +147,15 @@ impl AsyncWrite for Stream {
         if len > 0 {
             state.wake_driver();
             drop(state);
-            this.patience = None;
+            this.write_deadline = None;
             return Poll::Ready(Ok(len));
         }
         wait(&mut state, this.id, Waits::Writer, cx);
         let limit = if state.smux.has_half_close() { WRITE_AFTER_HALF_CLOSE_MAX } else { WRITE_AFTER_END_MAX };
         drop(state);
         if this.is_ended {
-            let patience = this.patience.get_or_insert_with(|| Box::pin(sleep(limit)));
-            if patience.as_mut().poll(cx).is_ready() {
+            let write_deadline = this.write_deadline.get_or_insert_with(|| Box::pin(sleep(limit)));
+            if write_deadline.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }
@@ -169,9 +169,9 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let mut state = match ready!(poll_place(&this.held, this.id, &mut this.elsewhere, Waits::Writer, cx))? {
-            Place::Here(state) => state,
-            Place::Elsewhere(stream) => return stream.poll_shutdown(cx),
+        let mut state = match ready!(poll_backend(&this.held, this.id, &mut this.elsewhere, Waits::Writer, cx))? {
+            Backend::Here(state) => state,
+            Backend::Elsewhere(stream) => return stream.poll_shutdown(cx),
         };
         state.smux.finish(this.id);
         state.wake_driver();
@@ -182,7 +182,7 @@ impl AsyncWrite for Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let mut state = self.held.0.lock();
-        if let Course::Elsewhere(streams) = &mut state.course {
+        if let Migration::Elsewhere(streams) = &mut state.migration {
             streams.remove(&self.id);
         }
         state.smux.close(self.id);

@@ -30,7 +30,7 @@ const NOT_TAKEN: &str = "it is not a tx3 relay with that digest, or it has too m
 const OTHER_KEY: &str = "it may lack the key that the invitation pins; if that key was replaced, ask for a new invitation";
 
 /// A message from the relay.
-pub(super) enum Told {
+pub(super) enum RelayMessage {
     /// An initiator is waiting.
     Notice(Notice),
     /// The relay is draining or shutting down.
@@ -139,14 +139,14 @@ impl Control {
     }
 
     /// Returns the relay's next message. Answers pings and updates `relays` meanwhile. Cancel safe.
-    pub(super) async fn next(&mut self, relays: Option<&Relays>) -> Result<Told, LostReason> {
+    pub(super) async fn next(&mut self, relays: Option<&Relays>) -> Result<RelayMessage, LostReason> {
         loop {
             while let Some(record) = self.decode(relays)? {
                 match record {
-                    Record::Notice(notice) => return Ok(Told::Notice(notice)),
-                    Record::GoAway { reason, .. } => return Ok(Told::GoAway(reason)),
+                    Record::Notice(notice) => return Ok(RelayMessage::Notice(notice)),
+                    Record::GoAway { reason, .. } => return Ok(RelayMessage::GoAway(reason)),
                     Record::Refused(code) => return Err(LostReason::Refused(code)),
-                    Record::Ping(data) => self.say(&Record::Pong(data)),
+                    Record::Ping(data) => self.queue_record(&Record::Pong(data)),
                     Record::Pong(_) => {}
                 }
             }
@@ -154,7 +154,7 @@ impl Control {
                 && status.own != self.condition
             {
                 self.condition = status.own;
-                return Ok(Told::Condition);
+                return Ok(RelayMessage::Condition);
             }
             if self.unsent {
                 let sent = timeout_at(self.heard_at + 2 * QUIET_MAX, send(&mut self.tls, &mut self.output)).await;
@@ -176,7 +176,7 @@ impl Control {
                         return Err(LostReason::Silent);
                     }
                     self.asked = true;
-                    self.say(&Record::Ping(rand::random()));
+                    self.queue_record(&Record::Ping(rand::random()));
                 }
             }
         }
@@ -190,7 +190,7 @@ impl Control {
         Ok(record)
     }
 
-    fn say(&mut self, record: &Record) {
+    fn queue_record(&mut self, record: &Record) {
         self.dialect.encode(record, &mut self.output);
         self.unsent = true;
     }

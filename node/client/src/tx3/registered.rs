@@ -6,7 +6,7 @@ use causeway_proto::tx3::{Address, Notice};
 use futures::future::{BoxFuture, OptionFuture};
 use tokio::time::{sleep, timeout};
 
-use super::control::{Control, Told};
+use super::control::{Control, RelayMessage};
 use super::dial::Hop;
 use super::error::{ConnectError, LostReason};
 use super::peer::Peer;
@@ -74,17 +74,17 @@ impl Registered {
                     Ok(better) => former.merge(self.move_to(better)),
                     Err(_) => self.stay(),
                 },
-                told = self.control.next(self.peer.relays()) => match told? {
-                    Told::Notice(notice) => return Ok((self.control.hop.clone(), notice)),
-                    Told::GoAway(reason) => return Err(LostReason::GoAway(reason)),
-                    Told::Condition if self.control.condition.is_good() => self.stay(),
+                message = self.control.next(self.peer.relays()) => match message? {
+                    RelayMessage::Notice(notice) => return Ok((self.control.hop.clone(), notice)),
+                    RelayMessage::GoAway(reason) => return Err(LostReason::GoAway(reason)),
+                    RelayMessage::Condition if self.control.condition.is_good() => self.stay(),
                     // Links are also missing for a while when another node starts or stops.
-                    Told::Condition if self.control.condition.lacks_links => self.plan_search(SEARCH_INTERVAL),
-                    Told::Condition => self.plan_search(SETTLE_TIME),
+                    RelayMessage::Condition if self.control.condition.lacks_links => self.plan_search(SEARCH_INTERVAL),
+                    RelayMessage::Condition => self.plan_search(SETTLE_TIME),
                 },
-                Some(told) = OptionFuture::from(former.0.as_mut().map(|former| former.next(None))) => match (told, &former.0) {
-                    (Ok(Told::Notice(notice)), Some(former)) => return Ok((former.hop.clone(), notice)),
-                    (Ok(Told::Condition), _) => {}
+                Some(message) = OptionFuture::from(former.0.as_mut().map(|former| former.next(None))) => match (message, &former.0) {
+                    (Ok(RelayMessage::Notice(notice)), Some(former)) => return Ok((former.hop.clone(), notice)),
+                    (Ok(RelayMessage::Condition), _) => {}
                     _ => former.0 = None,
                 },
             }
