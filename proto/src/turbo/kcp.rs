@@ -192,7 +192,7 @@ impl Kcp {
     /// [`PacketError`]: all or a part of it was ignored. The session goes on.
     pub fn input(&mut self, now: Instant, packet: &[u8]) -> Result<(), PacketError> {
         let result = self.take_segments(packet);
-        self.sender.conclude(self.clock.ms(now));
+        self.sender.finish_acks(self.clock.ms(now));
         result
     }
 
@@ -208,7 +208,7 @@ impl Kcp {
                     self.receiver.push(segment.number, segment.timestamp, segment.payload, &mut self.counters);
                 }
                 Command::Ack => self.sender.acknowledge(segment.number, segment.timestamp),
-                Command::Ask => self.receiver.tell(),
+                Command::Ask => self.receiver.request_window_update(),
                 Command::Tell => {}
             }
             self.sender.acknowledge_before(segment.next, segment.window);
@@ -255,7 +255,7 @@ impl Kcp {
         {
             Segment { command: Command::Ack, number, timestamp, ..blank }.put(out);
         }
-        if end - out.len() >= HEADER_LEN && self.sender.take_question() {
+        if end - out.len() >= HEADER_LEN && self.sender.take_window_probe() {
             Segment { command: Command::Ask, ..blank }.put(out);
         }
         while let Some(room) = (end - out.len()).checked_sub(HEADER_LEN)
@@ -264,12 +264,12 @@ impl Kcp {
             Segment { command: Command::Push, number, payload, ..blank }.put(out);
         }
         // Every segment advertises the window, so a separate update is needed only if the packet is otherwise empty.
-        if out.len() == start && self.receiver.must_tell() {
+        if out.len() == start && self.receiver.is_window_update_due() {
             blank.put(out);
         }
         let has_packet = out.len() > start;
         if has_packet {
-            self.receiver.set_told(blank.window);
+            self.receiver.set_advertised(blank.window);
         }
         has_packet
     }
@@ -285,7 +285,7 @@ impl Kcp {
     pub fn carrier_changed(&mut self) {
         self.sender.send_all_again();
         if self.is_answered {
-            self.receiver.tell();
+            self.receiver.request_window_update();
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Receiver {
     /// The pending acknowledgement of the last Push. Earlier ones are covered by `next`, unless they are in `acks`.
     last: Option<Ack>,
     /// The window that was last advertised.
-    told: u16,
+    advertised: u16,
     is_asked: bool,
 }
 
@@ -45,7 +45,7 @@ impl Receiver {
             early: VecDeque::new(),
             acks: VecDeque::new(),
             last: None,
-            told: window,
+            advertised: window,
             is_asked: false,
         }
     }
@@ -65,22 +65,22 @@ impl Receiver {
     pub(super) fn push(&mut self, number: u32, timestamp: u32, payload: &[u8], counters: &mut Counters) {
         if is_before(number, self.next) {
             counters.duplicates += 1;
-            return self.owe(Ack { number, timestamp });
+            return self.queue_ack(Ack { number, timestamp });
         }
         let ahead = number.wrapping_sub(self.next) as usize;
         if ahead >= usize::from(self.free()) {
             counters.beyond_window += 1;
             return;
         }
-        self.owe(Ack { number, timestamp });
-        let Some(place) = ahead.checked_sub(1) else {
+        self.queue_ack(Ack { number, timestamp });
+        let Some(index) = ahead.checked_sub(1) else {
             return self.deliver(payload);
         };
-        if place >= self.early.len() {
-            self.early.resize(place + 1, None);
+        if index >= self.early.len() {
+            self.early.resize(index + 1, None);
         }
         // Copy the payload, since it may be kept for long and must not pin the read buffer.
-        match &mut self.early[place] {
+        match &mut self.early[index] {
             Some(_) => counters.duplicates += 1,
             missing => *missing = Some(Bytes::copy_from_slice(payload)),
         }
@@ -96,7 +96,7 @@ impl Receiver {
         }
     }
 
-    fn owe(&mut self, ack: Ack) {
+    fn queue_ack(&mut self, ack: Ack) {
         if let Some(before) = self.last.replace(ack)
             && !is_before(before.number, self.next)
             && self.acks.len() < usize::from(self.window)
@@ -116,25 +116,25 @@ impl Receiver {
     }
 
     /// Forces a packet to be sent, even if there is nothing to acknowledge.
-    pub(super) const fn tell(&mut self) {
+    pub(super) const fn request_window_update(&mut self) {
         self.is_asked = true;
     }
 
     /// Whether a window update is due: it was requested, or so much of the window has reopened that the peer may be
     /// blocked.
-    pub(super) fn must_tell(&self) -> bool {
-        self.is_asked || self.free().saturating_sub(self.told) >= (self.window / 2).max(1)
+    pub(super) fn is_window_update_due(&self) -> bool {
+        self.is_asked || self.free().saturating_sub(self.advertised) >= (self.window / 2).max(1)
     }
 
     /// Records that this window was advertised.
-    pub(super) const fn set_told(&mut self, window: u16) {
-        self.told = window;
+    pub(super) const fn set_advertised(&mut self, window: u16) {
+        self.advertised = window;
         self.is_asked = false;
     }
 
     /// Whether an acknowledgement or a window update is pending.
     pub(super) fn has_answer(&self) -> bool {
-        self.last.is_some() || !self.acks.is_empty() || self.must_tell()
+        self.last.is_some() || !self.acks.is_empty() || self.is_window_update_due()
     }
 
     pub(super) fn take_ready(&mut self) -> BytesMut {

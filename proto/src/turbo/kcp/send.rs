@@ -43,7 +43,7 @@ struct Sent {
 }
 
 /// The schedule of probes while the peer's window is closed.
-struct Asking {
+struct WindowProbe {
     at_ms: u64,
     pause_ms: u64,
 }
@@ -76,8 +76,8 @@ pub(super) struct Sender {
     timeout_at: Option<u64>,
     /// Timeouts since the last acknowledgement.
     misses: u32,
-    asking: Option<Asking>,
-    must_ask: bool,
+    window_probe: Option<WindowProbe>,
+    is_probe_due: bool,
 }
 
 impl Sender {
@@ -99,8 +99,8 @@ impl Sender {
             has_progress: false,
             timeout_at: None,
             misses: 0,
-            asking: None,
-            must_ask: false,
+            window_probe: None,
+            is_probe_due: false,
         }
     }
 
@@ -125,15 +125,15 @@ impl Sender {
     }
 
     /// The index of a segment number in `sent`. Out of bounds if the segment is not there.
-    const fn place(&self, number: u32) -> usize {
+    const fn index(&self, number: u32) -> usize {
         number.wrapping_sub(self.first) as usize
     }
 
     /// Handles a selective acknowledgement. Call it before [`Self::acknowledge_before`] for the same segment, which
     /// removes that segment.
     pub(super) fn acknowledge(&mut self, number: u32, timestamp: u32) {
-        let place = self.place(number);
-        let Some(sent) = self.sent.get_mut(place).filter(|sent| sent.state != State::Acknowledged) else {
+        let index = self.index(number);
+        let Some(sent) = self.sent.get_mut(index).filter(|sent| sent.state != State::Acknowledged) else {
             return;
         };
         let is_last_transmission = sent.at_ms as u32 == timestamp;
@@ -151,7 +151,7 @@ impl Sender {
     /// Handles a cumulative acknowledgement of everything before `next`, with a window of `window` segments from there.
     /// An outdated one is ignored.
     pub(super) fn acknowledge_before(&mut self, next: u32, window: u16) {
-        let count = self.place(next);
+        let count = self.index(next);
         if count > self.sent.len() {
             return;
         }
@@ -167,7 +167,7 @@ impl Sender {
     }
 
     /// Updates the RTT and the timer, and detects losses, after the acknowledgements of one packet.
-    pub(super) fn conclude(&mut self, now: u64) {
+    pub(super) fn finish_acks(&mut self, now: u64) {
         if let Some(sent_at) = self.sample.take() {
             self.round_trip.add(now.saturating_sub(sent_at));
         }
@@ -189,9 +189,9 @@ impl Sender {
         let Some(number) = self.transmissions.pop_front() else {
             return false;
         };
-        let (place, transmission) = (self.place(number), self.oldest);
+        let (index, transmission) = (self.index(number), self.oldest);
         self.oldest += 1;
-        match self.sent.get_mut(place) {
+        match self.sent.get_mut(index) {
             Some(sent) if sent.state == State::InFlight && sent.transmission == transmission => {
                 sent.state = State::Due;
                 self.due.push_back(number);
@@ -206,7 +206,7 @@ impl Sender {
         self.oldest += self.transmissions.len() as u64;
         self.transmissions.clear();
         self.due.clear();
-        for (number, sent) in (0..).map(|place| self.first.wrapping_add(place)).zip(&mut self.sent) {
+        for (number, sent) in (0..).map(|index| self.first.wrapping_add(index)).zip(&mut self.sent) {
             if sent.state != State::Acknowledged {
                 sent.state = State::Due;
                 self.due.push_back(number);
@@ -214,7 +214,7 @@ impl Sender {
         }
         self.timeout_at = None;
         self.misses = 0;
-        self.asking = None;
+        self.window_probe = None;
     }
 
     /// Handles the retransmission timer and the window probe timer.
@@ -226,32 +226,32 @@ impl Sender {
             self.timeout_at = Some(now + self.round_trip.timeout_ms(self.misses));
         }
         if self.remote_window > 0 || self.unsent.is_empty() {
-            self.asking = None;
+            self.window_probe = None;
             return;
         }
-        let asking = self.asking.get_or_insert(Asking { at_ms: now + ASK_AFTER_MS, pause_ms: ASK_AFTER_MS });
-        if asking.at_ms <= now {
-            asking.pause_ms = (asking.pause_ms * 3 / 2).min(ASK_AFTER_MAX_MS);
-            asking.at_ms = now + asking.pause_ms;
-            self.must_ask = true;
+        let window_probe = self.window_probe.get_or_insert(WindowProbe { at_ms: now + ASK_AFTER_MS, pause_ms: ASK_AFTER_MS });
+        if window_probe.at_ms <= now {
+            window_probe.pause_ms = (window_probe.pause_ms * 3 / 2).min(ASK_AFTER_MAX_MS);
+            window_probe.at_ms = now + window_probe.pause_ms;
+            self.is_probe_due = true;
         }
     }
 
     /// Returns whether a window probe is due, and clears the flag.
-    pub(super) const fn take_question(&mut self) -> bool {
-        std::mem::replace(&mut self.must_ask, false)
+    pub(super) const fn take_window_probe(&mut self) -> bool {
+        std::mem::replace(&mut self.is_probe_due, false)
     }
 
     pub(super) fn timeout_ms(&self) -> Option<u64> {
-        let ask_at = self.asking.as_ref().map(|asking| asking.at_ms);
+        let ask_at = self.window_probe.as_ref().map(|window_probe| window_probe.at_ms);
         self.timeout_at.into_iter().chain(ask_at).min()
     }
 
     /// Number and payload of the next segment to send, if it is no longer than `room`.
     pub(super) fn next(&mut self, now: u64, room: usize, counters: &mut Counters) -> Option<(u32, &[u8])> {
         let number = self.next_due().or_else(|| self.number_next())?;
-        let place = self.place(number);
-        let sent = self.sent.get_mut(place).filter(|sent| sent.payload.len() <= room)?;
+        let index = self.index(number);
+        let sent = self.sent.get_mut(index).filter(|sent| sent.payload.len() <= room)?;
         self.due.pop_front();
         self.transmissions.push_back(number);
         counters.sent += 1;
@@ -266,7 +266,7 @@ impl Sender {
 
     fn next_due(&mut self) -> Option<u32> {
         while let Some(&number) = self.due.front() {
-            if self.sent.get(self.place(number)).is_some_and(|sent| sent.state == State::Due) {
+            if self.sent.get(self.index(number)).is_some_and(|sent| sent.state == State::Due) {
                 return Some(number);
             }
             self.due.pop_front();

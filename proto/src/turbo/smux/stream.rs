@@ -46,7 +46,7 @@ pub(super) struct Stream {
     pub(super) peer_is_done: bool,
     /// Bytes read in total, and since the last window update. Like all counters, these are mod 2^32.
     pub(super) read: u32,
-    pub(super) read_untold: u32,
+    pub(super) read_since_update: u32,
     /// The last advertised window, or 0 before the first update.
     pub(super) window: u32,
 
@@ -83,7 +83,7 @@ impl Stream {
             received: VecDeque::new(),
             peer_is_done: false,
             read: 0,
-            read_untold: 0,
+            read_since_update: 0,
             window: 0,
             unsent: VecDeque::new(),
             end: End::Open,
@@ -118,9 +118,9 @@ impl Stream {
         self.received.copy_to_slice(&mut into[..len]);
         shrink(&mut self.received);
         self.read = self.read.wrapping_add(len as u32);
-        self.read_untold = self.read_untold.wrapping_add(len as u32);
+        self.read_since_update = self.read_since_update.wrapping_add(len as u32);
         // A window update follows the first read, and then each half of a window.
-        self.is_upd_due |= self.version == Version::V2 && !self.peer_is_done && self.read_untold >= self.window / 2;
+        self.is_upd_due |= self.version == Version::V2 && !self.peer_is_done && self.read_since_update >= self.window / 2;
         Some(len)
     }
 

@@ -121,7 +121,7 @@ fn put_stream(out: &mut Vec<u8>, stream: &Stream) {
             | bit(NEW, stream.is_new),
     );
     out.put_u8(stream.end as u8);
-    for counter in [stream.read, stream.read_untold, stream.window, stream.sent, stream.peer_read, stream.peer_window] {
+    for counter in [stream.read, stream.read_since_update, stream.window, stream.sent, stream.peer_read, stream.peer_window] {
         out.put_u32(counter);
     }
     put_bytes(out, stream.received.as_slices().into());
@@ -142,7 +142,7 @@ fn read_stream(reader: &mut Reader<'_>, version: Version) -> Result<Stream, Save
             .find(|known| *known as u8 == end)
             .ok_or(SavedError::Damaged)?,
         read: reader.u32()?,
-        read_untold: reader.u32()?,
+        read_since_update: reader.u32()?,
         window: reader.u32()?,
         sent: reader.u32()?,
         peer_read: reader.u32()?,

@@ -145,7 +145,7 @@ impl Session {
                 let free = (self.config.session_buffer / 2).saturating_sub(self.promised);
                 let window = u32::try_from(free / 2).unwrap_or(u32::MAX).max(WINDOW_MIN).min(self.config.stream_buffer);
                 self.promised += window as usize;
-                (stream.read_untold, stream.window) = (0, window);
+                (stream.read_since_update, stream.window) = (0, window);
                 return Some(Frame::Upd { stream: id, consumed: stream.read, window });
             }
         }
