@@ -44,7 +44,7 @@ pub(super) enum Refused {
     /// The relay's rules refused the connection.
     Rule(Refusal),
     /// The target's queue of notices is full.
-    MailboxFull,
+    Deaf,
     /// The node that has the target does not answer.
     Unreachable,
     /// The target's node refused the initiator, or the target did not accept it in time.
@@ -78,7 +78,7 @@ impl Refused {
             Self::Rule(Refusal::WaitingOfSource) => "waiting_of_source",
             Self::Rule(Refusal::Splices) => "splices",
             Self::NetworkFull => "network_full",
-            Self::MailboxFull => "deaf_target",
+            Self::Deaf => "deaf_target",
             Self::Unreachable => "node_unreachable",
             Self::Elsewhere => "elsewhere",
             Self::Ending => "ending",

@@ -300,7 +300,7 @@ impl Relay {
         self.count(&rules);
         drop(rules);
         self.called.notify_one();
-        if abandoned.is_some() { Err(Refused::MailboxFull) } else { Ok(()) }
+        if abandoned.is_some() { Err(Refused::Deaf) } else { Ok(()) }
     }
 
     /// Splices a target to the initiator that waits for `token`. A connection through another node has its `permit` there.
