@@ -42,12 +42,12 @@ const DESCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Formation(tokio::sync::Mutex<()>);
 
 /// The events that wake a proposal which found no leader: changes of the Raft group and of the applied state.
-struct News {
+struct LeaderEvents {
     group: Happenings,
     decided: watch::Receiver<Arc<FleetView>>,
 }
 
-impl News {
+impl LeaderEvents {
     /// Subscribes to future events.
     fn of(consensus: &Consensus) -> Self {
         Self { group: consensus.happenings(), decided: consensus.machine().subscribe() }
@@ -89,7 +89,7 @@ impl Fleet {
                 self.consensus.initialize(&voters).await.map_err(|error| Status::unavailable(error.to_string()))?;
             }
             let deadline = Instant::now() + FORM_TIMEOUT;
-            let mut news = News::of(&self.consensus);
+            let mut events = LeaderEvents::of(&self.consensus);
             loop {
                 let fleet_id = self.fleet_id();
                 if !fleet_id.is_empty() {
@@ -104,7 +104,7 @@ impl Fleet {
                 if Instant::now() >= deadline {
                     return Err(Status::unavailable("no leader was elected in time: are all voters running and reachable?"));
                 }
-                news.wait(deadline).await;
+                events.wait(deadline).await;
             }
         })
     }
@@ -329,7 +329,7 @@ async fn change_voters(fleet: &Fleet, request: &v1::InitClusterRequest) -> Resul
 /// and without an operator CA.
 async fn grow(fleet: &Fleet, settings: v1::GrowFleet) -> Result<(), AdminError> {
     let deadline = Instant::now() + FORM_TIMEOUT;
-    let mut news = News::of(&fleet.consensus);
+    let mut events = LeaderEvents::of(&fleet.consensus);
     // A fleet that requires signed changes already has operators, so leave it alone.
     while fleet.consensus.machine().read(|state| !state.fleet.signed_changes && state.fleet.can_grow(&settings)) {
         match fleet.propose(v1::raft_command::Command::GrowFleet(settings.clone())).await {
@@ -337,7 +337,7 @@ async fn grow(fleet: &Fleet, settings: v1::GrowFleet) -> Result<(), AdminError> 
             Ok(_) => return Ok(()),
             Err(error @ (NotDone::Stopped(_) | NotDone::NotYet(_))) => return Err(AdminError::Unavailable(error.to_string())),
             // After a start, the node needs a moment to elect itself.
-            Err(NotDone::Forward(_) | NotDone::TimedOut) if Instant::now() < deadline => news.wait(deadline).await,
+            Err(NotDone::Forward(_) | NotDone::TimedOut) if Instant::now() < deadline => events.wait(deadline).await,
             Err(error) => {
                 return Err(AdminError::TimedOut(format!("timed out opening the single-node fleet to other nodes: {error}")));
             }
@@ -410,7 +410,7 @@ async fn describe_expected(
             return Err(too_few(fleet.directory.nodes().iter(), expected));
         }
         let began = Instant::now();
-        let (nodes, seen) = describe_everybody(fleet, fleet.directory.nodes()).await?;
+        let (nodes, seen) = describe_transitively(fleet, fleet.directory.nodes()).await?;
         let fleet_exists = !fleet.fleet_id().is_empty() || seen.values().any(|answer| !answer.fleet_id.is_empty());
         if seen.len() + 1 >= expected as usize || fleet_exists {
             return Ok((nodes, seen));
@@ -433,7 +433,7 @@ fn too_few<'a>(seen: impl Iterator<Item = &'a NodeEntry>, expected: u32) -> Admi
 
 /// Queries all known nodes, and the nodes that they name, until no new node appears. This prevents two operators who each know a
 /// subset of the nodes from forming two fleets.
-pub(super) async fn describe_everybody(
+pub(super) async fn describe_transitively(
     fleet: &Fleet,
     mut nodes: Arc<NodeSet>,
 ) -> Result<(Arc<NodeSet>, BTreeMap<NodeId, v1::DescribeResponse>), AdminError> {

@@ -38,7 +38,7 @@ pub(super) enum Proposed {
 }
 
 /// The mechanism that applies a change.
-enum Means {
+enum Mechanism {
     /// A single Raft command.
     Command(Box<Kind>),
     /// A Raft membership change to these voters.
@@ -49,12 +49,12 @@ enum Means {
     Tokens(TokenChange),
 }
 
-fn means(change: Change) -> Means {
-    Means::Command(Box::new(match change {
-        Change::Voters(voters) => return Means::Members(voters.node_ids.into_iter().map(NodeId).collect()),
-        Change::Policy(draft) => return Means::Policy(draft),
-        Change::Restore(restoration) => return Means::Restore(restoration),
-        Change::Tokens(change) => return Means::Tokens(change),
+fn mechanism(change: Change) -> Mechanism {
+    Mechanism::Command(Box::new(match change {
+        Change::Voters(voters) => return Mechanism::Members(voters.node_ids.into_iter().map(NodeId).collect()),
+        Change::Policy(draft) => return Mechanism::Policy(draft),
+        Change::Restore(restoration) => return Mechanism::Restore(restoration),
+        Change::Tokens(change) => return Mechanism::Tokens(change),
         Change::EvictNode(node_id) | Change::EvictAtAnyCost(node_id) => {
             Kind::EvictNode(v1::EvictNode { node_id, given_up: false })
         }
@@ -123,13 +123,13 @@ impl Fleet {
 
     async fn propose_or_forward(&self, change: Change, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         // Check the feature level here too, because a leader of an older release would not understand the request.
-        let level = match means(change.clone()) {
-            Means::Command(command) => self.level_needed(&command),
-            Means::Policy(_) => Feature::Policy.level(),
-            Means::Tokens(_) => Feature::Secrets.level(),
-            Means::Members(_) | Means::Restore(_) => self.level(),
+        let level = match mechanism(change.clone()) {
+            Mechanism::Command(command) => self.level_needed(&command),
+            Mechanism::Policy(_) => Feature::Policy.level(),
+            Mechanism::Tokens(_) => Feature::Secrets.level(),
+            Mechanism::Members(_) | Mechanism::Restore(_) => self.level(),
         };
-        self.check_all_know(level).map_err(|error| AdminError::Unavailable(error.to_string()))?;
+        self.check_all_support(level).map_err(|error| AdminError::Unavailable(error.to_string()))?;
         self.expect_leader().await;
         let order = self.order_for(&change, signed)?;
         if self.consensus.is_leader()
@@ -245,12 +245,12 @@ impl Fleet {
                     return Ok(Proposed::NotLeader(leader));
                 }
             }
-            let proposed = match means(change.clone()) {
-                Means::Command(command) => self.commit(&against, *command).await,
-                Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
-                Means::Policy(draft) => self.commit_policy(&draft).await,
-                Means::Restore(restoration) => self.commit_restoration(&restoration).await,
-                Means::Tokens(change) => self.commit_tokens(change).await,
+            let proposed = match mechanism(change.clone()) {
+                Mechanism::Command(command) => self.commit(&against, *command).await,
+                Mechanism::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
+                Mechanism::Policy(draft) => self.commit_policy(&draft).await,
+                Mechanism::Restore(restoration) => self.commit_restoration(&restoration).await,
+                Mechanism::Tokens(change) => self.commit_tokens(change).await,
             };
             match proposed? {
                 // The signature is used up, so the next leader needs a new one.
@@ -266,7 +266,7 @@ impl Fleet {
             Change::EvictNode(node) => self.majority_without(NodeId(*node)),
             Change::FirstSecret(secret) => self.has_secret_like(secret),
             Change::InvitationExpiry(record) => tunnels::objection_to_expiry(&self.records.state(), record),
-            Change::Lease(lease) => self.must_stay(lease),
+            Change::Lease(lease) => self.lease_refusal(lease),
             _ => None,
         }
     }

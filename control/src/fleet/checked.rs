@@ -74,7 +74,7 @@ impl Fleet {
     /// Like [`Self::propose`], but admits a node or updates its record. `told` is the highest feature level that the
     /// node advertises.
     pub(super) async fn admit(&self, record: v1::NodeRecord, told: u32) -> Result<Reply, NotDone> {
-        let refusal = || self.too_old(&record, told).or_else(|| self.cannot_come_in(&record));
+        let refusal = || self.too_old(&record, told).or_else(|| self.admission_refusal(&record));
         self.propose_unless(&refusal, Kind::PutNode(v1::PutNode { record: Some(record.clone()) })).await
     }
 
@@ -96,7 +96,7 @@ impl Fleet {
                 return Ok(Reply::Refused(reason));
             }
             let feature_level = self.level_needed(&command);
-            self.check_all_know(feature_level)?;
+            self.check_all_support(feature_level)?;
             if feature_level > self.level() {
                 tracing::info!(
                     feature_level,
@@ -127,7 +127,7 @@ impl Fleet {
     ///
     /// # Errors
     /// [`NotDone::NotYet`], which names the members that block the raise.
-    pub(super) fn check_all_know(&self, feature_level: u32) -> Result<(), NotDone> {
+    pub(super) fn check_all_support(&self, feature_level: u32) -> Result<(), NotDone> {
         let (level, admitted, evicted) = self.consensus.machine().read(|state| {
             let ids = |nodes: &std::collections::BTreeMap<NodeId, _>| nodes.keys().copied().collect::<BTreeSet<_>>();
             (state.fleet.level(), ids(&state.fleet.nodes), ids(&state.fleet.evicted))

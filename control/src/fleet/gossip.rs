@@ -244,8 +244,9 @@ impl Fleet {
     }
 
     pub(super) fn take_reports(&self, reports: Vec<peer::Report>) {
-        let is_ours =
-            |report: &peer::Report| report.condition.as_ref().is_some_and(|condition| self.is_of_ours(&condition.fleet_id));
+        let is_ours = |report: &peer::Report| {
+            report.condition.as_ref().is_some_and(|condition| self.is_compatible_fleet(&condition.fleet_id))
+        };
         let of_others = reports.into_iter().filter(|report| report.node_id != self.own.id().0).filter(is_ours);
         for known in of_others.filter_map(|report| self.reports.record(report, now())) {
             // A report is a heartbeat that needs no direct link to the leader. It must not raise the epoch, because any node can forge it.

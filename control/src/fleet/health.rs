@@ -46,7 +46,7 @@ impl SelfCheck {
             *self = Self { log, ..Self::default() };
         }
         let mut peers = fleet.peers_in_history();
-        peers.retain(|peer| fleet.is_of_ours(&peer.condition.fleet_id));
+        peers.retain(|peer| fleet.is_compatible_fleet(&peer.condition.fleet_id));
         if self.due.is_none_or(|(index, _)| own.applied_index >= index) {
             self.due = peers.iter().map(|peer| peer.progress.committed_index).max().map(|index| (index, now()));
         }

@@ -35,13 +35,13 @@ pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken
         loop {
             let leader = fleet.consensus.leader();
             let taken = match leader {
-                Some(leader) if leader != fleet.own.id() => fleet.beat_leader(leader).await,
+                Some(leader) if leader != fleet.own.id() => fleet.heartbeat_leader(leader).await,
                 _ => false,
             };
             // This node is the leader, or is cut off from it. A clone of this node may have replaced it, which the voters
             // would report.
             if !taken {
-                fleet.beat_voters().await;
+                fleet.heartbeat_voters().await;
             }
             // Both futures are cancel safe: the next round looks up the leader again.
             tokio::select! {
@@ -55,7 +55,7 @@ pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken
 
 impl Fleet {
     /// Sends one heartbeat.
-    async fn beat(&self, to: NodeId) -> Option<v1::FleetHeartbeatReply> {
+    async fn send_heartbeat(&self, to: NodeId) -> Option<v1::FleetHeartbeatReply> {
         let heartbeat = v1::FleetHeartbeat {
             node_id: self.own.id().0,
             epoch: self.own.epoch.0,
@@ -71,16 +71,16 @@ impl Fleet {
     }
 
     /// Sends one heartbeat. Returns whether `leader` answered as the leader.
-    async fn beat_leader(&self, leader: NodeId) -> bool {
-        let Some(reply) = self.beat(leader).await.filter(|reply| reply.is_leader) else { return false };
+    async fn heartbeat_leader(&self, leader: NodeId) -> bool {
+        let Some(reply) = self.send_heartbeat(leader).await.filter(|reply| reply.is_leader) else { return false };
         self.incarnations.stop_if_superseded(leader, reply.caller_seen.as_ref(), false);
         true
     }
 
-    async fn beat_voters(&self) {
+    async fn heartbeat_voters(&self) {
         let group = self.consensus.group();
         let others = group.voters.iter().filter(|voter| **voter != self.own.id());
-        let beats = others.map(async |voter| Some((*voter, self.beat(*voter).await?)));
+        let beats = others.map(async |voter| Some((*voter, self.send_heartbeat(*voter).await?)));
         let replies: Vec<_> = futures::future::join_all(beats).await.into_iter().flatten().collect();
         for (voter, reply) in replies.iter().filter(|(_, reply)| reply.is_leader) {
             self.incarnations.stop_if_superseded(*voter, reply.caller_seen.as_ref(), true);

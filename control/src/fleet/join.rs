@@ -158,7 +158,7 @@ impl Fleet {
         let taken_over = nodes.others().filter(is_replaced).map(|node| node.record.mesh_addr.clone());
         let mut seeds: BTreeSet<String> = seeds.chain(taken_over.filter(|addr| !known.contains(addr.as_str()))).collect();
         seeds.extend(self.joining.sponsors.lock().keys().cloned());
-        let strangers = seeds.into_iter().map(|seed| (Whom::Seed(seed.clone()), self.peers.seed_channel(&seed)));
+        let strangers = seeds.into_iter().map(|seed| (DialTarget::Seed(seed.clone()), self.peers.seed_channel(&seed)));
         // The recovered side lists a voter that it gave up only while that voter introduces itself.
         let meets_all = !settled || self.consensus.given_up_by().is_some();
         // The reports of a member that has moved to another fleet are discarded.
@@ -171,12 +171,12 @@ impl Fleet {
         };
         let is_due = |node: &&NodeEntry| meets_all || !node.admitted || may_have_moved(node.id()) || cannot_dial_us(node.id());
         let ids = nodes.others().filter(is_due).map(NodeEntry::id);
-        let acquaintances = ids.filter_map(|id| Some((Whom::Node(id), self.peers.channel(id, ChannelUse::Fleet).ok()?)));
+        let acquaintances = ids.filter_map(|id| Some((DialTarget::Node(id), self.peers.channel(id, ChannelUse::Fleet).ok()?)));
         let channels: Vec<_> = strangers.chain(acquaintances).collect();
-        let met = futures::stream::iter(channels).map(async |(whom, channel)| {
-            match (introduce(channel, self.introduction(), &self.clock.0).await, whom) {
-                (Ok(met), whom) => Ok((whom, met)),
-                (Err(status), Whom::Seed(seed)) => Err(Some((self.peers.diagnose(&seed, None, &status).await, seed))),
+        let met = futures::stream::iter(channels).map(async |(target, channel)| {
+            match (introduce(channel, self.introduction(), &self.clock.0).await, target) {
+                (Ok(met), target) => Ok((target, met)),
+                (Err(status), DialTarget::Seed(seed)) => Err(Some((self.peers.diagnose(&seed, None, &status).await, seed))),
                 (Err(_), _) => Err(None),
             }
         });
@@ -184,9 +184,9 @@ impl Fleet {
         let (mut answered, mut failed) = (false, BTreeMap::new());
         while let Some(met) = met.next().await {
             match met {
-                Ok((whom, met)) => {
+                Ok((target, met)) => {
                     answered = true;
-                    self.met(&whom, met);
+                    self.met(&target, met);
                 }
                 Err(failure) => failed.extend(failure.map(|(error, seed)| (seed, error))),
             }
@@ -224,7 +224,7 @@ impl Fleet {
         if self.fleet_id().is_empty() { self.joining.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
     }
 
-    fn met(&self, whom: &Whom, Met { answer, .. }: Met) {
+    fn met(&self, target: &DialTarget, Met { answer, .. }: Met) {
         let record = answer.node.as_ref().and_then(|node| node.record.as_ref());
         if record.is_some_and(|record| record.node_id == self.own.id().0) {
             return;
@@ -232,7 +232,7 @@ impl Fleet {
         if !answer.node.as_ref().is_some_and(|theirs| self.sight(theirs)) {
             return;
         }
-        if let (Whom::Seed(seed), Some(record)) = (whom, record) {
+        if let (DialTarget::Seed(seed), Some(record)) = (target, record) {
             let id = NodeId(record.node_id);
             self.sightings.record(seed, None, now());
             if answer.fleet_id.is_empty() {
@@ -245,7 +245,7 @@ impl Fleet {
                 self.directory.introduce(record.clone(), true, now()).ok();
             }
         }
-        if let Some(id) = whom.proven() {
+        if let Some(id) = target.proven() {
             self.directory.heard(id, now());
         }
         remember(&self.directory, &answer);
@@ -254,7 +254,7 @@ impl Fleet {
     /// Requests admission, or an update of this node's record. Returns the reason if that fails.
     async fn join(&self) -> Option<String> {
         let ask = match self.consensus.leader() {
-            Some(leader) if leader == self.own.id() => return self.admit_ourselves().await,
+            Some(leader) if leader == self.own.id() => return self.admit_self().await,
             Some(leader) => Some(leader),
             None => None,
         };
@@ -292,7 +292,7 @@ impl Fleet {
         problem.filter(|_| refused || leader_named || !no_leader)
     }
 
-    async fn admit_ourselves(&self) -> Option<String> {
+    async fn admit_self(&self) -> Option<String> {
         use crate::raft::types::Reply;
         if self.fleet_id().is_empty() {
             return None;
@@ -326,14 +326,14 @@ impl Fleet {
 }
 
 /// The target of an introduction.
-enum Whom {
+enum DialTarget {
     /// Any node that answers at this seed address.
     Seed(String),
     /// This specific node. The connection fails if another one answers.
     Node(NodeId),
 }
 
-impl Whom {
+impl DialTarget {
     const fn proven(&self) -> Option<NodeId> {
         match self {
             Self::Seed(_) => None,

@@ -41,7 +41,7 @@ impl KeySpaceRequests {
 pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         while !fleet.may(Feature::KeySpaces) {
-            fleet.raise_level_for_doors().await;
+            fleet.raise_level_for_key_spaces().await;
             fleet.ticker.tick(CHECK_INTERVAL).await;
         }
         fleet.owner_log.allow_all_spaces();
@@ -52,20 +52,20 @@ pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToke
 impl Fleet {
     /// Whether a protocol is waiting for the feature level on this node or, if this node is the leader, on another
     /// reachable node.
-    fn doors_wait(&self) -> bool {
+    fn is_key_space_wanted(&self) -> bool {
         let elsewhere = || self.key_spaces.0.lock().iter().any(|node| self.reach(*node) == Reach::Direct);
         self.owner_log.wants_all_spaces() || (self.consensus.is_leader() && elsewhere())
     }
 
     /// Explains why the feature level cannot be raised. `None` if no protocol is waiting, or nothing blocks the raise.
-    pub(crate) fn doors_wait_because(&self) -> Option<String> {
-        let missing = || self.check_all_know(Feature::KeySpaces.level()).err();
-        self.doors_wait().then(missing).flatten().map(|error| error.to_string())
+    pub(crate) fn key_space_obstacle(&self) -> Option<String> {
+        let missing = || self.check_all_support(Feature::KeySpaces.level()).err();
+        self.is_key_space_wanted().then(missing).flatten().map(|error| error.to_string())
     }
 
-    async fn raise_level_for_doors(&self) {
+    async fn raise_level_for_key_spaces(&self) {
         let feature_level = Feature::KeySpaces.level();
-        if !self.doors_wait() || !self.consensus.is_leader() || self.check_all_know(feature_level).is_err() {
+        if !self.is_key_space_wanted() || !self.consensus.is_leader() || self.check_all_support(feature_level).is_err() {
             return;
         }
         if let Err(error) = self.propose(Kind::RaiseLevel(v1::RaiseLevel { feature_level })).await {

@@ -15,7 +15,7 @@ use crate::fleet::verdict::Reach;
 
 /// How long a change waits for the next leader. The constant below is the polling interval.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-const LEADER_LOOK: Duration = Duration::from_millis(50);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Fleet {
     /// Waits for the next leader if an election is under way, because clients before 0.5.0 do not retry.
@@ -23,9 +23,9 @@ impl Fleet {
         let election = async {
             // Followers name a leader that has stopped until they elect the next one.
             while self.consensus.leader().is_none_or(|leader| !self.liveness(leader).can_vote())
-                && self.heard_voters().is_majority()
+                && self.reachable_voters().is_majority()
             {
-                tokio::time::sleep(LEADER_LOOK).await;
+                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
         // The caller reports a leader that is still missing.
@@ -55,7 +55,7 @@ impl Fleet {
         };
         match answer {
             Ok(_) => Ok(()),
-            Err(_) if !self.heard_voters().is_majority() => Err(self.no_leader()),
+            Err(_) if !self.reachable_voters().is_majority() => Err(self.no_leader()),
             Err(status) => Err(AdminError::NotApplied(format!(
                 "nothing was changed, because the request to the leader, {}, failed: {}",
                 self.name_of(leader),
@@ -65,13 +65,13 @@ impl Fleet {
     }
 
     /// The voters that are reachable and run Raft.
-    fn heard_voters(&self) -> Tally {
+    fn reachable_voters(&self) -> Tally {
         self.consensus.group().tally(|voter| self.reach(voter) == Reach::Direct && self.liveness(voter).can_vote())
     }
 
     /// The error for a change that no leader has received.
     pub(super) fn no_leader(&self) -> AdminError {
-        let tally = self.heard_voters();
+        let tally = self.reachable_voters();
         if tally.total() == 0 {
             return AdminError::Unavailable("this node has not joined a fleet yet".to_owned());
         }

@@ -29,14 +29,14 @@ use crate::fleet::verdict::Reach;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A lease ends once its holder has accepted clients for this long. A node that was just granted a lease starts
 /// refusing clients sooner than that.
-const BACK_TIME: Duration = Duration::from_secs(5);
+const SERVING_TIME: Duration = Duration::from_secs(5);
 /// A lease ends once its holder has been unreachable for this long, so that it no longer blocks other nodes.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 type Leases = BTreeMap<NodeId, v1::Lease>;
 
 /// Why `node` may not go out of service now. `None` if it may, or already holds a lease.
-fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String> {
+fn lease_refusal(node: NodeId, members: &[Member], leases: &Leases) -> Option<String> {
     let Some(own) = members.iter().find(|member| member.id == node && !member.evicted) else {
         return Some(format!("node {node} is not in the fleet"));
     };
@@ -93,7 +93,7 @@ impl Holders {
         self.serving.keep(&(&here - aside), now);
         self.silent.keep(&silent, now);
         let is_over =
-            |holder: &&NodeId| self.serving.lasts(**holder, BACK_TIME, now) || self.silent.lasts(**holder, SILENCE_MAX, now);
+            |holder: &&NodeId| self.serving.lasts(**holder, SERVING_TIME, now) || self.silent.lasts(**holder, SILENCE_MAX, now);
         leases.keys().filter(is_over).copied().collect()
     }
 }
@@ -154,7 +154,7 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         fleet.evict_replaced().await;
         if leases.values().any(|lease| lease.reason().is_permanent()) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
-            for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
+            for node in left(leases, &fleet.observe_members(), &aside, is_late) {
                 let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0, given_up: false });
                 match fleet.commit(&|| fleet.majority_without(node), evict).await {
                     Ok(Proposed::Done) => tracing::info!(%node, "removed a node that has left the fleet"),
@@ -194,7 +194,7 @@ impl Fleet {
         if self.may(Feature::Leases) || self.fleet_id().is_empty() {
             return self.change(Change::Lease(lease), signed).await;
         }
-        if let Some(refusal) = self.must_stay(&lease) {
+        if let Some(refusal) = self.lease_refusal(&lease) {
             return Err(AdminError::Refused(refusal));
         }
         self.usability.set_lease(Some(lease));
@@ -211,11 +211,11 @@ impl Fleet {
     }
 
     /// Why this lease is not granted; `None` if it is.
-    pub(super) fn must_stay(&self, lease: &v1::Lease) -> Option<String> {
+    pub(super) fn lease_refusal(&self, lease: &v1::Lease) -> Option<String> {
         if lease.for_raft().why.len() > Reason::LEN_MAX {
             return Some(format!("field why: at most {} bytes", Reason::LEN_MAX));
         }
-        let (node, mut members) = (NodeId(lease.node_id), self.look_at_members());
+        let (node, mut members) = (NodeId(lease.node_id), self.observe_members());
         let sound: BTreeSet<NodeId> = self.verdicts().filter(|(_, verdict)| !verdict.has_own_fault).map(|(id, _)| id).collect();
         // Otherwise two failing nodes would block each other's repair.
         if sound.contains(&node) {
@@ -227,7 +227,7 @@ impl Fleet {
                 member.alive = sound.contains(&member.id) && (member.alive || serves_despite_link);
             }
         }
-        self.only_route(node, &members).or_else(|| must_stay(node, &members, &self.leases()))
+        self.only_route(node, &members).or_else(|| lease_refusal(node, &members, &self.leases()))
     }
 
     /// The refusal for a node on which two others depend.
@@ -270,7 +270,7 @@ mod tests {
         let leases = leases(holders);
         let leased = |member: &Member| Member { leased: leases.contains_key(&member.id), ..member.clone() };
         let members: Vec<Member> = members.iter().map(leased).collect();
-        must_stay(NodeId(node), &members, &leases).unwrap_or_default()
+        lease_refusal(NodeId(node), &members, &leases).unwrap_or_default()
     }
 
     #[test]
@@ -348,10 +348,10 @@ mod tests {
         assert_eq!(holders.over(&leases, &other, &both, later + SILENCE_MAX - second), []);
         let back = later + SILENCE_MAX;
         assert_eq!(holders.over(&leases, &both, &other, back), []);
-        assert_eq!(holders.over(&leases, &both, &other, back + BACK_TIME - second), []);
-        assert_eq!(holders.over(&leases, &both, &other, back + BACK_TIME), [holder]);
+        assert_eq!(holders.over(&leases, &both, &other, back + SERVING_TIME - second), []);
+        assert_eq!(holders.over(&leases, &both, &other, back + SERVING_TIME), [holder]);
         // The node becomes unreachable.
-        assert_eq!(holders.over(&leases, &other, &other, back + BACK_TIME), []);
-        assert_eq!(holders.over(&leases, &other, &other, back + BACK_TIME + SILENCE_MAX), [holder]);
+        assert_eq!(holders.over(&leases, &other, &other, back + SERVING_TIME), []);
+        assert_eq!(holders.over(&leases, &other, &other, back + SERVING_TIME + SILENCE_MAX), [holder]);
     }
 }

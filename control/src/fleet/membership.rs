@@ -45,7 +45,7 @@ impl Membership {
 pub(crate) async fn keep_members(fleet: Arc<Fleet>, cancel: CancellationToken) {
     while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
         if fleet.consensus.is_leader() {
-            fleet.mend_members().await;
+            fleet.reconcile_members().await;
         } else {
             fleet.membership.steadiness.lock().forget();
         }
@@ -54,8 +54,8 @@ pub(crate) async fn keep_members(fleet: Arc<Fleet>, cancel: CancellationToken) {
 
 impl Fleet {
     /// Makes the most urgent change of Raft's members, if there is one.
-    async fn mend_members(&self) {
-        let members = self.look_at_members();
+    async fn reconcile_members(&self) {
+        let members = self.observe_members();
         // An operator's change is under way.
         let Ok(_alone) = self.membership.changing_voters.try_lock() else { return };
         let group = self.consensus.group();
@@ -69,7 +69,7 @@ impl Fleet {
     }
 
     /// The admitted nodes, and the evicted ones that are still in Raft's group.
-    pub(super) fn look_at_members(&self) -> Vec<Member> {
+    pub(super) fn observe_members(&self) -> Vec<Member> {
         let (group, status, now) = (self.consensus.group(), self.consensus.status(), now());
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
         let alive = |id: NodeId| self.liveness(id).is_available() && !view.fenced.contains(&id);
@@ -116,7 +116,7 @@ impl Fleet {
         loop {
             // The lock prevents an eviction between the check and the change.
             let evicting = self.changes.lock().await;
-            let Some(why) = self.cannot_vote(wanted, &self.look_at_members())? else {
+            let Some(why) = self.cannot_vote(wanted, &self.observe_members())? else {
                 return match self.consensus.change_voters(wanted).await {
                     Ok(()) => Ok(()),
                     Err(NotDone::TimedOut) => Err(self.not_in_time()),
@@ -158,7 +158,7 @@ impl Fleet {
     }
 
     /// Why the leader refuses to admit a new node. These checks do not apply to existing members.
-    pub(super) fn cannot_come_in(&self, record: &v1::NodeRecord) -> Option<String> {
+    pub(super) fn admission_refusal(&self, record: &v1::NodeRecord) -> Option<String> {
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
         let nodes = &view.fleet.nodes;
         if !self.consensus.is_leader() || nodes.contains_key(&NodeId(record.node_id)) {

@@ -21,7 +21,7 @@ use crate::fleet::data_dir::DataDir;
 use crate::fleet::verdict::Reach;
 
 /// Interval between checks of the other nodes' progress.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The contents of a node's key files: its mesh key and, during a rotation, the next key.
 type Given = (MeshKey, Option<MeshKey>);
@@ -114,7 +114,7 @@ async fn follow_key_files(
     started_with: Given,
     cancel: CancellationToken,
 ) {
-    let bring_into_force = async |key: &MeshKey, other: Option<&MeshKey>| {
+    let apply_keys = async |key: &MeshKey, other: Option<&MeshKey>| {
         tls.set_trust(FleetTrust::new(key, other));
         fleet.records.keyring().set(key, other);
         // Reconnect, to present the new certificate to the peers and to see theirs.
@@ -129,23 +129,23 @@ async fn follow_key_files(
                 let authority = FleetCa::derive(next);
                 let mut uses_next = false;
                 while !given.has_changed().unwrap_or(true) {
-                    let ignorant = fleet.ignorant_of(&tls, &authority).await;
+                    let untrusting = fleet.nodes_not_trusting(&tls, &authority).await;
                     // If a member refuses the old key, the rotation has finished there. Switch even if other members
                     // are unreachable.
                     let is_overdue = tls.fingerprint() == authority.fingerprint()
                         || fleet
                             .members_with_other_key()
                             .iter()
-                            .any(|(node, error)| *error == DialError::MeshKey(None) && !ignorant.contains(node));
-                    if !uses_next && (is_overdue || ignorant.is_empty() && !fleet.fleet_id().is_empty()) {
+                            .any(|(node, error)| *error == DialError::MeshKey(None) && !untrusting.contains(node));
+                    if !uses_next && (is_overdue || untrusting.is_empty() && !fleet.fleet_id().is_empty()) {
                         tracing::info!(fingerprint = authority.fingerprint(), "switching to the next mesh key");
                         fleet.rotation.dir.set_next_key_in_use(Some(authority.fingerprint()));
-                        bring_into_force(next, Some(&key)).await;
+                        apply_keys(next, Some(&key)).await;
                         uses_next = true;
                     }
-                    *fleet.rotation.progress.lock() = Some(fleet.rotation_progress(&tls, next, &authority, &ignorant));
+                    *fleet.rotation.progress.lock() = Some(fleet.rotation_progress(&tls, next, &authority, &untrusting));
                     tokio::select! {
-                        () = tokio::time::sleep(LOOK_PERIOD) => {}
+                        () = tokio::time::sleep(CHECK_INTERVAL) => {}
                         _ = given.changed() => given.mark_changed(),
                     }
                 }
@@ -158,7 +158,7 @@ async fn follow_key_files(
             }
             (key, next) = given.borrow_and_update().keys.clone();
             tracing::info!(fingerprint = FleetCa::derive(&key).fingerprint(), next = next.is_some(), "the mesh key has changed");
-            bring_into_force(&key, next.as_ref()).await;
+            apply_keys(&key, next.as_ref()).await;
         }
     };
     cancel.run_until_cancelled(work).await;
@@ -166,7 +166,7 @@ async fn follow_key_files(
 
 impl Fleet {
     /// The members that reject a certificate from `authority`, or do not answer.
-    async fn ignorant_of(&self, tls: &MeshTls, authority: &FleetCa) -> Vec<NodeId> {
+    async fn nodes_not_trusting(&self, tls: &MeshTls, authority: &FleetCa) -> Vec<NodeId> {
         let nodes = self.directory.nodes();
         let others = nodes.others().filter(|node| node.admitted && !tls.has_shown(node.id(), authority));
         let asked = others.map(async |node| {
@@ -177,7 +177,13 @@ impl Fleet {
     }
 
     /// How far the rotation is. It asks for the last step only when nothing needs the old key any more.
-    fn rotation_progress(&self, tls: &MeshTls, next: &MeshKey, authority: &FleetCa, ignorant: &[NodeId]) -> v1::MeshKeyRotation {
+    fn rotation_progress(
+        &self,
+        tls: &MeshTls,
+        next: &MeshKey,
+        authority: &FleetCa,
+        untrusting: &[NodeId],
+    ) -> v1::MeshKeyRotation {
         let (fingerprint, nodes) = (authority.fingerprint(), self.directory.nodes());
         let uses_next = |node: NodeId| match self.report_of(node) {
             _ if node == self.own.id() => tls.fingerprint() == fingerprint,
@@ -186,8 +192,8 @@ impl Fleet {
         };
         let behind: Vec<NodeId> =
             nodes.iter().filter(|node| node.admitted && !uses_next(node.id())).map(|node| node.id()).collect();
-        let obstacle = if !ignorant.is_empty() {
-            format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(ignorant))
+        let obstacle = if !untrusting.is_empty() {
+            format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(untrusting))
         } else if !behind.is_empty() || self.fleet_id().is_empty() {
             format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", self.names_of(&behind))
         } else if self.records.needs_resealing(next) {

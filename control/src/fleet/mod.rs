@@ -279,7 +279,7 @@ impl Fleet {
 
     /// Whether this node may work with a peer that presents `fleet_id`: the IDs match, or one of the two nodes is in no
     /// fleet.
-    pub(crate) fn is_of_ours(&self, fleet_id: &str) -> bool {
+    pub(crate) fn is_compatible_fleet(&self, fleet_id: &str) -> bool {
         let ours = self.fleet_id();
         ours.is_empty() || fleet_id.is_empty() || ours == fleet_id
     }

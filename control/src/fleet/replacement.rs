@@ -53,7 +53,7 @@ impl Fleet {
         if !self.is_dead(old) || self.maintenance_of(old).is_some() {
             return false;
         }
-        let members = self.look_at_members();
+        let members = self.observe_members();
         // A steady successor can take over the vote at once.
         let mut successors = members.iter().filter(|new| new.name == place.node && new.steady);
         successors.any(|new| self.answers_for(new.id, old) || self.is_verified_at(new.id, &place.host))

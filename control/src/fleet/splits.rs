@@ -147,9 +147,9 @@ impl Sightings {
 impl Fleet {
     /// Records which side an introduction comes from. Returns whether this node may deal with its sender.
     pub(super) fn sight(&self, theirs: &v1::Introduction) -> bool {
-        let Some(record) = &theirs.record else { return self.is_of_ours(&theirs.fleet_id) };
+        let Some(record) = &theirs.record else { return self.is_compatible_fleet(&theirs.fleet_id) };
         let node = NodeId(record.node_id);
-        let prevails = !self.is_of_ours(&theirs.fleet_id) && outranks(theirs, &self.introduction());
+        let prevails = !self.is_compatible_fleet(&theirs.fleet_id) && outranks(theirs, &self.introduction());
         let presented = if prevails { Presented::PrevailingFleet } else { Presented::Fleet };
         let action = self.encounter(node, presented(&theirs.fleet_id));
         if action == Action::None {
@@ -157,7 +157,7 @@ impl Fleet {
             return true;
         }
         self.directory.forget(node);
-        if !self.is_of_ours(&theirs.fleet_id) && crate::raft::fleet_state::check_record(record).is_ok() {
+        if !self.is_compatible_fleet(&theirs.fleet_id) && crate::raft::fleet_state::check_record(record).is_ok() {
             let rift = if lacks_settings(theirs, &self.introduction()) {
                 Rift::EmptyFleet
             } else {

@@ -80,7 +80,7 @@ impl Status {
         let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.reach(node.id()) == Reach::Direct).collect();
         let conflicts = conflicts::among(alive.iter().map(|node| &node.record));
         let mut warnings: Vec<Finding> = conflicts.into_iter().map(|conflict| Code::NodesConflict.of_fleet(conflict)).collect();
-        let waiting = self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}"));
+        let waiting = self.fleet.key_space_obstacle().map(|why| format!("a tunnel protocol refuses its clients: {why}"));
         warnings.extend(waiting.map(|why| Code::TunnelsWaiting.of_fleet(why)));
         let rotation =
             self.fleet.rotation.progress().map(|rotation| rotation.progress).into_iter().chain(self.fleet.unfinished_rotation());

@@ -101,7 +101,7 @@ async fn nodes_that_others_name_are_asked_before_a_fleet_is_formed() {
     let before = a1.directory.nodes();
     // Known to b1 only, and it does not answer.
     let named = nodes[1].handles.status.fleet.directory.introduce(sample_record("c1", 3), true, Instant::now()).unwrap();
-    let (asked, seen) = crate::fleet::bootstrap::describe_everybody(a1, before).await.unwrap();
+    let (asked, seen) = crate::fleet::bootstrap::describe_transitively(a1, before).await.unwrap();
     assert!(asked.get(named).is_some() && asked.len() == 3);
     assert_eq!(seen.keys().copied().collect::<Vec<_>>(), [nodes[1].id()]);
     nodes.into_iter().for_each(|node| drop(node.kill()));
