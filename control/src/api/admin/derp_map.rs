@@ -39,7 +39,7 @@ impl Admin {
             let problem = "is missing: a balanced region is listed by its balancer's host_name";
             return Err(AdminError::Invalid(format!("regions.{region}.balancer: {problem}")));
         }
-        let answer = tell(&before, &after)?;
+        let answer = describe_change(&before, &after)?;
         if !dry_run {
             self.change(Change::DerpMap(new)).await?;
         }
@@ -48,7 +48,7 @@ impl Admin {
 }
 
 /// Builds the map that results from a change, and its differences from the current map.
-fn tell(before: &FleetState, after: &FleetState) -> Result<v1::SetDerpMapSettingsResponse, AdminError> {
+fn describe_change(before: &FleetState, after: &FleetState) -> Result<v1::SetDerpMapSettingsResponse, AdminError> {
     let (old, new) = (build(before).unwrap_or_default(), build(after));
     let new = new.ok_or_else(|| AdminError::Unavailable("the fleet has no node that a map could list".to_owned()))?;
     new.validate().map_err(|error| AdminError::Invalid(format!("these settings make a map that clients cannot use: {error}")))?;

@@ -17,14 +17,14 @@ use crate::base::platform::ByteStream;
 pub struct PeerStream {
     stream: Box<dyn ByteStream>,
     peer: PeerIdentity,
-    reading: Over,
-    writing: Over,
+    reading: Termination,
+    writing: Termination,
 }
 
 /// Resolves to the reason for terminating the connection. The reader and the writer each have a copy, because they may wait
 /// in different tasks and both must wake.
 #[derive(Clone)]
-struct Over {
+struct Termination {
     ends: Shared<BoxFuture<'static, &'static str>>,
     because: Option<&'static str>,
 }
@@ -45,7 +45,7 @@ impl PeerStream {
     }
 
     fn boxed(stream: Box<dyn ByteStream>, peer: PeerIdentity, over: impl Future<Output = &'static str> + Send + 'static) -> Self {
-        let over = Over { ends: over.boxed().shared(), because: None };
+        let over = Termination { ends: over.boxed().shared(), because: None };
         Self { stream, peer, reading: over.clone(), writing: over }
     }
 
@@ -55,7 +55,7 @@ impl PeerStream {
     }
 }
 
-impl Over {
+impl Termination {
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         // Cache the reason, because the future completes only once.
         if self.because.is_none()
