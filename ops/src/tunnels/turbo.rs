@@ -21,13 +21,13 @@ use crate::base::values::parse_socket_address;
 use crate::client::connection::Settings;
 
 /// How long the last data may take to be delivered when closing.
-const FAREWELL_TIME: Duration = Duration::from_secs(6);
+const LINGER_TIME: Duration = Duration::from_secs(6);
 
 /// A shorter time without a connection is routine on networks that cut them, and is not reported.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
 /// Upstream servers close the connection silently on a client that they do not understand.
-const NOTHING_SAID: &str = "the stream closed before any data arrived";
+const CLOSED_WITHOUT_DATA: &str = "the stream closed before any data arrived";
 
 /// The identity of a Turbo Tunnel client.
 #[derive(Debug, Clone, Args)]
@@ -94,28 +94,28 @@ pub(crate) fn parse_version(text: &str) -> Result<Version, String> {
 /// [`Failure::Failed`] if another server answers.
 pub(crate) async fn connect(args: TurboConnectArgs, settings: &Settings) -> Result<(), Failure> {
     let (tasks, cancel, listen) = (TaskTracker::new(), CancellationToken::new(), args.listen);
-    let way = Way::new(args, settings, &tasks, &cancel)?;
+    let remote = ServiceTunnel::new(args, settings, &tasks, &cancel)?;
     let done = tokio::select! {
         biased;
-        done = byte_stream::run(way.clone(), listen) => done,
-        never = way.report_outages() => never,
+        done = byte_stream::run(remote.clone(), listen) => done,
+        never = remote.report_outages() => never,
     };
     // The session has no users left, so it closes once the node has acknowledged all data.
     tasks.close();
-    drop(timeout(FAREWELL_TIME, tasks.wait()).await);
+    drop(timeout(LINGER_TIME, tasks.wait()).await);
     done
 }
 
 /// A tunnel to one service of a node.
 #[derive(Clone)]
-struct Way {
+struct ServiceTunnel {
     tunnel: Tunnel,
     node: String,
     service: String,
     timeout: Duration,
 }
 
-impl Way {
+impl ServiceTunnel {
     fn new(
         args: TurboConnectArgs,
         settings: &Settings,
@@ -164,11 +164,11 @@ impl Way {
     }
 }
 
-impl Remote for Way {
+impl Remote for ServiceTunnel {
     type Stream = Stream;
 
     fn explain(&self, error: &io::Error, was_silent: bool) -> String {
-        if was_silent { format!("{NOTHING_SAID}: {error}") } else { format!("{error}{}", self.cause()) }
+        if was_silent { format!("{CLOSED_WITHOUT_DATA}: {error}") } else { format!("{error}{}", self.cause()) }
     }
 
     async fn open(&self) -> Result<Channel<Stream>, Failure> {

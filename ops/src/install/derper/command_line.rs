@@ -69,7 +69,7 @@ impl Reader {
             image::flags(&read.variables)
         } else {
             let mut room = EXPANSION_MAX;
-            let filled = words.iter().map(|word| read.filled_in(word, &mut room)).collect::<Result<Vec<_>, _>>()?;
+            let filled = words.iter().map(|word| read.expand_word(word, &mut room)).collect::<Result<Vec<_>, _>>()?;
             filled.iter().flatten().map(|word| with_plain_dash(word)).collect()
         };
         Ok(read)
@@ -82,7 +82,7 @@ impl Reader {
         if whole.lines().count() == 1 && after_key(whole).is_none() {
             // Skip a shell prompt, and stop at the first shell operator or redirection.
             let words = split(whole.trim_start_matches(['#', '$', ' ']));
-            return words.into_iter().take_while(|word| !is_shells(word)).collect();
+            return words.into_iter().take_while(|word| !is_shell_operator(word)).collect();
         }
         let lines = || text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
         let has_key = lines().any(|line| after_key(line.trim()).is_some());
@@ -191,7 +191,7 @@ impl Reader {
     }
 
     /// Expands the known variables in a word. A word that is only a variable may expand to several words.
-    fn filled_in(&self, word: &str, room: &mut usize) -> Result<Vec<String>, String> {
+    fn expand_word(&self, word: &str, room: &mut usize) -> Result<Vec<String>, String> {
         let filled = self.expand(word, &[], room)?;
         Ok(if word.strip_prefix('$').is_some_and(|name| self.variables.contains_key(name)) {
             split(&filled)
@@ -228,12 +228,12 @@ pub fn is_derper(word: &str) -> bool {
 
 /// The name of a program, without its path and systemd's `ExecStart` prefixes.
 fn base_name(word: &str) -> &str {
-    let program = word.strip_prefix(UNIT_KEY).map_or(word, without_marks);
+    let program = word.strip_prefix(UNIT_KEY).map_or(word, without_exec_prefixes);
     Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
 /// Strips systemd's `ExecStart` prefixes, such as `-` and `@`.
-fn without_marks(program: &str) -> &str {
+fn without_exec_prefixes(program: &str) -> &str {
     program.trim_start_matches(['-', '@', ':', '+', '!', '|'])
 }
 
@@ -241,7 +241,7 @@ fn without_marks(program: &str) -> &str {
 fn after_key(line: &str) -> Option<&str> {
     let line = line.strip_prefix("- ").unwrap_or(line);
     if let Some(rest) = line.strip_prefix(UNIT_KEY) {
-        return Some(without_marks(rest.trim()));
+        return Some(without_exec_prefixes(rest.trim()));
     }
     let rest = CONTAINER_KEYS.into_iter().find_map(|key| line.strip_prefix(key))?;
     // These are YAML's block scalar indicators: the text is on the following lines.
@@ -262,7 +262,7 @@ fn shell_words(text: &str) -> Vec<String> {
 }
 
 /// Whether a word is a shell operator that ends the command or redirects its output.
-fn is_shells(word: &str) -> bool {
+fn is_shell_operator(word: &str) -> bool {
     matches!(word, "&" | "&&" | "|" | "||" | ";") || word.trim_start_matches(['1', '2', '&']).starts_with(['>', '<'])
 }
 

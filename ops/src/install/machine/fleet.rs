@@ -31,7 +31,7 @@ pub struct Fleet<'a> {
     pub(super) machines: &'a [Machine],
     /// The name and forwarded operator socket of each node.
     pub asked: Vec<Asked>,
-    _ways: Vec<Tunnel>,
+    _tunnels: Vec<Tunnel>,
 }
 
 /// The fleet's status: the JSON output of `machine status`.
@@ -59,10 +59,10 @@ impl<'a> Fleet<'a> {
     /// # Errors
     /// [`Failure::Unreachable`], naming a machine that does not answer.
     pub async fn reach(machines: &'a [Machine]) -> Result<Self, Failure> {
-        let ways = try_join_all(machines.iter().map(async |machine| Ssh::to(machine).await?.operator().await)).await?;
-        let asked = machines.iter().zip(&ways);
-        let asked = asked.map(|(machine, way)| Asked { name: machine.name.clone(), socket: way.socket.clone() }).collect();
-        Ok(Self { machines, asked, _ways: ways })
+        let tunnels = try_join_all(machines.iter().map(async |machine| Ssh::to(machine).await?.operator().await)).await?;
+        let asked = machines.iter().zip(&tunnels);
+        let asked = asked.map(|(machine, tunnel)| Asked { name: machine.name.clone(), socket: tunnel.socket.clone() }).collect();
+        Ok(Self { machines, asked, _tunnels: tunnels })
     }
 
     /// Runs `work` with the nodes whose machines answer, and reports the others: a machine that is down must not hold up a revocation.

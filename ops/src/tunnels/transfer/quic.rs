@@ -40,7 +40,7 @@ use crate::client::connection::Settings;
 const TOKEN_FILE: &str = "relay-token";
 
 /// How often the relay is asked whether the sender is connected.
-const KNOCK_PACE: Duration = Duration::from_secs(1);
+const PRESENCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a connection attempt that failed immediately.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -50,7 +50,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const WINDOW: u32 = 16 << 20;
 
 /// How long the last packets may take to be delivered when closing.
-const FAREWELL_TIME: Duration = Duration::from_secs(2);
+const LINGER_TIME: Duration = Duration::from_secs(2);
 
 const CHECK_UDP: &str = "check that quicpipe is enabled on the relay and that UDP is not blocked";
 
@@ -96,14 +96,14 @@ impl End {
         drop((peer, derp));
         cancel.cancel();
         tasks.close();
-        drop(timeout(FAREWELL_TIME, tasks.wait()).await);
+        drop(timeout(LINGER_TIME, tasks.wait()).await);
     }
 
     /// Connects to the sender.
     pub(super) async fn call(&mut self, code: &Code, limits: Limits) -> Result<Connection, Failure> {
         let (to, deadline, (config, _)) = (code.called().public(), Instant::now() + limits.silent, proven(code)?);
         let (peer, derp) = (&self.peer, self.derp.handle().clone());
-        let (mut unknown_since, mut knock) = (None, interval(KNOCK_PACE));
+        let (mut unknown_since, mut knock) = (None, interval(PRESENCE_PROBE_INTERVAL));
         loop {
             let carry = async |datagram: bytes::Bytes| {
                 // QUIC retransmits lost datagrams.
@@ -116,7 +116,7 @@ impl End {
                         Ok(connection) => return Ok(connection),
                         Err(error) => break error,
                     },
-                    _ = knock.tick() => drop(derp.send(&to, &knock_packet()).await),
+                    _ = knock.tick() => drop(derp.send(&to, &presence_probe()).await),
                     event = self.derp.recv() => {
                         if is_unknown(event.as_ref(), &to) && unknown_since.get_or_insert_with(Instant::now).elapsed() > limits.absent {
                             return Err(no_sender());
@@ -136,7 +136,7 @@ impl End {
 }
 
 /// Nodes report an absent peer only for disco packets. A sender that is connected ignores this one.
-fn knock_packet() -> [u8; DISCO_LEN_MIN] {
+fn presence_probe() -> [u8; DISCO_LEN_MIN] {
     let mut packet = [0; DISCO_LEN_MIN];
     packet[..DISCO_MAGIC.len()].copy_from_slice(&DISCO_MAGIC);
     packet

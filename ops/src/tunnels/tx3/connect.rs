@@ -15,7 +15,7 @@ use crate::tunnels::tx3::options::ConnectArgs;
 use crate::tunnels::tx3::peer::{checked_name, peer};
 
 /// A target refuses a peer only after the handshake has finished for that peer, and its alert is often lost.
-const NOTHING_SAID: &str = "the target closed the connection without sending data; it may not allow you: its operator must pass your digest to \
+const CLOSED_WITHOUT_DATA: &str = "the target closed the connection without sending data; it may not allow you: its operator must pass your digest to \
      --allow, and `causeway tx3 digest` prints it";
 
 /// Connects, and forwards until both directions have ended.
@@ -70,6 +70,6 @@ impl Remote for Service {
     }
 
     fn explain(&self, error: &io::Error, was_silent: bool) -> String {
-        if was_silent { format!("{NOTHING_SAID}: {error}") } else { error.to_string() }
+        if was_silent { format!("{CLOSED_WITHOUT_DATA}: {error}") } else { error.to_string() }
     }
 }
