@@ -15,7 +15,7 @@ use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::policy::{AdmissionState, Answer, AnswerCursor};
 use parking_lot::Mutex;
 
-use super::generations::{Generations, REMEMBERED_MAX};
+use super::generations::{CACHED_MAX, Generations};
 use super::withdrawal::{self, Tally};
 use super::{Applicant, STRANGER, digest};
 use crate::base::lifecycle::clock::now;
@@ -134,7 +134,7 @@ impl std::fmt::Debug for Approvals {
 impl Default for Approvals {
     fn default() -> Self {
         let (tables, retention, journal, unsaved) = Default::default();
-        let state = State { tables, strangers: Generations::with_max(REMEMBERED_MAX), retention, journal, sequence: 1, unsaved };
+        let state = State { tables, strangers: Generations::with_max(CACHED_MAX), retention, journal, sequence: 1, unsaved };
         Self { started: now(), state: Mutex::new(state) }
     }
 }

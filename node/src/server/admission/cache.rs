@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::approvals::SourceAnswers;
 use super::availability::Availability;
-use super::generations::{Generations, REMEMBERED_MAX};
+use super::generations::{CACHED_MAX, Generations};
 use super::metrics::{AdmissionMetrics, Came};
 pub use super::source::{Failure, Source};
 use super::withdrawal::Withdrawal;
@@ -23,7 +23,7 @@ use super::{Applicant, Decision, Denial};
 use crate::base::lifecycle::clock::now;
 
 /// The most concurrent queries to one source.
-const ASKING_MAX: usize = 256;
+const QUERIES_MAX: usize = 256;
 
 /// A source that has decided within this time is not probed.
 const IDLE_BEFORE_PROBE: Duration = Duration::from_secs(10);
@@ -97,11 +97,11 @@ impl<S: Source> Cached<S> {
 
     pub(super) fn with_stored(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics, stored: SourceAnswers) -> Self {
         let memory = Memory {
-            allowed: Generations::with_max(REMEMBERED_MAX),
-            denied: Generations::with_max(REMEMBERED_MAX),
+            allowed: Generations::with_max(CACHED_MAX),
+            denied: Generations::with_max(CACHED_MAX),
             questions: HashMap::new(),
         };
-        let (asking, memory) = (Semaphore::new(ASKING_MAX), Mutex::new(memory));
+        let (asking, memory) = (Semaphore::new(QUERIES_MAX), Mutex::new(memory));
         let (answers, availability) = Default::default();
         Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability, stored }) }
     }
@@ -266,7 +266,7 @@ impl<S: Source> Inner<S> {
                 // A refusal by an error status does not indicate that the service is failing.
                 Err(failure) => inner.answers.lock().is_suspect |= failure.otherwise != Decision::Deny(Denial::UrlStatus),
             }
-            let decision = inner.memory.lock().take_in(applicant, &answer, &inner.stored, now());
+            let decision = inner.memory.lock().record_answer(applicant, &answer, &inner.stored, now());
             inner.metrics.question(inner.source.label(), came(&answer, decision));
             decision
         };
@@ -305,7 +305,7 @@ impl Memory {
         is_younger(at, lifetimes.deny).then_some(Decision::Deny(denial))
     }
 
-    fn take_in(
+    fn record_answer(
         &mut self,
         applicant: Applicant,
         answer: &Result<Decision, Failure>,

@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 /// The most cached decisions of each kind. A generation just fits a hash table of 65,536 slots, which doubles beyond
 /// 7/8.
-pub(super) const REMEMBERED_MAX: usize = 114_688;
+pub(super) const CACHED_MAX: usize = 114_688;
 
 /// A bounded map that evicts entries that have not been used recently. It keeps two generations, and drops the older
 /// one as a whole.

@@ -152,10 +152,10 @@ impl KeyList {
     }
 
     fn of(path: &Path, kind: ListKind, content: Content, seen: Option<FileStamp>) -> Result<Self, ListError> {
-        let Content { keys, apps, roster, bad, remarks, says_anything } = content;
-        let emptied = (kind == ListKind::Allow && !says_anything).then(|| ListError::Emptied { path: path.to_owned() });
+        let Content { keys, apps, roster, bad, remarks, has_content } = content;
+        let emptied = (kind == ListKind::Allow && !has_content).then(|| ListError::Emptied { path: path.to_owned() });
         let warning = match bad.map(|bad| bad.error(path)).or(emptied) {
-            Some(error) if kind == ListKind::Deny || seen.is_none() || (says_anything && keys.is_empty()) => return Err(error),
+            Some(error) if kind == ListKind::Deny || seen.is_none() || (has_content && keys.is_empty()) => return Err(error),
             Some(error) if keys.is_empty() => Some(format!("{error}; no client can log in")),
             Some(error) => Some(format!("{error}; the other lines apply")),
             None => None,
@@ -264,13 +264,13 @@ impl KeyList {
 
     /// As [`Self::reload`], and also returns how many keys stay listed only because of the error.
     fn apply_file(&self) -> (bool, usize, Result<(), ListError>) {
-        let Content { mut keys, mut apps, roster, bad, remarks, says_anything } = match read(&self.path, self.kind) {
+        let Content { mut keys, mut apps, roster, bad, remarks, has_content } = match read(&self.path, self.kind) {
             Ok(content) => content,
             Err(error) => return (false, self.len(), Err(error)),
         };
         let (before, apps_before) = (self.keys.load_full(), self.apps.load_full());
         // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
-        if !says_anything && before.len() + apps_before.len() > usize::from(self.kind == ListKind::Allow) {
+        if !has_content && before.len() + apps_before.len() > usize::from(self.kind == ListKind::Allow) {
             return (false, self.len(), Err(ListError::Emptied { path: self.path.clone() }));
         }
         let in_file = keys.len();
@@ -308,7 +308,7 @@ struct Content {
     bad: Option<BadLines>,
     remarks: Remarks,
     /// Whether the file has any key or comment.
-    says_anything: bool,
+    has_content: bool,
 }
 
 fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
@@ -321,7 +321,7 @@ fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListErro
 }
 
 fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
-    let mut content = Content { says_anything: !key_list::is_vacant(text), ..Content::default() };
+    let mut content = Content { has_content: !key_list::is_vacant(text), ..Content::default() };
     for entry in key_list::entries(text, if kind == ListKind::Allow { Purpose::Allow } else { Purpose::Deny }) {
         content.remarks.add(&entry);
         let Some(Row { line, text, key, names: [name, user], is_last }) = entry.into_row() else { continue };

@@ -202,7 +202,7 @@ pub trait Admission: Send + Sync {
     /// Probes each source with `key`, which belongs to no client, and describes those that cannot decide. The answers are not
     /// cached.
     fn faults(&self, key: NodePublic) -> BoxFuture<'_, Vec<String>> {
-        let _nobodys = key;
+        let _unused = key;
         Box::pin(std::future::ready(Vec::new()))
     }
 

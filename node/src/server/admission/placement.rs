@@ -46,8 +46,8 @@ impl Answers<'_> {
             let is_particular = denial.is_outage() || denial == Denial::Listed || self.networks.len() == 1;
             Some(Denied { denial, network: is_particular.then_some(network.id) })
         });
-        let telling = denials.max_by_key(|denied| (denied.denial.is_outage(), denied.network.is_some()));
-        telling.unwrap_or_else(|| Denial::NotListed.into())
+        let most_specific = denials.max_by_key(|denied| (denied.denial.is_outage(), denied.network.is_some()));
+        most_specific.unwrap_or_else(|| Denial::NotListed.into())
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::approvals::Approvals;
 use super::config;
-use super::generations::{Generations, REMEMBERED_MAX};
+use super::generations::{CACHED_MAX, Generations};
 use super::list::KeyList;
 use super::metrics::AdmissionMetrics;
 use super::placement::place;
@@ -76,7 +76,7 @@ impl Policy {
         let policy = Self {
             rules: watch::Sender::default(),
             networks,
-            assigned: Mutex::new(Generations::with_max(REMEMBERED_MAX)),
+            assigned: Mutex::new(Generations::with_max(CACHED_MAX)),
             approvals: Arc::default(),
             generation: watch::Sender::new(0),
             refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), suppressed: 0 }),

@@ -25,7 +25,7 @@ impl Failure {
 
 /// An admission service that is queried over a connection.
 pub trait Source: Send + Sync + 'static {
-    /// Queries the service. At most `ASKING_MAX` calls are in progress at a time.
+    /// Queries the service. At most `QUERIES_MAX` calls are in progress at a time.
     fn ask(&self, applicant: Applicant) -> BoxFuture<'_, Result<Decision, Failure>>;
 
     /// The time limit for a query, including its wait in the queue.

@@ -18,7 +18,7 @@ use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
 
 /// How often the list files are polled. A changed file is read once the next poll finds it unchanged, so that a program that
 /// writes it in place has finished.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// The most concurrent rechecks. The limit leaves capacity for logins.
 pub(super) const RECHECKS_MAX: usize = 32;
@@ -28,21 +28,21 @@ const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reloads list files when they change, until cancelled. An invalid file is reported, and only its valid lines apply.
 pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
-    let mut ticks = interval(LOOK_PERIOD);
+    let mut ticks = interval(POLL_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The lists that had changed at the last poll.
-    let mut restless: Vec<Arc<KeyList>> = Vec::new();
+    let mut changing: Vec<Arc<KeyList>> = Vec::new();
     loop {
         tokio::select! {
             () = cancel.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        let was_restless = std::mem::take(&mut restless);
+        let was_changing = std::mem::take(&mut changing);
         for list in policy.lists() {
             let is_among = |lists: &[Arc<KeyList>]| lists.iter().any(|other| Arc::ptr_eq(other, &list));
             if list.has_changed() {
-                restless.push(list);
-            } else if is_among(&was_restless) && !is_among(&restless) && read_again(&policy, &list).await.is_none() {
+                changing.push(list);
+            } else if is_among(&was_changing) && !is_among(&changing) && read_again(&policy, &list).await.is_none() {
                 return;
             }
         }

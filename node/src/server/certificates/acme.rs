@@ -32,7 +32,7 @@ use super::{CertificateError, Pair, certified, certified_challenge, generate};
 use crate::base::lifecycle::tasks::Tasks;
 use config::{Acme, AcmeChallenge};
 pub(super) use error::AcmeError;
-use https::{Https, LeftAlone};
+use https::{Https, RetryAfter};
 use nonce::with_fresh_nonce;
 use polling::poll_until_done;
 
@@ -41,7 +41,7 @@ const CACHE_FIELD: &str = "tls.acme.cache_dir";
 
 /// The account as stored on disk.
 #[derive(Serialize, Deserialize)]
-struct KeptAccount {
+struct StoredAccount {
     contact: String,
     external_account: String,
     /// The credentials in the format of `instant_acme`. They include the account's private key.
@@ -54,7 +54,7 @@ pub(super) struct AcmeClient {
     tls: Arc<ClientConfig>,
     account_file: PathBuf,
     certificate: Files,
-    left_alone: LeftAlone,
+    retry_pause: RetryAfter,
 }
 
 impl std::fmt::Debug for AcmeClient {
@@ -74,7 +74,7 @@ impl AcmeClient {
             tls: trust.client_config(),
             account_file: dir.join("account.json"),
             certificate: Files::of_ours(CACHE_FIELD, dir.join("certificate.pem")),
-            left_alone: LeftAlone::default(),
+            retry_pause: RetryAfter::default(),
         })
     }
 
@@ -91,8 +91,8 @@ impl AcmeClient {
     }
 
     /// Takes the `Retry-After` of the server's last response. Zero if there was none.
-    pub(super) fn wants_to_be_left_alone(&self) -> Duration {
-        self.left_alone.lock().take().unwrap_or_default()
+    pub(super) fn take_retry_after(&self) -> Duration {
+        self.retry_pause.lock().take().unwrap_or_default()
     }
 
     /// The certificate that an earlier run cached, if it is usable.
@@ -107,7 +107,7 @@ impl AcmeClient {
     /// Orders a certificate and caches it. Connections run as `tasks`. The listeners answer from `challenges` meanwhile, and the
     /// caller must clear it afterwards, even on failure.
     pub(super) async fn obtain(&self, tasks: &Tasks, challenges: &Challenges, now: SystemTime) -> Result<Pair, AcmeError> {
-        let https = Https::new(Arc::clone(&self.tls), tasks, Arc::clone(&self.left_alone));
+        let https = Https::new(Arc::clone(&self.tls), tasks, Arc::clone(&self.retry_pause));
         let identifiers: Vec<Identifier> = self.settings.domains.iter().map(|domain| identifier(domain)).collect();
         let mut order = self.order(&https, &identifiers).await?;
         self.prove(&mut order, challenges, now).await?;
@@ -138,13 +138,13 @@ impl AcmeClient {
                 // The error may concern the account or only this order. An update tells them apart, because a deactivated account
                 // rejects that too.
                 Err(error) if error::is_of_type(error, "unauthorized") => {
-                    let still = self.contacts_told(&account, &kept.contact).await;
+                    let still = self.send_contact(&account, &kept.contact).await;
                     still.is_err_and(|error| error::is_of_type(&error, "unauthorized"))
                 }
                 _ => false,
             };
             if !lost {
-                self.tell_contact(&account, kept).await?;
+                self.update_contact(&account, kept).await?;
                 return ordered.map_err(|error| self.refused(error));
             }
             tracing::info!("the ACME server no longer recognises the cached account; creating a new one");
@@ -154,8 +154,8 @@ impl AcmeClient {
     }
 
     /// The stored account, if it matches these settings.
-    async fn known_account(&self, https: &Https) -> Result<Option<(Account, KeptAccount)>, AcmeError> {
-        let Some(kept) = self.kept_account().filter(|kept| kept.external_account == self.external_account_id()) else {
+    async fn known_account(&self, https: &Https) -> Result<Option<(Account, StoredAccount)>, AcmeError> {
+        let Some(kept) = self.stored_account().filter(|kept| kept.external_account == self.external_account_id()) else {
             return Ok(None);
         };
         let Ok(credentials) = serde_json::from_value(kept.credentials.clone()) else { return Ok(None) };
@@ -165,14 +165,14 @@ impl AcmeClient {
 
     /// Updates the account's contact if it has changed. A refusal does not hold up the order: it is logged, and the update is
     /// retried with the next order.
-    async fn tell_contact(&self, account: &Account, mut kept: KeptAccount) -> Result<(), AcmeError> {
+    async fn update_contact(&self, account: &Account, mut kept: StoredAccount) -> Result<(), AcmeError> {
         if kept.contact == self.settings.contact {
             return Ok(());
         }
-        match self.contacts_told(account, &self.settings.contact).await {
+        match self.send_contact(account, &self.settings.contact).await {
             Ok(()) => {
                 kept.contact.clone_from(&self.settings.contact);
-                self.keep_account(&kept)
+                self.store_account(&kept)
             }
             Err(error) => {
                 let error = error::refused(&self.settings, &error, false);
@@ -182,7 +182,7 @@ impl AcmeClient {
         }
     }
 
-    async fn contacts_told(&self, account: &Account, contact: &str) -> Result<(), instant_acme::Error> {
+    async fn send_contact(&self, account: &Account, contact: &str) -> Result<(), instant_acme::Error> {
         let contacts = contacts(contact);
         let contacts: Vec<&str> = contacts.iter().map(String::as_str).collect();
         with_fresh_nonce!(account.update_contacts(&contacts))
@@ -202,7 +202,7 @@ impl AcmeClient {
         let (account, credentials) = created.map_err(|error| error::refused(&self.settings, &error, true))?;
         let credentials = serde_json::to_value(&credentials).map_err(|error| self.refused(error.into()))?;
         let (contact, external_account) = (self.settings.contact.clone(), self.external_account_id().to_owned());
-        self.keep_account(&KeptAccount { contact, external_account, credentials })?;
+        self.store_account(&StoredAccount { contact, external_account, credentials })?;
         Ok(account)
     }
 
@@ -210,7 +210,7 @@ impl AcmeClient {
         self.settings.external_account.as_ref().map_or("", |account| &account.key_id)
     }
 
-    fn kept_account(&self) -> Option<KeptAccount> {
+    fn stored_account(&self) -> Option<StoredAccount> {
         let text = match input::read(&self.account_file, input::SMALL) {
             Ok(text) => text,
             Err(error) => {
@@ -223,7 +223,7 @@ impl AcmeClient {
         serde_json::from_slice(&text).ok()
     }
 
-    fn keep_account(&self, account: &KeptAccount) -> Result<(), AcmeError> {
+    fn store_account(&self, account: &StoredAccount) -> Result<(), AcmeError> {
         let text = serde_json::to_string(account).map_err(|error| self.refused(error.into()))?;
         Ok(write_private(CACHE_FIELD, &self.account_file, &text)?)
     }

@@ -156,11 +156,11 @@ impl Expected {
             return Some(if names.is_empty() { Fault::CommonNameAlone { wanted } } else { Fault::OtherName { wanted, names } });
         }
         // A pinned certificate needs no trusted issuer.
-        let is_vouched_for = matches!(self.check, Check::Name(_));
-        if is_vouched_for && !leaf.is_for_servers {
+        let needs_trusted_issuer = matches!(self.check, Check::Name(_));
+        if needs_trusted_issuer && !leaf.is_for_servers {
             return Some(Fault::NotForServers);
         }
-        let issuer = leaf.issuer.as_ref().filter(|_| is_vouched_for);
+        let issuer = leaf.issuer.as_ref().filter(|_| needs_trusted_issuer);
         if let Some(fault) = issuer.and_then(lasting_fault) {
             return Some(fault);
         }
@@ -170,13 +170,13 @@ impl Expected {
     /// As [`Self::fault`], for the current certificate. If clients accept it under another name, its dates are still checked.
     pub(super) fn fault_in_use(&self, leaf: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
         let fault = self.fault(leaf, now)?;
-        let is_known_otherwise = self.front == Front::Open && trial == Trial::Passed && fault.is_for_good();
+        let is_known_otherwise = self.front == Front::Open && trial == Trial::Passed && fault.is_permanent();
         Some(fault_by_date(leaf, now).filter(|_| is_known_otherwise).unwrap_or(fault))
     }
 
     /// The fault of `other`, if it would serve clients worse than `in_use`.
     pub(super) fn worse(&self, other: &Leaf, in_use: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
-        let by_another_name = trial == Trial::Passed && self.fault(in_use, now).is_some_and(|fault| fault.is_for_good());
+        let by_another_name = trial == Trial::Passed && self.fault(in_use, now).is_some_and(|fault| fault.is_permanent());
         let before = if by_another_name { Prospect::Now } else { self.prospect(in_use, now) };
         if self.prospect(other, now) < before {
             let is_as_good = by_another_name && in_use.names().is_subset(&other.names());
@@ -194,7 +194,7 @@ impl Expected {
     /// certificate.
     pub(super) fn standing(&self, fault: Option<Fault>, since: SystemTime, trial: Trial) -> CertificateStatus {
         let Some(fault) = fault else { return CertificateStatus::Usable };
-        match (self.front, fault.is_for_good(), trial) {
+        match (self.front, fault.is_permanent(), trial) {
             // Clients may be using a name that only the proxy knows.
             (Front::OtherPort | Front::Proxy, true, _) | (Front::Open, true, Trial::Passed) => CertificateStatus::Usable,
             (Front::Proxy, false, _) | (Front::Open, true, Trial::UnderWay) => CertificateStatus::Doubtful { fault, since },

@@ -14,7 +14,7 @@ const ALARM_LIFETIME_MIN: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Warns once per threshold that the certificate is about to expire.
 #[derive(Debug, Default)]
 pub(super) struct ExpiryAlarm {
-    said_days: Option<u64>,
+    warned_days: Option<u64>,
     of: Option<Validity>,
 }
 
@@ -23,15 +23,15 @@ impl ExpiryAlarm {
         let since_epoch = validity.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         metrics.certificate_expires(i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX));
         if self.of != Some(*validity) {
-            *self = Self { said_days: None, of: Some(*validity) };
+            *self = Self { warned_days: None, of: Some(*validity) };
         }
         if validity.lifetime() < ALARM_LIFETIME_MIN {
             return;
         }
         let left_days = validity.not_after.duration_since(now).unwrap_or_default().as_secs() / (24 * 3600);
         let threshold = ALARM_DAYS.into_iter().filter(|days| left_days < *days).min();
-        if threshold.is_some() && threshold != self.said_days {
-            self.said_days = threshold;
+        if threshold.is_some() && threshold != self.warned_days {
+            self.warned_days = threshold;
             tracing::warn!(left_days, "the DERP certificate expires soon; renew it");
         }
     }

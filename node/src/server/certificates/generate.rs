@@ -23,12 +23,12 @@ const CHALLENGE_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
 /// A self-signed certificate and its key.
-pub(super) struct Minted {
+pub(super) struct Generated {
     pub(super) certificate: rcgen::Certificate,
     pub(super) key: KeyPair,
 }
 
-impl Minted {
+impl Generated {
     /// Key and certificate in one text.
     pub(super) fn to_pem(&self) -> String {
         self.key.serialize_pem() + &self.certificate.pem()
@@ -57,7 +57,7 @@ pub(super) fn meta_cert(server_key: &NodePublic, now: SystemTime) -> Result<Cert
 
 /// A certificate for `names`, which may include IP addresses. Clients pin it, so a replacement would change every client's map.
 /// It therefore never expires, and its dates do not depend on this machine's clock.
-pub(super) fn self_signed(names: &[String]) -> Result<Minted, rcgen::Error> {
+pub(super) fn self_signed(names: &[String]) -> Result<Generated, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(names.first().map_or("causeway", String::as_str));
     params.subject_alt_names = subject_names(names)?;
@@ -69,7 +69,7 @@ pub(super) fn self_signed(names: &[String]) -> Result<Minted, rcgen::Error> {
 }
 
 /// The TLS-ALPN-01 challenge certificate for `domain` (RFC 8737 section 3).
-pub(super) fn challenge(domain: &str, digest: &[u8; 32], now: SystemTime) -> Result<Minted, rcgen::Error> {
+pub(super) fn challenge(domain: &str, digest: &[u8; 32], now: SystemTime) -> Result<Generated, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(domain);
     params.subject_alt_names = subject_names(&[domain.to_owned()])?;
@@ -89,9 +89,9 @@ pub(super) fn request(names: &[String]) -> Result<(KeyPair, Vec<u8>), rcgen::Err
     Ok((key, request))
 }
 
-fn sign(params: CertificateParams) -> Result<Minted, rcgen::Error> {
+fn sign(params: CertificateParams) -> Result<Generated, rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    Ok(Minted { certificate: params.self_signed(&key)?, key })
+    Ok(Generated { certificate: params.self_signed(&key)?, key })
 }
 
 fn subject_names(names: &[String]) -> Result<Vec<SanType>, rcgen::Error> {

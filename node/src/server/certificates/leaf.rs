@@ -103,7 +103,7 @@ const OUTDATED: [&str; 5] =
     ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.5", "1.2.840.10040.4.3", "1.2.840.10045.4.1", "1.3.14.3.2.29"];
 
 /// The OID of Certificate Transparency timestamps (SCTs). Only public CAs embed them, and their roots never sign a leaf directly.
-const LOG_RECEIPTS: &str = "1.3.6.1.4.1.11129.2.4.2";
+const SCT_LIST_OID: &str = "1.3.6.1.4.1.11129.2.4.2";
 
 impl Issuer {
     /// Looks for the issuer of `certificate` among the `others` in the chain.
@@ -125,7 +125,7 @@ impl Issuer {
                 ParsedExtension::AuthorityKeyIdentifier(key) => key.authority_cert_issuer.iter().flatten().any(
                     |above| matches!(above, GeneralName::DirectoryName(above) if above.as_raw() != certificate.issuer().as_raw()),
                 ),
-                _ => extension.oid.to_id_string() == LOG_RECEIPTS,
+                _ => extension.oid.to_id_string() == SCT_LIST_OID,
             }),
             is_outdated: is_outdated(certificate) || shown.is_some_and(is_outdated),
         })

@@ -61,7 +61,7 @@ pub use status::{CertificateStatus, Fault};
 pub const HTTP2: &[u8] = b"h2";
 
 /// How often the files and the validity dates are checked.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long a certificate that does not match the DERP map is served, to see whether clients accept it anyway. Disconnected
 /// clients reconnect within 5 s.
@@ -71,7 +71,7 @@ const TRIAL: Duration = Duration::from_secs(6);
 const ORDER_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 
 /// How many checks wait for the first DERP map, which gives the name of a load balancer.
-const LOOKS_WITHOUT_MAP: u32 = 5;
+const CHECKS_WITHOUT_MAP: u32 = 5;
 
 /// The certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +164,7 @@ pub struct ServerCertificate {
     /// Reloads the files, or renews by ACME.
     pub(crate) update: Job,
     expected: Mutex<Expected>,
-    shown: Mutex<Shown>,
+    shown: Mutex<Reception>,
     selection: Selection,
     rejections: Mutex<rejections::Rejections>,
     standing: watch::Sender<CertificateStatus>,
@@ -172,25 +172,25 @@ pub struct ServerCertificate {
 
 /// How clients have responded to the current certificate.
 #[derive(Debug, Clone, Copy)]
-struct Shown {
+struct Reception {
     since: SystemTime,
     /// Whether a client has accepted this certificate, or a previous one with the same names.
     taken: bool,
     /// The clients' response to this exact certificate.
-    said: Said,
+    response: ClientResponse,
 }
 
 /// The clients' response to a certificate. One acceptance outweighs any number of rejections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum ClientResponse {
     Nothing,
     Refused,
     Taken,
 }
 
-impl Shown {
+impl Reception {
     const fn new(since: SystemTime) -> Self {
-        Self { since, taken: false, said: Said::Nothing }
+        Self { since, taken: false, response: ClientResponse::Nothing }
     }
 
     fn trial(&self, now: SystemTime) -> Trial {
@@ -221,7 +221,10 @@ impl ServerCertificate {
                 let client = Box::new(AcmeClient::new(settings)?);
                 let cached = client.cached();
                 placeholder = cached.is_none();
-                (cached.map_or_else(|| generate::self_signed(names).map(generate::Minted::into_pair), Ok)?, Source::Acme(client))
+                (
+                    cached.map_or_else(|| generate::self_signed(names).map(generate::Generated::into_pair), Ok)?,
+                    Source::Acme(client),
+                )
             }
         };
         let certificate = Self {
@@ -239,7 +242,7 @@ impl ServerCertificate {
             is_retry_requested: AtomicBool::new(false),
             problem: Mutex::new(None),
             expected: Mutex::default(),
-            shown: Mutex::new(Shown::new(now)),
+            shown: Mutex::new(Reception::new(now)),
             selection: Selection::default(),
             rejections: Mutex::default(),
             standing: watch::Sender::default(),
@@ -251,7 +254,7 @@ impl ServerCertificate {
     /// Sets what clients expect of the certificate, beyond valid dates.
     pub fn expect(&self, expected: Expected, now: SystemTime) {
         *self.expected.lock() = expected;
-        *self.shown.lock() = Shown::new(now);
+        *self.shown.lock() = Reception::new(now);
         self.look(now);
     }
 
@@ -263,14 +266,14 @@ impl ServerCertificate {
     /// Records that a client speaks DERP over TLS to this node, and so has accepted the certificate.
     pub fn note_taken(&self) {
         let mut shown = self.shown.lock();
-        (shown.taken, shown.said) = (true, Said::Taken);
+        (shown.taken, shown.response) = (true, ClientResponse::Taken);
     }
 
     /// Records a failed handshake. It counts as a rejection if the client's alert blames the certificate.
     pub fn note_failed(&self, error: &io::Error) {
         let mut shown = self.shown.lock();
-        if is_about_certificate(error) && shown.said == Said::Nothing {
-            shown.said = Said::Refused;
+        if is_about_certificate(error) && shown.response == ClientResponse::Nothing {
+            shown.response = ClientResponse::Refused;
         }
     }
 
@@ -290,7 +293,8 @@ impl ServerCertificate {
     /// an alert, so it causes only a warning, which ends once a client accepts the certificate.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let is_refused = self.shown.lock().said == Said::Refused && *self.standing.borrow() == CertificateStatus::Usable;
+        let is_refused =
+            self.shown.lock().response == ClientResponse::Refused && *self.standing.borrow() == CertificateStatus::Usable;
         let Some(leaf) = self.leaf().filter(|_| is_refused) else { return Vec::new() };
         let why = match leaf.issuer {
             None => "because it is self-signed: add it to their trust store, or pin it in the DERP map".to_owned(),
@@ -425,25 +429,25 @@ impl ServerCertificate {
     async fn watch(&self, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
         let mut expiry = ExpiryAlarm::default();
         let mut told = None;
-        let mut ticks = looks();
+        let mut ticks = check_interval();
         for look in 0u32.. {
             ticks.tick().await;
             let now = clock();
             if let Some(leaf) = self.leaf() {
                 expiry.look(&leaf.validity, now, metrics);
             }
-            let settled = self.expected.lock().follow_map() || look >= LOOKS_WITHOUT_MAP;
+            let settled = self.expected.lock().follow_map() || look >= CHECKS_WITHOUT_MAP;
             self.look(now);
             let fault = self.fault(&self.expected.lock(), now);
             let judged = fault.as_ref().map(|fault| (fault.reason(), *self.standing.borrow() == CertificateStatus::Usable));
             if judged != told && settled && !self.is_change_postponed() {
                 told = judged;
-                self.tell(fault.as_ref());
+                self.log_status(fault.as_ref());
             }
         }
     }
 
-    fn tell(&self, fault: Option<&Fault>) {
+    fn log_status(&self, fault: Option<&Fault>) {
         let place = self.place();
         match fault {
             None => tracing::info!(%place, "clients can verify this node's certificate again"),
@@ -459,7 +463,7 @@ impl ServerCertificate {
     async fn bring_up_to_date(&self, tasks: &Tasks, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
         let (mut renewal, mut records) = (Renewal::default(), Records::default());
         let mut seen = None;
-        let mut ticks = looks();
+        let mut ticks = check_interval();
         loop {
             ticks.tick().await;
             match &self.source {
@@ -485,7 +489,7 @@ impl ServerCertificate {
         let before = names();
         self.current.store(pair);
         let mut shown = self.shown.lock();
-        *shown = if names() == before { Shown { said: Said::Nothing, ..*shown } } else { Shown::new(now) };
+        *shown = if names() == before { Reception { response: ClientResponse::Nothing, ..*shown } } else { Reception::new(now) };
         drop(shown);
         self.look(now);
     }
@@ -517,7 +521,7 @@ impl ServerCertificate {
             }
             Err(error) => {
                 renewal.failed(clock());
-                let wait = renewal.leave_alone(client.wants_to_be_left_alone());
+                let wait = renewal.apply_retry_after(client.take_retry_after());
                 *self.problem.lock() = Some(error.to_string());
                 // The lack of a first certificate has its own finding.
                 if !self.placeholder.load(Ordering::Acquire) {
@@ -538,8 +542,8 @@ impl ServerCertificate {
     }
 }
 
-fn looks() -> Interval {
-    let mut ticks = tokio::time::interval(LOOK_PERIOD);
+fn check_interval() -> Interval {
+    let mut ticks = tokio::time::interval(CHECK_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

@@ -11,7 +11,7 @@ const RETRY_FIRST: Duration = Duration::from_secs(60);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
 /// The longest `Retry-After` that is honoured.
-const LEFT_ALONE_MAX: Duration = Duration::from_secs(24 * 3600);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// After a successful order, the next one waits for half the certificate's lifetime, up to this limit, even if the certificate is
 /// unusable. CAs limit duplicate certificates: Let's Encrypt allows five per week.
@@ -52,9 +52,9 @@ impl Renewal {
     }
 
     /// Applies the server's `Retry-After`, up to a day. Returns the new delay until the next attempt.
-    pub(super) fn leave_alone(&mut self, told: Duration) -> Duration {
+    pub(super) fn apply_retry_after(&mut self, told: Duration) -> Duration {
         let Some((_, wait)) = &mut self.last else { return Duration::ZERO };
-        self.retry_after = told.min(LEFT_ALONE_MAX);
+        self.retry_after = told.min(RETRY_AFTER_MAX);
         *wait = self.retry_after.max(*wait);
         *wait
     }
@@ -96,13 +96,13 @@ mod tests {
         let mut renewal = Renewal::default();
         let wait = renewal.failed(now);
         assert_eq!(
-            [renewal.leave_alone(Duration::ZERO), renewal.leave_alone(day / 2), renewal.leave_alone(9 * day)],
+            [renewal.apply_retry_after(Duration::ZERO), renewal.apply_retry_after(day / 2), renewal.apply_retry_after(9 * day)],
             [wait, day / 2, day]
         );
         assert!(!renewal.is_due(now + day / 2, never_enough) && renewal.is_due(now + day, never_enough));
         renewal.skip_backoff();
         assert!(!renewal.is_due(now + day / 2, never_enough), "Retry-After still applies");
-        renewal.leave_alone(Duration::ZERO);
+        renewal.apply_retry_after(Duration::ZERO);
         renewal.skip_backoff();
         assert!(renewal.is_due(now, never_enough));
         renewal.succeeded(now, None);

@@ -110,7 +110,7 @@ pub enum Fault {
 
 impl Fault {
     /// Whether the fault is permanent: the certificate has the wrong kind or the wrong names, rather than the wrong dates.
-    pub(super) const fn is_for_good(&self) -> bool {
+    pub(super) const fn is_permanent(&self) -> bool {
         match self {
             Self::Pending { .. } | Self::Expired { .. } | Self::NotValidYet { .. } | Self::IssuerOutOfDate { .. } => false,
             Self::OtherName { .. }

@@ -188,8 +188,8 @@ impl Kept {
     }
 
     /// Waits for the next check. Paused time advances automatically while all tasks are idle.
-    async fn next_look(&self) {
-        tokio::time::sleep(2 * LOOK_PERIOD).await;
+    async fn next_check(&self) {
+        tokio::time::sleep(2 * CHECK_PERIOD).await;
     }
 
     async fn served(&self) -> String {
@@ -199,7 +199,7 @@ impl Kept {
     }
 
     async fn end(self) {
-        self.tasks.end(LOOK_PERIOD).await.unwrap();
+        self.tasks.end(CHECK_PERIOD).await.unwrap();
     }
 }
 
@@ -208,22 +208,22 @@ async fn changed_files_are_taken_up_and_bad_ones_leave_the_old_pair_in_use() {
     let dir = tempfile::tempdir().unwrap();
     write_pair(dir.path(), "first.example");
     let kept = Kept::new(&files(dir.path()));
-    kept.next_look().await;
+    kept.next_check().await;
 
     write_pair(dir.path(), "second.example.longer");
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(kept.served().await, "second.example.longer");
 
     fs::write(dir.path().join("cert.pem"), "not a certificate").unwrap();
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(kept.served().await, "second.example.longer");
     assert_eq!(kept.metrics.certificate_reloads("refused"), 1, "looked at once, not every second");
 
     fs::remove_file(dir.path().join("cert.pem")).unwrap();
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(kept.served().await, "second.example.longer");
     write_pair(dir.path(), "third.example");
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(kept.served().await, "third.example");
     kept.end().await;
 }
@@ -244,13 +244,13 @@ async fn files_that_stay_unusable_are_a_finding_until_they_load_even_with_the_sa
         fs::File::open(&key_file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     };
     replace_key(&vec![b'x'; key.len()]);
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(job.finding(), None);
     tokio::time::sleep(causeway_proto::outage::LOCAL_GRACE).await;
     assert!(job.finding().unwrap().message.contains("tls.key_file"));
 
     replace_key(&key);
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!((job.finding(), &*kept.served().await), (None, "second.example"));
     kept.end().await;
 }
@@ -276,7 +276,7 @@ async fn the_certificate_that_clients_can_do_more_with_is_served_at_every_moment
     let standing = certificate.standing();
     let kept = Kept::following(certificate, clock);
     let shown = async || {
-        kept.next_look().await;
+        kept.next_check().await;
         let reason = standing.borrow().fault().map_or("usable", |(fault, _)| fault.reason());
         (kept.served().await, reason)
     };
@@ -308,13 +308,13 @@ async fn two_files_that_change_at_different_moments_are_taken_up_together() {
     for (first, second) in [("cert.pem", "key.pem"), ("key.pem", "cert.pem")] {
         let before = kept.served().await;
         fs::copy(next.path().join(first), dir.path().join(first)).unwrap();
-        kept.next_look().await;
+        kept.next_check().await;
         assert_eq!(kept.served().await, before, "a certificate is never served with another one's key");
         fs::copy(next.path().join(second), dir.path().join(second)).unwrap();
-        kept.next_look().await;
+        kept.next_check().await;
         assert_eq!(kept.served().await, "second.example");
         write_pair(dir.path(), "first.example");
-        kept.next_look().await;
+        kept.next_check().await;
     }
     kept.end().await;
 }
@@ -344,7 +344,7 @@ async fn links_that_are_turned_to_a_new_pair_are_followed_and_connections_stay()
     let (seen, mut client, mut server) = connect(&kept.config, &[], false).await.unwrap();
     assert_eq!(subject(&seen.chain[0]), "first.example");
     turn_to("2");
-    kept.next_look().await;
+    kept.next_check().await;
     assert_eq!(kept.served().await, "second.example");
 
     let mut received = [0; 5];
@@ -360,7 +360,7 @@ async fn links_that_are_turned_to_a_new_pair_are_followed_and_connections_stay()
     assert_eq!(through.served().await, "first.example");
     symlink(dir.path().join("2"), dir.path().join("aside")).unwrap();
     fs::rename(dir.path().join("aside"), &whole).unwrap();
-    through.next_look().await;
+    through.next_check().await;
     assert_eq!(through.served().await, "second.example");
     through.end().await;
     kept.end().await;

@@ -73,7 +73,7 @@ fn client_rate(parts: &DebugParts) -> Option<Rate> {
 use Source::{Buckets, Drops, Here, Histogram, Labelled, Maybe, Sum, Sums, Version};
 
 /// Drop reasons of upstream derper. `dup_client` is always 0 here: one connection of a key is always active.
-const STOCK_REASONS: [&str; 7] =
+const DERPER_REASONS: [&str; 7] =
     ["dup_client", "gone_disconnected", "queue_head", "queue_tail", "unknown_dest", "unknown_dest_on_fwd", "write_error"];
 
 /// Keys without a Prometheus type in upstream derper.
@@ -276,7 +276,7 @@ fn value(source: Source, parts: &DebugParts, samples: &Samples) -> Option<Value>
         }
         Drops(name) => {
             let kinds = PacketKind::ALL.map(PacketKind::label);
-            let pairs = STOCK_REASONS.into_iter().flat_map(|reason| kinds.map(|kind| (reason, kind)));
+            let pairs = DERPER_REASONS.into_iter().flat_map(|reason| kinds.map(|kind| (reason, kind)));
             Value::Drops(pairs.map(|at| (at, samples.sum(name, &[("reason", at.0), ("kind", at.1)]))).collect())
         }
         Histogram(name) => Value::Histogram {

@@ -61,7 +61,7 @@ pub trait Resolve: Send + Sync {
 const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
 
 /// How often that file is checked for changes.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const POLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Queries the configured DNS servers, or the system's.
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl Resolve for SystemResolver {
         let known = FileStamp::of(&self.system);
         Box::pin(async move {
             while FileStamp::of(&self.system) == known {
-                tokio::time::sleep(LOOK_PERIOD).await;
+                tokio::time::sleep(POLL_PERIOD).await;
             }
         })
     }

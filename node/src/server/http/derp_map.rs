@@ -35,13 +35,13 @@ struct WithDoors<'a> {
 }
 
 /// A cached document, preceded by the inputs that it was encoded from.
-type Made = (Arc<DerpMap>, Doors, Document);
+type CachedDocument = (Arc<DerpMap>, Doors, Document);
 
 /// The newest map's document.
 pub struct DerpMapDocument {
     maps: watch::Receiver<Option<Arc<DerpMap>>>,
     doors: Box<dyn Fn() -> Doors + Send + Sync>,
-    cached: Mutex<Option<Made>>,
+    cached: Mutex<Option<CachedDocument>>,
 }
 
 impl fmt::Debug for DerpMapDocument {

@@ -62,8 +62,8 @@ impl Response {
     /// The `Content-Length` to send. It is omitted for 204 and 304 and, as in derper, for a HEAD response with an empty body.
     #[must_use]
     pub fn content_length(&self, head_only: bool) -> Option<usize> {
-        let untold = matches!(self.status, 204 | 304) || head_only && self.body.is_empty();
-        (!untold).then_some(self.body.len())
+        let is_omitted = matches!(self.status, 204 | 304) || head_only && self.body.is_empty();
+        (!is_omitted).then_some(self.body.len())
     }
 
     /// Encodes the response, or only its head for a HEAD request. `connection` is the value of the `Connection` header.

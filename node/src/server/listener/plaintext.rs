@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The prefixes of HTTP requests. No TLS record starts with any of them.
-const BEGINNINGS: [&[u8; 5]; 5] = [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"OPTIO"];
+const REQUEST_PREFIXES: [&[u8; 5]; 5] = [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"OPTIO"];
 
 const ANSWER: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
@@ -18,7 +18,7 @@ const REQUEST_LEN_MAX: u64 = 64 * 1024;
 pub async fn is_spoken(socket: &TcpStream) -> io::Result<bool> {
     let mut beginning = [0; 5];
     let length = socket.peek(&mut beginning).await?;
-    Ok(BEGINNINGS.contains(&&beginning) && length == beginning.len())
+    Ok(REQUEST_PREFIXES.contains(&&beginning) && length == beginning.len())
 }
 
 /// Sends the explanation, and waits for the client to close the connection.

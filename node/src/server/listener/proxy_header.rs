@@ -16,10 +16,10 @@ use super::refusal::RefusalReason;
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How many bytes are peeked at a time. Most headers are shorter.
-const LOOK_LEN: usize = 256;
+const PEEK_LEN: usize = 256;
 
 /// The length of the shortest prefix that identifies a PROXY header.
-const TELLING_LEN: usize = 6;
+const SIGNATURE_LEN: usize = 6;
 
 /// Why a load balancer's connection is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub async fn client_of(socket: &mut TcpStream) -> Result<Option<SocketAddr>, Pro
 /// Peeks, and consumes only the bytes of the header, because the rest belongs to TLS or HTTP.
 async fn read_header(socket: &mut TcpStream) -> Result<ProxyHeader, ProxiedError> {
     let mut header = BytesMut::new();
-    let mut look = [0; LOOK_LEN];
+    let mut look = [0; PEEK_LEN];
     loop {
         let seen = socket.peek(&mut look).await?;
         if seen == 0 {
@@ -73,8 +73,8 @@ async fn read_header(socket: &mut TcpStream) -> Result<ProxyHeader, ProxiedError
 /// Whether the client begins with a PROXY header, without consuming it. An I/O error surfaces again when the socket is
 /// read.
 pub async fn sends_header(socket: &TcpStream) -> bool {
-    let mut look = [0; TELLING_LEN];
-    matches!(socket.peek(&mut look).await, Ok(TELLING_LEN) if ProxyHeader::may_begin(&look))
+    let mut look = [0; SIGNATURE_LEN];
+    matches!(socket.peek(&mut look).await, Ok(SIGNATURE_LEN) if ProxyHeader::may_begin(&look))
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub async fn keep_reading(
 ) {
     let mut ticks = interval_at(tokio::time::Instant::now() + PERIOD, PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut says_why = true;
+    let mut should_log_error = true;
     loop {
         tokio::select! {
             () = cancel.cancelled() => return,
@@ -74,7 +74,7 @@ pub async fn keep_reading(
         // The dump blocks while the kernel lists every connection.
         let Ok(read) = spawn_blocking(move || read_all(&listeners)).await else { return };
         if let Err(error) = &read
-            && std::mem::take(&mut says_why)
+            && std::mem::take(&mut should_log_error)
         {
             tracing::info!(%error, "failed to read the TCP round-trip times of clients");
         }

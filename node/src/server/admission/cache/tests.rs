@@ -168,17 +168,17 @@ async fn questions_on_their_way_are_bounded() {
     while let Ok(question) = questions.try_recv() {
         asked.push(question);
     }
-    assert_eq!(asked.len(), ASKING_MAX);
+    assert_eq!(asked.len(), QUERIES_MAX);
     for (_, answer) in asked {
         answer.send(Ok(Decision::Allow)).unwrap();
     }
     let answer_the_rest = async {
-        for _ in ASKING_MAX..300 {
+        for _ in QUERIES_MAX..300 {
             questions.recv().await.unwrap().1.send(Ok(NO)).unwrap();
         }
     };
     let (decisions, ()) = futures::join!(futures::future::join_all(waiting), answer_the_rest);
-    assert_eq!(decisions.iter().filter(|decision| **decision == NO).count(), 300 - ASKING_MAX);
+    assert_eq!(decisions.iter().filter(|decision| **decision == NO).count(), 300 - QUERIES_MAX);
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,7 +188,7 @@ async fn a_probe_overtakes_a_flood_of_logins() {
     let probe = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let unanswered: Vec<_> = std::iter::from_fn(|| questions.try_recv().ok()).collect();
-        assert_eq!(unanswered.len(), ASKING_MAX);
+        assert_eq!(unanswered.len(), QUERIES_MAX);
         let answer = async { questions.try_recv().unwrap().1.send(Ok(NO)).unwrap() };
         (futures::join!(cached.probe(applicant(0)), answer).0, unanswered)
     };

@@ -8,7 +8,7 @@ use causeway_proto::key::{NodePublic, TypedKeyError};
 use super::ListError;
 
 /// A run of this many hex digits identifies a single key.
-const TELLING_DIGITS: usize = 16;
+const IDENTIFYING_DIGITS: usize = 16;
 
 /// The most digit runs that are stored, enough for a few hundred lines. Beyond this, the invalid lines may name any
 /// key.
@@ -20,8 +20,8 @@ pub(super) struct BadLines {
     first: usize,
     why: TypedKeyError,
     count: usize,
-    /// Every run of [`TELLING_DIGITS`] hex digits in those lines.
-    runs: HashSet<[u8; TELLING_DIGITS]>,
+    /// Every run of [`IDENTIFYING_DIGITS`] hex digits in those lines.
+    runs: HashSet<[u8; IDENTIFYING_DIGITS]>,
     /// Whether some line does not show which key it was meant to name.
     pub(super) is_vague: bool,
     /// The file ends within a key, so further lines may be missing.
@@ -52,7 +52,7 @@ impl BadLines {
 
     /// Whether an invalid line contains part of `key`.
     pub(super) fn resembles(&self, key: &NodePublic) -> bool {
-        key.to_untyped_hex().as_bytes().array_windows::<TELLING_DIGITS>().any(|run| self.runs.contains(run))
+        key.to_untyped_hex().as_bytes().array_windows::<IDENTIFYING_DIGITS>().any(|run| self.runs.contains(run))
     }
 
     /// The error that reports the first invalid line.

@@ -185,23 +185,23 @@ async fn the_tailscale_daemon_is_asked_over_its_socket() {
 async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() {
     let dir = tempfile::tempdir().unwrap();
     let (path, socket) = (dir.path().join("allow"), dir.path().join("tailscaled.sock"));
-    let nobodys = applicant().key;
+    let probe_key = applicant().key;
     let (server, address) = Server::tcp(Behaviour::allow(true)).await;
     let daemon = Server::unix(Behaviour::Daemon("Running", 404), &socket);
     let sources =
-        vec![AdmissionSource::AllowFile(list(&path, &[nobodys])), url(address), AdmissionSource::Tailscaled(socket.clone())];
+        vec![AdmissionSource::AllowFile(list(&path, &[probe_key])), url(address), AdmissionSource::Tailscaled(socket.clone())];
     let lifetimes =
         Lifetimes { allow: Duration::from_secs(300), deny: Duration::from_secs(300), stale: Duration::from_secs(300) };
     let admission = policy(sources, false, lifetimes);
     // Any explicit answer shows that the source works, even an approval.
-    assert_eq!(admission.faults(nobodys).await, [""; 0]);
+    assert_eq!(admission.faults(probe_key).await, [""; 0]);
     server.behave(Behaviour::allow(false));
     let once = daemon.requests().len();
-    assert_eq!(admission.faults(nobodys).await, [""; 0]);
+    assert_eq!(admission.faults(probe_key).await, [""; 0]);
     assert_eq!((server.requests().len(), daemon.requests().len()), (2, 2 * once), "asked each time");
-    assert!(server.requests()[0].contains(&nobodys.to_text()));
+    assert!(server.requests()[0].contains(&probe_key.to_text()));
     // The approval of the probe was not cached, so it admits no client.
-    let applicant = Applicant { key: nobodys, source: IpAddr::V4(Ipv4Addr::LOCALHOST) };
+    let applicant = Applicant { key: probe_key, source: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     assert_eq!(admission.decide(applicant).await, Decision::Deny(Denial::UrlDenied));
 
     fs::write(&path, "nonsense").unwrap();
@@ -213,14 +213,14 @@ async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() 
         (Behaviour::Close, "admission by verify_url: "),
     ] {
         server.behave(behaviour);
-        let faults = admission.faults(nobodys).await;
+        let faults = admission.faults(probe_key).await;
         assert!(faults[0].contains("allow, line 1") && faults[1].starts_with(why), "{faults:?}");
         assert!(faults[2].starts_with("admission by tailscaled: status 500") && faults.len() == 3, "{faults:?}");
     }
     daemon.behave(Behaviour::Daemon("Stopped", 404));
-    let faults = admission.faults(nobodys).await;
+    let faults = admission.faults(probe_key).await;
     assert!(faults[2].starts_with("admission by tailscaled: the daemon is in state \"Stopped\""), "{faults:?}");
-    assert_eq!(policy(vec![], false, FORGETFUL).faults(nobodys).await, [""; 0]);
+    assert_eq!(policy(vec![], false, FORGETFUL).faults(probe_key).await, [""; 0]);
 }
 
 /// A response from an intermediary, or a truncated one, is an outage: recently admitted clients can still log in, and no denial

@@ -29,19 +29,19 @@ const BODY_LEN_MAX: usize = 256 * 1024;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The `Retry-After` of the server's last response, if that was a refusal.
-pub(super) type LeftAlone = Arc<Mutex<Option<Duration>>>;
+pub(super) type RetryAfter = Arc<Mutex<Option<Duration>>>;
 
 /// The HTTP client that `instant_acme` uses.
 #[derive(Clone)]
 pub(super) struct Https {
     client: HttpClient,
-    left_alone: LeftAlone,
+    retry_pause: RetryAfter,
 }
 
 impl Https {
     /// Verifies the server with `config`. Connections run as tasks on the caller's runtime.
-    pub(super) fn new(config: Arc<ClientConfig>, tasks: &Tasks, left_alone: LeftAlone) -> Self {
-        Self { client: HttpClient::new(Transport::Tcp { tls: config }, Handle::current(), tasks.clone()), left_alone }
+    pub(super) fn new(config: Arc<ClientConfig>, tasks: &Tasks, retry_pause: RetryAfter) -> Self {
+        Self { client: HttpClient::new(Transport::Tcp { tls: config }, Handle::current(), tasks.clone()), retry_pause }
     }
 
     async fn exchange(self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Full<Bytes>>, BoxError> {
@@ -53,7 +53,7 @@ impl Https {
         let (head, body) = self.client.ask(request).await?.into_parts();
         let refused = !head.status.is_success();
         let told = head.headers.get(RETRY_AFTER).filter(|_| refused).and_then(|value| value.to_str().ok());
-        *self.left_alone.lock() = told.and_then(|value| retry_after(value, wall_clock()));
+        *self.retry_pause.lock() = told.and_then(|value| retry_after(value, wall_clock()));
         let body = Limited::new(body, BODY_LEN_MAX).collect().await?.to_bytes();
         Ok(Response::from_parts(head, Full::new(body)))
     }
