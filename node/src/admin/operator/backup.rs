@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::policy::sort_out;
 use super::server::Caller;
-use super::{OperatorParts, asked_by, audit};
+use super::{OperatorParts, audit, caller_with_signer};
 use crate::admin::fanout::{BULK, OtherNodes};
 use crate::admin::policy::Enforcer;
 use crate::ingress::derp::config::is_read_only;
@@ -240,7 +240,7 @@ impl Backup for Serving {
             let from = self.others.member_behind(&request)?;
             return self.restore_files(request.into_inner(), from).map(Response::new);
         }
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let first = request.get_ref().restoration.as_ref().and_then(|restoration| restoration.items.first()).cloned();
         let first = first.ok_or_else(|| Status::invalid_argument("field restoration: has no item"))?;
         let restored = self.restore_at(&first.node, request.into_inner()).await?;

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use self::ownership::Ownership;
 use super::server::Caller;
-use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
+use super::{OperatorParts, WHO_LEN_MAX, audit, forwarded_caller};
 use crate::dataplane::clients::Registry;
 use crate::ingress::derp::frontend::Frontend;
 use crate::server::admission::{Applicant, Policy};
@@ -426,7 +426,7 @@ impl MaintenanceService {
 
 impl Maintenance for MaintenanceService {
     async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
-        let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
+        let (caller, allowed) = forwarded_caller(&self.status, &request, &request.get_ref().who)?;
         let call =
             v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..legacy::from_request(request)? };
         let is_signed = || match (&call.wish, action_of(&call)) {

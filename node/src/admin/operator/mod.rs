@@ -228,7 +228,7 @@ impl Operator for OperatorService {
     }
 
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let request = legacy::from_request(request)?;
         let formed = self.parts.admin.form_fleet(request.clone());
         let done = if self.parts.standalone && !request.change_access && !request.change_voters {
@@ -241,7 +241,7 @@ impl Operator for OperatorService {
     }
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed, only_if_down } = legacy::from_request(request)?;
         // Clients of the first release evict running nodes without `even_if_alive`. A signed request must set it.
         let even_if_alive = even_if_alive || (signed.is_none() && !only_if_down);
@@ -262,7 +262,8 @@ impl Operator for OperatorService {
 
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Result<Response<v1::DrainStatus>, Status> {
         let signed = request.get_ref().drain.as_ref().and_then(|drain| drain.signed.as_ref());
-        let (caller, v1::DrainNodeRequest { node, drain }) = (asked_by(&self.parts, &request, signed), request.into_inner());
+        let (caller, v1::DrainNodeRequest { node, drain }) =
+            (caller_with_signer(&self.parts, &request, signed), request.into_inner());
         let wish = Wish::Drain(drain.unwrap_or_default());
         drain::ask(&self.parts, &caller, &node, Some(wish), None).await
     }
@@ -373,7 +374,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::SetDerpMapSettingsRequest>,
     ) -> Result<Response<v1::SetDerpMapSettingsResponse>, Status> {
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let v1::SetDerpMapSettingsRequest { settings, dry_run, signed } = request.into_inner();
         let settings = settings.ok_or_else(|| Status::invalid_argument("field settings: must be set"))?;
         let details = causeway_rpc::audit::derp_map_settings(&settings);
@@ -406,7 +407,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::ChangeTx3CertificatesRequest>,
     ) -> Result<Response<v1::Tx3Certificates>, Status> {
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         Ok(Response::new(tx3::certificates(&self.parts, &caller, request.into_inner()).await?))
     }
 
@@ -428,7 +429,7 @@ impl Operator for OperatorService {
 }
 
 /// The caller of a request. For a caller on the Unix socket, this adds the name of the certificate that signed the request.
-fn asked_by<T>(parts: &OperatorParts, request: &Request<T>, signed: Option<&v1::SignedOrder>) -> Caller {
+fn caller_with_signer<T>(parts: &OperatorParts, request: &Request<T>, signed: Option<&v1::SignedOrder>) -> Caller {
     let caller = Caller::of(request);
     match signed.filter(|_| caller.local).and_then(|signed| parts.status.signer(signed)) {
         Some(name) => Caller { who: format!("{} with certificate {name:?}", caller.who).into(), ..caller },
@@ -440,7 +441,7 @@ fn asked_by<T>(parts: &OperatorParts, request: &Request<T>, signed: Option<&v1::
 const WHO_LEN_MAX: usize = 128;
 
 /// The operator whose request another node has forwarded, and whether that node may do so. Only voters may.
-fn passed_on<T>(status: &ControlStatus, request: &Request<T>, who: &str) -> Result<(Caller, Result<(), Status>), Status> {
+fn forwarded_caller<T>(status: &ControlStatus, request: &Request<T>, who: &str) -> Result<(Caller, Result<(), Status>), Status> {
     let peer = request.extensions().get::<PeerIdentity>().map(|peer| peer.node_id);
     let peer = peer.ok_or_else(|| Status::unauthenticated("the connection has no peer identity"))?;
     let who: String = who.chars().take(WHO_LEN_MAX).collect();

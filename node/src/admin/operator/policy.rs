@@ -16,7 +16,7 @@ use causeway_rpc::wire::policy::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{OperatorParts, asked_by, audit};
+use super::{OperatorParts, audit, caller_with_signer};
 use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
 use crate::admin::invitations::Invitations;
 use crate::admin::links::{Link, Links};
@@ -142,7 +142,7 @@ impl Policy for PolicyService {
             return Err(Status::failed_precondition("the fleet has a policy already: `causeway policy get` shows it"));
         }
         let exported = causeway_control::on_disk(|| self.enforcer.export());
-        let exported = audit::record(&asked_by(&self.parts, &request, None), "export_rules", "", exported);
+        let exported = audit::record(&caller_with_signer(&self.parts, &request, None), "export_rules", "", exported);
         exported.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
@@ -192,7 +192,7 @@ impl Policy for PolicyService {
     }
 
     async fn apply_policy(&self, request: Request<ApplyPolicyRequest>) -> Result<Response<Applied>, Status> {
-        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let Draft { base, content } = request.get_ref().draft.clone().unwrap_or_default();
         let (number, action) = (base.saturating_add(1), if content.is_some() { "apply_policy" } else { "undo_policy" });
         let committed = self.commit(request.into_inner()).await;

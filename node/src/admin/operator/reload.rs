@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Code, Request, Response, Status};
 
 use super::server::Caller;
-use super::{OperatorParts, audit, passed_on};
+use super::{OperatorParts, audit, forwarded_caller};
 use crate::admin::policy::Enforced;
 use crate::base::config::ConfigError;
 
@@ -144,7 +144,7 @@ impl ConfigurationService {
 
 impl Configuration for ConfigurationService {
     async fn reload(&self, request: Request<v1::ReloadRequest>) -> Result<Response<v1::ReloadOutcome>, Status> {
-        let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
+        let (caller, allowed) = forwarded_caller(&self.status, &request, &request.get_ref().who)?;
         let done = match allowed {
             Ok(()) => self.reload.reload(&self.status).await,
             Err(refused) => Err(refused),

@@ -12,7 +12,7 @@ use causeway_rpc::wire::tokens::{ChangeTokensRequest, ListTokensRequest, Token, 
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-use super::{MESSAGE_LEN_MAX, NetworksService, OperatorParts, asked_by, audit};
+use super::{MESSAGE_LEN_MAX, NetworksService, OperatorParts, audit, caller_with_signer};
 use crate::admin::links::Links;
 use crate::admin::policy::Enforcer;
 use crate::base::lifecycle::clock::wall_clock_us;
@@ -60,7 +60,7 @@ impl Tokens for TokensService {
     }
 
     async fn change_tokens(&self, request: Request<ChangeTokensRequest>) -> Result<Response<TokenList>, Status> {
-        let caller = asked_by(&self.0, &request, request.get_ref().signed.as_ref());
+        let caller = caller_with_signer(&self.0, &request, request.get_ref().signed.as_ref());
         let ChangeTokensRequest { change, signed } = request.into_inner();
         let action =
             change.and_then(|change| change.action).ok_or_else(|| Status::invalid_argument("field change: must be set"))?;

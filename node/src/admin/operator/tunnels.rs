@@ -21,7 +21,7 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{OperatorParts, asked_by, audit};
+use super::{OperatorParts, audit, caller_with_signer};
 use crate::admin::invitations::{self, Invitations};
 use crate::ingress::tx3::Tx3Admin;
 
@@ -95,7 +95,7 @@ impl Tunnels for TunnelsService {
         let action = action.ok_or_else(|| Status::invalid_argument("field change: must be set"))?;
         let signed = (!signed.is_empty()).then(|| v1::SignedOrder::decode(&signed[..])).transpose();
         let signed = signed.map_err(|error| Status::invalid_argument(format!("field signed: {error}")))?;
-        let caller = asked_by(&self.0, &request, signed.as_ref());
+        let caller = caller_with_signer(&self.0, &request, signed.as_ref());
         if *extends && let Action::Invite(invitation) = action {
             let verb = if invitation.expires_at_us == Some(ENDED_WITH_NETWORK) {
                 "end"

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::server::Caller;
-use super::{OperatorParts, audit, passed_on};
+use super::{OperatorParts, audit, forwarded_caller};
 use crate::ingress::tx3::Tx3Admin;
 use crate::server::protocol::handles::ProtocolHandles;
 
@@ -125,7 +125,7 @@ impl Tx3Service {
 
 impl Tx3 for Tx3Service {
     async fn kick(&self, request: Request<v1::KickRequest>) -> Result<Response<v1::KickReply>, Status> {
-        let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
+        let (caller, allowed) = forwarded_caller(&self.status, &request, &request.get_ref().who)?;
         let target = digest(&request.get_ref().digest)?;
         let done = allowed.map(|()| v1::KickReply { was_here: kick_here(&self.handles, &target) });
         audit::record(&caller, "kick_target", &format!("target={target}"), done).map(Response::new)

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::Prober;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between logins at a node that sends no reports.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -19,7 +19,7 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn watch(prober: Arc<Prober>) {
     let mut next_logins: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
-        prober.status.tick(LOOK_INTERVAL).await;
+        prober.status.tick(CHECK_INTERVAL).await;
         let targets = prober.status.probe_targets();
         let down: BTreeSet<NodeId> = targets.iter().filter(|target| !target.is_running).map(|target| target.node).collect();
         next_logins.retain(|node, _| down.contains(node));

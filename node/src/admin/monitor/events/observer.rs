@@ -18,7 +18,7 @@ use super::{EventLog, info, shortened};
 use crate::admin::monitor::Monitor;
 use crate::admin::monitor::health::Snapshot;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a node starts observing. One that has just started or joined is not connected yet, and lacks the events
 /// of the others.
 const WARM_UP: Duration = Duration::from_secs(4);
@@ -36,7 +36,7 @@ type Facts = BTreeMap<String, Event>;
 pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
     let (status, log) = (&monitor.status, &*monitor.events);
     while status.fleet_id().is_empty() {
-        status.tick(LOOK_INTERVAL).await;
+        status.tick(CHECK_INTERVAL).await;
     }
     sleep(WARM_UP).await;
     let mut observer = Observer::resuming(log);
@@ -54,7 +54,7 @@ pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
             map_changes.look(log, link.network.id, &link.network.name, link.changes(), Instant::now());
         }
         guests.look(log, monitor.displaced_clients(), Instant::now());
-        status.tick(LOOK_INTERVAL).await;
+        status.tick(CHECK_INTERVAL).await;
     }
 }
 

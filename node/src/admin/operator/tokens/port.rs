@@ -200,7 +200,7 @@ impl TokenPort {
             wanted.region_id = 0;
         }
         let predecessors = Predecessors::find(&self.parts, join, &wanted.host, sender).await;
-        let former_region = predecessors.pass_on_place(&mut wanted)?;
+        let former_region = predecessors.inherit_from_predecessor(&mut wanted)?;
         let avoided_region_ids = links.other_region_ids();
         if join.region_id_is_hint && avoided_region_ids.contains(&wanted.region_id) {
             wanted.region_id = 0;

@@ -115,7 +115,7 @@ impl Predecessors {
 
     /// Makes `wanted` replace a predecessor, and returns that node's region. The name and region of a departed node are only
     /// defaults.
-    pub(super) fn pass_on_place(&self, wanted: &mut Use) -> Result<Option<Region>, Status> {
+    pub(super) fn inherit_from_predecessor(&self, wanted: &mut Use) -> Result<Option<Region>, Status> {
         self.check_replaceable()?;
         wanted.replaces = self.ids();
         let named = self.members.iter().find(|(record, _)| record.name == wanted.node);
