@@ -339,7 +339,7 @@ fn configured(config: &Config, bound: &Bound, certificate: &ServerCertificate, e
         derp: Some(bound.derp),
         stun: if has_random_stun || entry.stun_port().is_none() { None } else { bound.get(stun::NAME) },
         entry,
-        has_proxy: reach::ends_tls_elsewhere(config),
+        has_proxy: reach::has_terminating_proxy(config),
         certificate: certificate.origin(),
         own_addresses: BTreeSet::new(),
         idle_hours: 0,

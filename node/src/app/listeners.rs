@@ -74,13 +74,13 @@ impl Listeners {
 
 impl OwnPorts {
     /// Starts the accept loops of these listeners.
-    pub(super) fn serve(self, tasks: &Tasks, runtime: &Handle, counts: &IngressMetrics, takers: Takers) {
+    pub(super) fn serve(self, tasks: &Tasks, runtime: &Handle, counts: &IngressMetrics, handlers: Handlers) {
         let serve = |name, listener: Option<Listener>, take: Box<dyn FnMut(TcpStream, SocketAddr) + Send>| {
             if let Some(listener) = listener {
                 tasks.spawn_on(runtime, listener.run(tasks.cancel.clone(), counts.accept(name), take));
             }
         };
-        let Takers { metrics, mesh, operator } = takers;
+        let Handlers { metrics, mesh, operator } = handlers;
         serve(METRICS, self.metrics, Box::new(move |socket, remote| metrics.take(socket, remote)));
         serve(mesh_port::LABEL, self.mesh, Box::new(move |socket, remote| mesh.take(socket, remote)));
         serve(operator_port::LABEL, self.operator, Box::new(move |socket, remote| operator.take(socket, remote)));
@@ -88,7 +88,7 @@ impl OwnPorts {
 }
 
 /// The handlers for connections to the node's own ports.
-pub(super) struct Takers {
+pub(super) struct Handlers {
     pub(super) metrics: MetricsPort,
     pub(super) mesh: Arc<MeshPort>,
     pub(super) operator: OperatorPort,

@@ -8,7 +8,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
-use super::settings::{Config, Source, are_in_each_others_way};
+use super::settings::{Config, Source, listeners_conflict};
 use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::server::listener::tcp::{BindError, Listener};
 
@@ -34,7 +34,7 @@ pub(super) fn bind(wanted: SocketAddr, data_dir: &Path, source: &Source) -> Resu
     }
     let headscale = headscale::CONFIG_FILES.iter().find_map(|file| headscale::Listeners::parse(&input::read_string(file).ok()?));
     let is_headscales =
-        |port| headscale.iter().flat_map(|listeners| &listeners.tcp).any(|other| are_in_each_others_way(at(port), *other));
+        |port| headscale.iter().flat_map(|listeners| &listeners.tcp).any(|other| listeners_conflict(at(port), *other));
     let (is_explicit, previous) = (source.explicit_listeners().contains("metrics"), stored_port(data_dir));
     let reason = if is_headscales(wanted.port()) {
         "Headscale is configured to use it"

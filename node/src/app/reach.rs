@@ -11,7 +11,7 @@ use super::settings::Config;
 use crate::base::config::Problem;
 use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;
-pub(super) use pin::{MapPin, tell_map_entry};
+pub(super) use pin::{MapPin, log_map_entry};
 
 /// The addresses to advertise, and the problems with them.
 pub(super) struct Reach {
@@ -45,7 +45,7 @@ impl Reach {
         }
         let remedy =
             format!("set derp.listen to [::]:{} to accept both IPv4 and IPv6, or set advertise.ipv6 = \"none\"", listener.port());
-        if nobody_listens(address, listener.port()) {
+        if is_local_port_unused(address, listener.port()) {
             "none".clone_into(&mut self.listed.ipv6);
             self.warnings.push(format!(
                 "advertise.ipv6: {address} is omitted from the DERP map because nothing listens on it: derp.listen is \
@@ -112,12 +112,12 @@ pub(super) fn may_be_proxied(config: &Config, bound: &Bound) -> bool {
 }
 
 /// Whether a proxy is configured that presents its own certificate to clients.
-pub(super) fn ends_tls_elsewhere(config: &Config) -> bool {
+pub(super) fn has_terminating_proxy(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.plain_http.is_empty()
 }
 
 /// Whether `address` belongs to this machine and no program listens on `port` there. Sends nothing.
-fn nobody_listens(address: Ipv6Addr, port: u16) -> bool {
+fn is_local_port_unused(address: Ipv6Addr, port: u16) -> bool {
     let is_own = || {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
         // The route to a local address has that address as its source.
@@ -141,11 +141,11 @@ mod tests {
     #[test]
     fn only_a_free_port_of_an_own_address_counts_as_nobody() {
         // Without IPv6 nothing is certain.
-        let Ok(taken) = TcpListener::bind("[::1]:0") else { return assert!(!nobody_listens(Ipv6Addr::LOCALHOST, 443)) };
+        let Ok(taken) = TcpListener::bind("[::1]:0") else { return assert!(!is_local_port_unused(Ipv6Addr::LOCALHOST, 443)) };
         let port = taken.local_addr().expect("bound").port();
-        assert!(!nobody_listens(Ipv6Addr::LOCALHOST, port), "another program");
+        assert!(!is_local_port_unused(Ipv6Addr::LOCALHOST, port), "another program");
         drop(taken);
-        assert!(nobody_listens(Ipv6Addr::LOCALHOST, port));
-        assert!(!nobody_listens("2001:db8::1".parse().expect("an address"), port), "another machine's");
+        assert!(is_local_port_unused(Ipv6Addr::LOCALHOST, port));
+        assert!(!is_local_port_unused("2001:db8::1".parse().expect("an address"), port), "another machine's");
     }
 }

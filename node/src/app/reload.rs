@@ -42,7 +42,7 @@ impl Reloader {
         let mut reloaded = self.source.reload();
         self.metrics.reloaded(reloaded.is_ok());
         if let Ok((Config { node, .. }, changed)) = &mut reloaded
-            && !self.source.file.mesh_key_place(Files::Here).is_empty()
+            && !self.source.file.mesh_key_path(Files::Here).is_empty()
             && self.mesh_keys.take_up(&node.mesh_key, node.mesh_key_next.as_ref())
             && !changed.iter().any(|field| field.starts_with("mesh_key"))
         {

@@ -140,7 +140,7 @@ impl FileConfig {
             data_dir: PathBuf::from(&self.data_dir),
             host_name: self.advertise.host_name.clone(),
             standalone: self.standalone,
-            has_mesh_key: !self.mesh_key_place(files).is_empty(),
+            has_mesh_key: !self.mesh_key_path(files).is_empty(),
             tolerated: (has_run && !self.admission.networks.is_empty() || self.has_policy(files)).then(Vec::new),
             ..Check::new(files)
         }
@@ -178,7 +178,7 @@ impl FileConfig {
 
     /// The path of the mesh key: the configured file, or the one that enrolment or the growth of a standalone node creates. Empty
     /// if there is none.
-    pub(super) fn mesh_key_place(&self, files: Files) -> String {
+    pub(super) fn mesh_key_path(&self, files: Files) -> String {
         let kept = mesh_key_file(Path::new(&self.data_dir));
         match (self.mesh_key_file.as_str(), self.enrolment.nonce_file.as_str()) {
             ("", "") if !(self.standalone && files.exists(&kept)) => String::new(),
@@ -188,7 +188,7 @@ impl FileConfig {
     }
 
     fn mesh_key(&self, check: &mut Check) -> MeshKey {
-        let (place, waits) = (self.mesh_key_place(check.files), !self.enrolment.nonce_file.is_empty());
+        let (place, waits) = (self.mesh_key_path(check.files), !self.enrolment.nonce_file.is_empty());
         if place.is_empty() && !self.standalone {
             let message = "is missing: set the path of the fleet's mesh key (64 hex digits), or set `standalone = true`";
             check.wrong("mesh_key_file", message);
@@ -206,7 +206,7 @@ impl FileConfig {
     }
 
     fn mesh_key_next(&self, check: &mut Check) -> Option<MeshKey> {
-        let place = self.mesh_key_place(check.files);
+        let place = self.mesh_key_path(check.files);
         let beside = format!("{place}.next");
         let is_beside = !place.is_empty() && check.files.exists(Path::new(&beside));
         let file = if self.mesh_key_next_file.is_empty() && is_beside { &beside } else { &self.mesh_key_next_file };
@@ -297,15 +297,15 @@ fn check_own_port(config: &Config, check: &mut Check) {
 /// Checks that each listener has a port of its own.
 fn check_ports(listeners: &[Listening], check: &mut Check) {
     for (index, Listening { field, address, kind }) in listeners.iter().enumerate() {
-        let in_the_way = |other: &&Listening| other.kind == *kind && are_in_each_others_way(*address, other.address);
-        if let Some(other) = listeners[..index].iter().find(in_the_way) {
+        let conflicts = |other: &&Listening| other.kind == *kind && listeners_conflict(*address, other.address);
+        if let Some(other) = listeners[..index].iter().find(conflicts) {
             check.wrong(field, format!("{address} is already used by {} ({}): choose another port", other.field, other.address));
         }
     }
 }
 
 /// Whether two listeners cannot both be bound. `[::]` takes the addresses of both families.
-pub(super) fn are_in_each_others_way(a: SocketAddr, b: SocketAddr) -> bool {
+pub(super) fn listeners_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     let covers = |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() && (a.is_ipv6() || b.is_ipv4());
     let (ip_a, ip_b) = (a.ip().to_canonical(), b.ip().to_canonical());
     a.port() != 0 && a.port() == b.port() && (covers(ip_a, ip_b) || covers(ip_b, ip_a))

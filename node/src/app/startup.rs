@@ -19,7 +19,7 @@ use self::foundation::Core;
 use self::ports::mesh_routes;
 use super::doors::OpenDoors;
 use super::host::Serving;
-use super::listeners::{Listeners, Takers};
+use super::listeners::{Handlers, Listeners};
 use super::moves::{self, Stopper, Surveyor};
 use super::reach;
 use super::reload::metrics::ConfigMetrics;
@@ -144,7 +144,7 @@ impl Startup<'_> {
         if self.config.mesh.listen.is_none() {
             context.handles.register(self.closed_mesh_port(&core.control, &mesh).spawn());
         }
-        listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
+        listeners.own.serve(self.tasks, runtime, &self.metrics, Handlers { metrics, mesh, operator });
         self.maintain_certificate(&core);
         if self.file.enrolment.bootstrap_expect > 0 {
             let form = bootstrap::form_fleet(&core.control, self.file.enrolment.bootstrap_expect);
@@ -228,7 +228,7 @@ impl Startup<'_> {
         let certificate = Arc::clone(&core.identity.certificate);
         if let Some(pin) = &core.identity.pin {
             if let Some(published) = pin.published() {
-                reach::tell_map_entry(&published, &core.control.nodes.borrow());
+                reach::log_map_entry(&published, &core.control.nodes.borrow());
             }
             let maintain = pin.clone().maintain(core.control.admin.clone(), core.control.nodes.clone());
             tasks.spawn_on(runtime, tasks.cancel.clone().run_until_cancelled_owned(maintain).map(drop));

@@ -12,7 +12,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::ends_tls_elsewhere;
+use super::has_terminating_proxy;
 use crate::app::host::DerpListener;
 use crate::app::listeners::Bound;
 use crate::app::settings::Config;
@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PROXY_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// Logs the entry for a handwritten DERP map, with which clients accept the self-signed certificate.
-pub(in crate::app) fn tell_map_entry(pin: &str, nodes: &NodeSet) {
+pub(in crate::app) fn log_map_entry(pin: &str, nodes: &NodeSet) {
     let own = nodes.get(nodes.own()).and_then(|own| derp_map_entry(&own.record));
     let entry = own.and_then(|entry| serde_json::to_string(&entry).ok()).unwrap_or_default();
     tracing::info!(pin, %entry, "the certificate is self-signed; clients need its pin in their DERP map, as served at /derpmap");
@@ -53,14 +53,14 @@ impl MapPin {
         let may_be_hidden = match config.tls {
             Tls::SelfSigned { .. } => {
                 has_other_port
-                    && ends_tls_elsewhere(config)
+                    && has_terminating_proxy(config)
                     && config.derp.plain_http_listen.is_some()
                     && config.proxy_protocol.derp.is_empty()
                     && bound.derp.ip().is_loopback()
             }
             // A DNS name may lead clients to a CDN, which neither the configuration nor this machine's resolver need show.
             Tls::Files { .. } if advertise.host_name.parse::<IpAddr>().is_ok() && !advertise.insecure_for_tests => {
-                has_other_port || ends_tls_elsewhere(config)
+                has_other_port || has_terminating_proxy(config)
             }
             Tls::Files { .. } | Tls::Acme(_) => return None,
         };
@@ -108,7 +108,7 @@ impl MapPin {
             if wanted != self.published {
                 admin.set_cert_name(wanted.as_deref().unwrap_or_default());
                 match &wanted {
-                    Some(pin) => tell_map_entry(pin, &nodes.borrow()),
+                    Some(pin) => log_map_entry(pin, &nodes.borrow()),
                     None => tracing::info!("clients now see another certificate; removed the pin from the DERP map"),
                 }
                 self.published = wanted;

@@ -147,7 +147,7 @@ impl Startup<'_> {
         }
         let control = ControlPlane::start(settings, record::control_deps(self.tasks)).await?;
         if bound.derp_listener == DerpListener::Node {
-            let proxied = reach::ends_tls_elsewhere(config);
+            let proxied = reach::has_terminating_proxy(config);
             let expected =
                 Expected::new(config.region.id, &config.advertise, bound.derp.port(), proxied, control.derp_map.clone());
             identity.certificate.expect(expected, wall_clock());
@@ -157,7 +157,7 @@ impl Startup<'_> {
 
     /// The key that stands in for the mesh key, if the node has none.
     fn standalone_key_file(&self) -> Option<PathBuf> {
-        self.file.mesh_key_place(Files::Here).is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
+        self.file.mesh_key_path(Files::Here).is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
     }
 
     pub(super) fn key_files(&self) -> KeyFiles {

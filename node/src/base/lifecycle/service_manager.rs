@@ -5,20 +5,20 @@ use sd_notify::NotifyState;
 
 /// Reports that the node is serving clients.
 pub fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status("serving clients")]);
+    send_state(&[NotifyState::Ready, NotifyState::Status("serving clients")]);
 }
 
 /// Reports that the node has started, but is waiting for an external event that may take any time.
 pub fn waiting(why: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(why)]);
+    send_state(&[NotifyState::Ready, NotifyState::Status(why)]);
 }
 
 /// Reports that the node is shutting down.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    send_state(&[NotifyState::Stopping]);
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn send_state(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, ?states, "failed to notify the service manager, which may stop the node as a result");
     }

@@ -23,7 +23,7 @@ const CAUSES_MAX: usize = 8;
 
 /// Forwards spans to another exporter. A batch that fails is lost.
 #[derive(Debug)]
-pub(super) struct ToldOnce<E> {
+pub(super) struct OutageLogger<E> {
     exporter: E,
     endpoint: String,
     /// The causes logged during the current outage.
@@ -34,7 +34,7 @@ pub(super) struct ToldOnce<E> {
     first_rejection: Once,
 }
 
-impl<E> ToldOnce<E> {
+impl<E> OutageLogger<E> {
     /// `endpoint` is named in the log.
     pub(super) fn new(exporter: E, endpoint: &str, abandoned: CancellationToken, rejections: Rejections) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl<E> ToldOnce<E> {
     }
 }
 
-impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
+impl<E: SpanExporter> SpanExporter for OutageLogger<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exported = self.exporter.export(batch).await;
         if self.abandoned.is_cancelled() {

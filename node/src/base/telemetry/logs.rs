@@ -38,7 +38,7 @@ impl LogFilter {
     pub fn set(&self, filter: &str) -> Result<(), LogsError> {
         // The subscriber lives as long as the process.
         drop(self.handle.reload(self::filter(filter)?));
-        tell_fault(filter);
+        log_fault(filter);
         Ok(())
     }
 }
@@ -55,7 +55,7 @@ pub fn init(filter_text: &str, format: LogFormat, traces: Option<&Traces>) -> Re
     };
     let (filter, handle) = reload::Layer::new(filter(filter_text)?);
     tracing_subscriber::registry().with(lines.with_filter(filter)).with(traces.map(Traces::layer)).try_init()?;
-    tell_fault(filter_text);
+    log_fault(filter_text);
     Ok(LogFilter { handle })
 }
 
@@ -79,7 +79,7 @@ fn no_level(filter: &str) -> Option<&str> {
     directives().find(|directive| !says_something && directive.bytes().all(|byte| byte.is_ascii_alphabetic()))
 }
 
-fn tell_fault(configured: &str) {
+fn log_fault(configured: &str) {
     if let Some(fault) = fault(configured) {
         tracing::warn!("log.filter: {fault}");
     }

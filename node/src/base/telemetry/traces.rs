@@ -25,7 +25,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::collector::Collector;
 use super::config::Otlp;
-use super::export::ToldOnce;
+use super::export::OutageLogger;
 use super::rejections::{self, Rejections};
 use crate::base::config::{Problem, without_credentials};
 
@@ -107,7 +107,7 @@ impl Traces {
             .build();
         let abandoned = CancellationToken::new();
         let rejections = Rejections::default();
-        let exporter = ToldOnce::new(exporter, &without_credentials(&otlp.endpoint), abandoned.clone(), rejections.clone());
+        let exporter = OutageLogger::new(exporter, &without_credentials(&otlp.endpoint), abandoned.clone(), rejections.clone());
         let mut batches = BatchConfigBuilder::default();
         if std::env::var_os("OTEL_BSP_MAX_QUEUE_SIZE").is_none() {
             batches = batches.with_max_queue_size(SPANS_MAX);

@@ -12,12 +12,12 @@ type Take = Box<dyn Fn(MeshStream, PeerIdentity) + Send + Sync>;
 /// The protocols that this node accepts from other nodes. Complete before the mesh port starts serving.
 pub struct Protocols {
     streams: Arc<Streams>,
-    takers: BTreeMap<Alpn, Take>,
+    handlers: BTreeMap<Alpn, Take>,
 }
 
 impl std::fmt::Debug for Protocols {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.takers.keys()).finish()
+        f.debug_set().entries(self.handlers.keys()).finish()
     }
 }
 
@@ -36,7 +36,7 @@ impl Protocols {
     /// An empty table.
     #[must_use]
     pub const fn new(streams: Arc<Streams>) -> Self {
-        Self { streams, takers: BTreeMap::new() }
+        Self { streams, handlers: BTreeMap::new() }
     }
 
     /// Passes the byte streams that other nodes open for `alpn` to `take`. They are limited, counted and closed like those of
@@ -69,22 +69,22 @@ impl Protocols {
         if !(1..=Alpn::LEN_MAX).contains(&alpn.0.len()) {
             return Err(ProtocolError::Length(alpn.0));
         }
-        if self.takers.contains_key(&alpn) {
+        if self.handlers.contains_key(&alpn) {
             return Err(ProtocolError::Taken(alpn));
         }
-        self.takers.insert(alpn, Box::new(take));
+        self.handlers.insert(alpn, Box::new(take));
         Ok(())
     }
 
     /// The registered protocols.
     #[must_use]
     pub fn names(&self) -> Vec<Alpn> {
-        self.takers.keys().copied().collect()
+        self.handlers.keys().copied().collect()
     }
 
     /// Passes a connection to the handler of `alpn`, which is one of [`Self::names`].
     pub fn take(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) {
-        if let Some(take) = self.takers.get(&alpn) {
+        if let Some(take) = self.handlers.get(&alpn) {
             take(connection, peer);
         }
     }

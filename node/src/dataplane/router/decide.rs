@@ -238,8 +238,8 @@ fn local(tables: &impl Tables, query: &RouteQuery<'_>) -> Option<bool> {
     }
     let local = tables.local(query.dst)?;
     // DERP allows only one hop between derpers.
-    let stock_to_stock = local.is_derper && query.arrival.is_from_derper();
-    (!stock_to_stock).then_some(local.proven)
+    let derper_to_derper = local.is_derper && query.arrival.is_from_derper();
+    (!derper_to_derper).then_some(local.proven)
 }
 
 struct Choice {
