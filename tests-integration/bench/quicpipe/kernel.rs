@@ -90,7 +90,7 @@ fn is_installed(program: &str, package: &str) -> bool {
 }
 
 /// Configures a veth end like a network card without segmentation or checksum offload, and with GRO.
-fn be_a_card(host: &Host, interface: &str) -> anyhow::Result<()> {
+fn emulate_nic(host: &Host, interface: &str) -> anyhow::Result<()> {
     let options = ["-K", interface, "tx", "off", "gro", "on"];
     let status = host.command("ethtool").args(options).stdout(Stdio::null()).stderr(Stdio::null()).status()?;
     ensure!(status.success(), "ethtool {options:?}: {status}");
@@ -111,7 +111,7 @@ fn measure(by: By, seconds: &mut [Vec<f64>]) -> anyhow::Result<()> {
     let ((alice, alice_at), (bob, bob_at)) = (network.neighbour()?, network.neighbour()?);
     let hub = network.hub();
     for (host, interface) in [(&alice, UPLINK), (&bob, UPLINK), (hub, "client1"), (hub, "client2")] {
-        be_a_card(host, interface)?;
+        emulate_nic(host, interface)?;
     }
     if by == By::Xdp("native") {
         // The veth driver drops packets that XDP transmits unless the peer has an XDP program too. Without a node, this program

@@ -19,7 +19,7 @@ use crate::process::pin;
 /// The number of sender-receiver pairs.
 pub(super) const PAIRS: usize = 8;
 /// The most datagrams in flight per pair. Those of all pairs fit in the queue of every socket and veth pair.
-const UNDER_WAY: usize = 20;
+const IN_FLIGHT_MAX: usize = 20;
 /// How long datagrams are sent.
 const MEASURED: Duration = Duration::from_secs(1);
 /// A pause this long means that a datagram was lost, not that the relay is busy.
@@ -107,20 +107,20 @@ impl Pair {
             datagram.splice(..0, head.concat());
         }
         let train = datagram.repeat(traffic.train);
-        let (mut under_way, mut arrived, mut batch) = (0, 0, Batch::default());
+        let (mut in_flight, mut arrived, mut batch) = (0, 0, Batch::default());
         loop {
-            while under_way + traffic.train <= UNDER_WAY && Instant::now() < until {
+            while in_flight + traffic.train <= IN_FLIGHT_MAX && Instant::now() < until {
                 send(&self.from, way.to, &train, datagram.len()).await?;
-                under_way += traffic.train;
+                in_flight += traffic.train;
             }
-            if under_way == 0 {
+            if in_flight == 0 {
                 return Ok(arrived);
             }
             self.to.receive(&mut batch).await?;
             // Count only this pair's datagrams, because the relay may still send packets of the registration.
             let count: usize = batch.runs().filter(|run| run.to == own).map(|run| run.count()).sum();
-            ensure!(count <= under_way, "more arrived than was sent");
-            under_way -= count;
+            ensure!(count <= in_flight, "more arrived than was sent");
+            in_flight -= count;
             arrived += count;
         }
     }

@@ -55,7 +55,7 @@ pub(crate) struct Crowd {
 
 /// The results of a storm.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Comeback {
+pub(crate) struct Recovery {
     /// When the first connection closed, in seconds since the Unix epoch.
     pub(crate) lost_at: f64,
     /// Seconds from then until each client was logged in again: those with an address of their own, and those of the office.
@@ -65,7 +65,7 @@ pub(crate) struct Comeback {
     pub(crate) failed: BTreeMap<String, usize>,
 }
 
-impl Comeback {
+impl Recovery {
     fn lost(&mut self) {
         if self.lost_at == 0.0 {
             self.lost_at = now();
@@ -82,7 +82,7 @@ pub(crate) fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// `crowd JSON`: prints a line when all are logged in, and the [`Comeback`] when all are back. Exits when its standard input
+/// `crowd JSON`: prints a line when all are logged in, and the [`Recovery`] when all are back. Exits when its standard input
 /// closes.
 pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
     let [crowd] = arguments else { bail!("crowd JSON") };
@@ -90,7 +90,7 @@ pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
     allow_many_files()?;
     let tls = Trust::insecure_for_tests()?.client_config();
     let (calm, hellos) = (Arc::new(Semaphore::new(CALM_LOGINS)), Arc::new(Semaphore::new(HELLOS)));
-    let comeback = Arc::new(Mutex::new(Comeback::default()));
+    let recovery = Arc::new(Mutex::new(Recovery::default()));
     let (progress, mut steps) = mpsc::channel(crowd.clients);
     let mut clients = JoinSet::new();
     for number in 0..crowd.clients {
@@ -99,7 +99,7 @@ pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
             tls: Arc::clone(&tls),
             hellos: Arc::clone(&hellos),
             key: NodePrivate::generate(),
-            comeback: Arc::clone(&comeback),
+            recovery: Arc::clone(&recovery),
         };
         let refuge = crowd.refuges[number % crowd.refuges.len()];
         clients.spawn(client.live(crowd.home, refuge, Arc::clone(&calm), progress.clone()));
@@ -111,7 +111,7 @@ pub(crate) async fn run(arguments: &[String]) -> anyhow::Result<()> {
     for _ in 0..crowd.clients {
         steps.recv().await.context("the clients")?;
     }
-    println!("{}", serde_json::to_string(&*comeback.lock())?);
+    println!("{}", serde_json::to_string(&*recovery.lock())?);
     // The parent process holds the other end.
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     Ok(())
@@ -123,7 +123,7 @@ struct Client {
     tls: Arc<ClientConfig>,
     hellos: Arc<Semaphore>,
     key: NodePrivate,
-    comeback: Arc<Mutex<Comeback>>,
+    recovery: Arc<Mutex<Recovery>>,
 }
 
 impl Client {
@@ -133,9 +133,9 @@ impl Client {
         drop(turn);
         progress.send(()).await.ok();
         drain(connection).await;
-        self.comeback.lock().lost();
+        self.recovery.lock().lost();
         let connection = self.come(refuge, true).await;
-        self.comeback.lock().back(self.source.is_none());
+        self.recovery.lock().back(self.source.is_none());
         progress.send(()).await.ok();
         drain(connection).await;
     }
@@ -155,7 +155,7 @@ impl Client {
                 Err(_) => "no answer in 10 s".to_owned(),
             };
             if is_counted {
-                *self.comeback.lock().failed.entry(why).or_default() += 1;
+                *self.recovery.lock().failed.entry(why).or_default() += 1;
             }
             failures += 1;
             sleep((PAUSE_FIRST * failures * failures).min(PAUSE_MAX).mul_f64(rand::random_range(0.5..1.5))).await;

@@ -26,7 +26,7 @@ use super::relay::Door;
 use super::statistics::percentile;
 pub(crate) use crowd::Crowd;
 pub(crate) use crowd::run as crowd;
-use crowd::{Comeback, now};
+use crowd::{Recovery, now};
 
 /// The clients of the node that is restarted, all at one address.
 const OFFICE: usize = 5_000;
@@ -63,11 +63,11 @@ async fn restart(clients: usize) -> anyhow::Result<()> {
     cluster.stop("a-1").await?;
     cluster.start_node("a-1").await?;
     let served_at = now();
-    let mut comeback = storm.over().await?;
+    let mut recovery = storm.over().await?;
     println!("\nstorm: a node restarts, and its {clients} clients of one address come back");
-    println!("  the node serves again after {:.1} s", served_at - comeback.lost_at);
+    println!("  the node serves again after {:.1} s", served_at - recovery.lost_at);
     let (pid, _) = cluster.node_process("a-1")?;
-    comeback.print();
+    recovery.print();
     print_node(cluster.node("a-1"), pid, clients, 0.0, &BTreeMap::new()).await
 }
 
@@ -85,10 +85,10 @@ async fn lost_node(clients: usize) -> anyhow::Result<()> {
         before.push((cpu_seconds(node.pid)?, refusals(node).await?));
     }
     cluster.kill("a-1").await?;
-    let mut comeback = storm.over().await?;
+    let mut recovery = storm.over().await?;
     let mut during = talk.samples();
     println!("\nstorm: a node is killed, and its {clients} clients log in at two others, {office} of them from one address");
-    comeback.print();
+    recovery.print();
     let half_a_round_trip = |sample: &mut [f64]| [50.0, 99.0, 100.0].map(|percent| percentile(sample, percent));
     for (name, sample) in [("calm", &mut calm), ("storm", &mut during)] {
         let [p50, p99, worst] = half_a_round_trip(sample);
@@ -130,7 +130,7 @@ async fn refusals(node: &FleetNode) -> anyhow::Result<BTreeMap<String, f64>> {
         .collect()
 }
 
-impl Comeback {
+impl Recovery {
     fn print(&mut self) {
         for (who, sample) in [("of one address", &mut self.office), ("of many addresses", &mut self.alone)] {
             if !sample.is_empty() {
@@ -171,7 +171,7 @@ impl Storm {
     }
 
     /// Returns when all clients are back.
-    pub(crate) async fn over(&mut self) -> anyhow::Result<Comeback> {
+    pub(crate) async fn over(&mut self) -> anyhow::Result<Recovery> {
         Ok(serde_json::from_str(&self.line().await?)?)
     }
 
