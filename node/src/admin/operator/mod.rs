@@ -77,7 +77,7 @@ pub struct OperatorParts {
     pub view: Arc<PresenceView>,
     /// gRPC to other nodes.
     pub peers: PeerChannels,
-    /// For the fleet CA's certificate.
+    /// Provides the fleet CA's certificate.
     pub tls: Arc<MeshTls>,
     /// Epoch and boot id of this process, as in [`v1::NodeStatus`].
     pub epoch: u64,

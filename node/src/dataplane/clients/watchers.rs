@@ -196,7 +196,7 @@ const fn present(connection: &ClientConnection) -> Frame {
     }
 }
 
-/// A PeerPresent frame for a client of another node. It has no address, which only that node knows.
+/// A `PeerPresent` frame for a client of another node. It has no address, which only that node knows.
 const fn present_elsewhere(key: NodePublic) -> Frame {
     Frame::PeerPresent { peer: key, addr: None, flags: PresentFlags::REGULAR }
 }

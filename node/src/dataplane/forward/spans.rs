@@ -37,7 +37,7 @@ impl Step {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Outcome {
     Written(Neighbour),
-    /// With the metric label `reason`.
+    /// Dropped, with the metric label `reason`.
     Dropped(&'static str),
     /// No slot was free, so the span ended while the packet was still here.
     Unknown,

@@ -42,7 +42,7 @@ pub(crate) enum Direction {
 /// A meter's changes since it was last read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reading {
-    /// By [`Direction`].
+    /// The bytes in each [`Direction`].
     pub(crate) bytes: [u64; 2],
     pub(crate) has_opened: bool,
     /// When the connection closed, in microseconds since the Unix epoch, and why.

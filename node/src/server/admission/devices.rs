@@ -55,7 +55,7 @@ const TOKEN_MARGIN: Duration = Duration::from_secs(120);
 /// Where the API is, and the OAuth client.
 #[derive(Debug, Clone)]
 pub struct DeviceApi {
-    /// Without a trailing slash.
+    /// The API's URL, without a trailing slash.
     pub(super) base_url: String,
     pub(super) client_id: String,
     pub(super) secret: ClientSecret,

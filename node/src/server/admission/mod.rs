@@ -76,9 +76,9 @@ impl Decision {
 /// Why a client is not admitted. Each variant is a value of the metric label `reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Denial {
-    /// Not in the allow list.
+    /// The key is not in the allow list.
     NotListed,
-    /// In the deny list.
+    /// The key or the app is in the deny list.
     Listed,
     /// The admission URL denies the client.
     UrlDenied,

@@ -27,7 +27,7 @@ pub(super) enum Value {
     Text(String),
     /// The label's name, and a number for each of its values.
     Labelled(&'static str, Vec<(&'static str, f64)>),
-    /// By reason and kind.
+    /// Dropped packets, by reason and kind.
     Drops(Vec<((&'static str, &'static str), f64)>),
     /// A histogram with cumulative buckets.
     Histogram {
@@ -49,9 +49,9 @@ enum Source {
     Sums(&'static [(&'static str, Labels)]),
     /// A label, and one of our metrics for each of its values.
     Labelled(&'static str, &'static [(&'static str, &'static str, Labels)]),
-    /// One of ours with the labels `reason` and `kind`.
+    /// One of our metrics, with the labels `reason` and `kind`.
     Drops(&'static str),
-    /// One of ours that is a histogram.
+    /// One of our histograms.
     Histogram(&'static str),
     /// A histogram that derper exports as a labelled counter: one label value per non-cumulative bucket, and one for
     /// another of our metrics.

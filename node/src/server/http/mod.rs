@@ -102,9 +102,9 @@ pub struct Site {
     pub derp_map: DerpMapDocument,
     /// The responses to pending ACME challenges.
     pub challenges: Arc<Challenges>,
-    /// For `/readyz`.
+    /// The node's health, for `/readyz`.
     pub health: Health,
-    /// For `/metrics`.
+    /// The node's metrics, for `/metrics`.
     pub exporter: Exporter,
     /// Counts requests.
     pub metrics: IngressMetrics,

@@ -47,7 +47,7 @@ pub(crate) struct Definition {
     pub(crate) section: AdmissionSection,
     /// A digest of the CA and the secret that a policy embeds.
     credentials: u64,
-    /// Files that could not be used. Their sources are missing, so the network must admit nobody.
+    /// Files that could not be used. Their sources are missing, so the network must admit no client.
     pub(crate) unusable: Vec<Problem>,
 }
 
