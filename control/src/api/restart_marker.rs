@@ -22,7 +22,7 @@ fn content(data_dir: &Path, next_epoch: u64) -> io::Result<String> {
     Ok(format!("{VERSION} {next_epoch} {} {}\n", dir.dev(), dir.ino()))
 }
 
-/// Not synced, because the marker is void after a power cut.
+/// Writes the marker. It is not synced, because it is void after a power cut anyway.
 pub(crate) fn write(data_dir: &Path, exiting: Epoch) -> io::Result<()> {
     fs::write(data_dir.join(FILE), content(data_dir, exiting.0 + 1)?)
 }

@@ -12,7 +12,7 @@ use causeway_proto::id::{NodeId, RegionId};
 /// Maximum number of voters.
 pub(super) const VOTERS_MAX: usize = 5;
 
-/// A node must have been alive and up to date for so long before it gets a vote.
+/// A node must have been alive and up to date for this long before it becomes a voter.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 
 /// A member of the Raft group, or an admitted node that is about to become one.
@@ -31,7 +31,7 @@ pub(super) struct Member {
     pub(super) leaves: bool,
     /// Reachable from here, following the log, and not fenced.
     pub(super) alive: bool,
-    /// Of no use as a voter: fenced, unreachable by any route, or not following the log.
+    /// Unusable as a voter: fenced, unreachable by any route, or not following the log.
     pub(super) lost: bool,
     /// Lost for the settle time.
     pub(super) gone: bool,

@@ -166,7 +166,7 @@ impl Follower {
         Self { levels, ..self }
     }
 
-    /// Passes on the health report of each heartbeat that has one, with the peer's wall clock.
+    /// Calls `on_report` with the health report of each heartbeat that has one, and the peer's wall clock.
     pub(crate) fn with_reports(self, on_report: impl Fn(Report, u64) + Send + Sync + 'static) -> Self {
         Self { on_report: Box::new(on_report), ..self }
     }

@@ -238,7 +238,7 @@ pub fn bytes(number: u64) -> String {
     }
 }
 
-/// Such as `1.5 kB/s`.
+/// Formats a rate, such as `1.5 kB/s`.
 pub(crate) fn byte_rate(per_second: f64) -> String {
     format!("{}/s", bytes(per_second.round() as u64))
 }

@@ -34,7 +34,7 @@ impl Identity {
         Self { name: clean_name(name), user: clean_name(user), network: clean_name(&client.network) }
     }
 
-    /// Such as `laptop (user ann, network acme)`; empty if nothing is known.
+    /// A description such as `laptop (user ann, network acme)`. Empty if nothing is known.
     pub(crate) fn text(&self) -> String {
         let details = [("user", &self.user), ("network", &self.network)].into_iter().filter(|(_, value)| !value.is_empty());
         let details = details.map(|(label, value)| format!("{label} {value}")).collect::<Vec<_>>().join(", ");
@@ -112,7 +112,7 @@ fn key_of(client: &Client) -> Bytes {
     client.machine.as_ref().map(|machine| machine.key.clone()).unwrap_or_default()
 }
 
-/// By key. The node that a client is connected to knows best, then the one that saw it last.
+/// The identity of each key. The node that a client is connected to takes precedence, then the one that saw it last.
 fn identities(mut clients: Vec<Client>) -> HashMap<Bytes, Identity> {
     clients.sort_by_key(|client| (client.connected, client.last_seen_us));
     clients.iter().map(|client| (key_of(client), Identity::of(client))).collect()
@@ -174,7 +174,7 @@ pub(crate) struct History {
     pub(crate) unanswered: Vec<Unanswered>,
 }
 
-/// Empty if the connected node cannot tell.
+/// Fetches a client's history. Empty if the connected node cannot provide it.
 pub(crate) async fn history(operator: &Operator, key: Bytes) -> History {
     let request = FindClientsRequest { keys: vec![key.clone()], with_last_seen: true, ..FindClientsRequest::default() };
     let Report { clients, unanswered, .. } = find(operator, request).await.unwrap_or_default();

@@ -44,7 +44,7 @@ pub(crate) fn host_name() -> String {
     input::read_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// For a process whose environment names no user, as in a container or a service.
+/// The name of this process's account, for an environment that names no user, as in a container or a service.
 static ACCOUNT_NAME: LazyLock<Option<String>> = LazyLock::new(|| {
     let id = std::process::Command::new("id").arg("-un").output().ok()?;
     Some(String::from_utf8(id.stdout).ok()?.trim().to_owned()).filter(|name| !name.is_empty())

@@ -111,7 +111,7 @@ impl Config {
         self.get(key)?.parse().ok()
     }
 
-    /// Empty if the key is not set.
+    /// The strings of a list. Empty if the key is not set.
     pub(crate) fn list(&self, key: Key<Vec<String>>) -> Vec<String> {
         self.item(key.name).and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     }

@@ -20,7 +20,7 @@ pub(super) const REGION_ID: u64 = 900;
 
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// In the data directory: the configuration that the variables result in.
+/// The subdirectory of the data directory that holds the configuration generated from the variables.
 pub(super) const GENERATED_DIR: &str = "container";
 
 /// Returns the configuration file: the mounted one, or one that is generated in the data directory.

@@ -2,7 +2,7 @@
 
 /// The node's program.
 pub const PROGRAM: &str = "/usr/bin/causewayd";
-/// Its configuration.
+/// The node's configuration.
 pub const CONFIG: &str = "/etc/causeway/causewayd.toml";
 /// The fleet's mesh key.
 pub const MESH_KEY: &str = "/etc/causeway/mesh.key";

@@ -1,12 +1,12 @@
 //! Advice that both the commands and the web console give.
 
-/// For nodes that admit any client.
+/// The advice for nodes that admit any client.
 pub(crate) const RESTRICT_ADMISSION: &str = "`causeway policy apply` restricts that.";
 
 pub(crate) const NO_LINK: &str =
     "no link reports to this fleet, so clients may not have these relays in their map: see `causeway link`";
 
-/// For relays that do not answer a link.
+/// The advice for relays that do not answer a link.
 pub(crate) const SILENT_RELAY: &str = "If a silent relay is running, check the network between the two";
 
 /// What a link with failover assumes about hosted Tailscale.

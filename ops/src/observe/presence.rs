@@ -91,7 +91,7 @@ impl Entry {
         Ok(Self { key: text_of(asked, &entry.key), claims, space: asked.name() })
     }
 
-    /// As a table for people.
+    /// Formats the entry as a table for people.
     #[must_use]
     pub fn text(&self) -> String {
         let header = ["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"];

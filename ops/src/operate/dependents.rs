@@ -19,7 +19,7 @@ pub(super) const LINK_WAIT: Duration = Duration::from_secs(100);
 /// How long `leave` waits.
 pub(super) struct Patience {
     pub(super) for_links: Duration,
-    /// For other nodes to return to service.
+    /// How long to wait for other nodes to return to service.
     pub(super) for_nodes: Duration,
     /// The command is rerun automatically when its connection breaks, and must not repeat a trial that has failed.
     pub(super) is_unattended: bool,

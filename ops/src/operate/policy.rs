@@ -41,7 +41,7 @@ pub(crate) struct Document {
     /// The revision that it was derived from, if it says so.
     pub(crate) revision: Option<u64>,
     toml: DocumentMut,
-    /// By the name that the text uses.
+    /// The contents of the files, by the name that the text uses.
     files: BTreeMap<String, String>,
 }
 
@@ -224,7 +224,7 @@ fn id_of(network: &dyn TableLike) -> String {
     Some(text_of(network, "id")).filter(|id| !id.is_empty()).unwrap_or_else(|| text_of(network, "name")).to_owned()
 }
 
-/// Empty unless `key` has a string.
+/// The string at `key`, or an empty one.
 fn text_of<'a>(table: &'a dyn TableLike, key: &str) -> &'a str {
     table.get(key).and_then(Item::as_str).unwrap_or_default()
 }

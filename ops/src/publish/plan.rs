@@ -38,7 +38,7 @@ pub(super) struct Facts<'a> {
     pub(super) delivery: Delivery<'a>,
     /// The regions that the control server has from other maps.
     pub(super) others: &'a [OtherRegion],
-    /// Only for a managed Headscale.
+    /// The facts about Tailscale's public relays. Set only for a managed Headscale.
     pub(super) public: Option<public::Facts<'a>>,
 }
 
@@ -58,7 +58,7 @@ pub(super) enum Delivery<'a> {
     Prompt(&'a [Fault]),
     /// Whenever an unmanaged Headscale reads the file.
     Unobserved,
-    /// The same, and the link checks its debug page, which shows this map if it can be read.
+    /// Like `Unobserved`, but the link checks Headscale's debug page, which shows this map if it can be read.
     Observed(Option<&'a Map>),
 }
 

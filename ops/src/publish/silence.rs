@@ -2,8 +2,8 @@
 //!
 //! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
 //! is broken, because the link's own path may differ from that of the clients. That excludes a relay's own port: the fleet probes
-//! its proxy. In turn, the fleet is told which nodes answer the link, so that it does not call them broken for a fault between
-//! the servers.
+//! its proxy. In turn, the link reports to the fleet which nodes answer it, so that it does not call them broken for a fault
+//! between the servers.
 
 mod probe;
 
@@ -28,7 +28,8 @@ use crate::client::token::TokenClient;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// An outage begins after this many probes in a row that are neither answered nor refused.
 const MISSES_MIN: u32 = 2;
-/// The same for a node that was down, and now accepts connections without answering. It is probably starting.
+/// The number of failed probes that begins an outage if a node was down, and now accepts connections without answering.
+/// It is probably starting.
 const FAILURES_WHILE_STARTING: u32 = 4;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
 const MISSES_RECENT: u32 = 15;

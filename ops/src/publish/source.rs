@@ -81,7 +81,7 @@ impl<'a> Sources<'a> {
         Ok(Self { settings, token, roots, known: named.clone(), named, fallback: News::default() })
     }
 
-    /// Only a link learns more than the map, and delivers `report`.
+    /// Fetches the fleet's map. Only a link learns more than the map, and delivers `report`.
     pub(super) async fn fetch(&mut self, published: &Map, report: Option<MapReport>) -> Result<Fleet, Failure> {
         let Some(token) = self.token else {
             return Ok(Fleet { map: self.fetch_from_any(published).await?, ..Fleet::default() });

@@ -181,7 +181,7 @@ impl Link {
         }
     }
 
-    /// Fails only if the command should end.
+    /// Publishes the map if that is due. Fails only if the command should end.
     async fn publish_if_due(
         &self,
         publisher: &mut Publisher<'_>,

@@ -37,7 +37,7 @@ const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `--add-guest` waits for the current relays.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same if a rejection would change the fleet. It counts only once it has lasted, because a node may lag.
+/// The wait if a rejection would change the fleet. A rejection counts only once it has lasted, because a node may lag.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `causeway expose`.

@@ -65,7 +65,7 @@ impl Fleets {
         Ok(fleets)
     }
 
-    /// For a command that writes the file `invitation` again, which may therefore be damaged or missing.
+    /// Loads the fleets for a command that rewrites the file `invitation`, which may therefore be damaged or missing.
     pub(super) fn load_to_change(dir: &Path) -> Result<Self, Failure> {
         let mut fleets = read_list(dir)?;
         if let Ok(Some(default)) = read_default(dir) {

@@ -53,7 +53,7 @@ impl Guests {
         Self { dir: file.with_added_extension(format!("{tag}.guests")), default: std::array::from_fn(|at| hash[at]) }
     }
 
-    /// Includes expired guests. A damaged file admits nobody, and does not affect the others.
+    /// Lists the guests, including expired ones. A damaged file admits no guest, and does not affect the others.
     pub(super) fn list(&self) -> anyhow::Result<BTreeMap<String, Guest>> {
         let mut guests = BTreeMap::from([(DEFAULT.to_owned(), Guest { secret: Some(self.default), expires_at_us: None })]);
         let files = match fs::read_dir(&self.dir) {

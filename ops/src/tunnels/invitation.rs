@@ -17,7 +17,7 @@ pub(crate) fn resumable(relays: Arc<Relays>) -> Result<Options, Failure> {
     Ok(Options { is_resumable: true, relays: Some(relays), ..options(Framing::WebSocket)? })
 }
 
-/// The same for a peer that registers with `invitation`.
+/// As [`resumable`], for a peer that registers with `invitation`.
 pub(crate) fn invited(invitation: &Ticket, relays: Arc<Relays>) -> Result<Options, Failure> {
     Ok(Options { credential: Some(Zeroizing::new(invitation.secret().to_vec())), ..resumable(relays)? })
 }

@@ -56,7 +56,8 @@ impl Status {
         })
     }
 
-    /// Until the fleet stores this node's new ports or addresses, the DERP map sends clients to the old ones.
+    /// Describes a record of this node that the fleet has not stored yet. Until the fleet stores this node's new ports
+    /// or addresses, the DERP map sends clients to the old ones.
     fn stale_record(&self) -> Option<String> {
         let without_key = |mut record: v1::NodeRecord| {
             record.relay.iter_mut().for_each(|relay| relay.derp_public_key.clear());

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use crate::base::durable::{make_dir, write_durably};
 
-/// It has the format of a mesh key file.
+/// The path of the standalone key. It has the format of a mesh key file.
 #[must_use]
 pub fn standalone_key_file(data_dir: &Path) -> PathBuf {
     data_dir.join("standalone.key")

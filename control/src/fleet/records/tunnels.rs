@@ -19,7 +19,7 @@ const ENABLED: &str = "enabled";
 pub struct TunnelSettings {
     /// Whether invitations are accepted.
     pub enabled: bool,
-    /// By name, including those that have expired.
+    /// The invitations by name, including those that have expired.
     pub invitations: BTreeMap<String, Invited>,
 }
 
@@ -28,7 +28,7 @@ pub struct TunnelSettings {
 pub struct Invited {
     /// The hash of its secret.
     pub hash: [u8; 32],
-    /// In microseconds since the Unix epoch.
+    /// The expiry, in microseconds since the Unix epoch.
     pub expires_at_us: Option<u64>,
     /// The digest of the relay key that it pins. Empty on a standalone node, whose key is in a file.
     pub relay_digest: String,

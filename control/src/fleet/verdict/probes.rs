@@ -49,7 +49,8 @@ impl Observation {
         Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed, is_contradicted: false }
     }
 
-    /// For a probe whose packet had to cross a broken mesh link. Its loss says nothing about the target's listener.
+    /// Discards the packet loss of a probe whose packet had to cross a broken mesh link. That loss says nothing about
+    /// the target's listener.
     pub(crate) fn ignore_lost_packet(&mut self) {
         self.failed.retain(|check| Code::named(&check.code) != Some(Code::PacketLost));
     }

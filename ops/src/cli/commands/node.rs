@@ -255,7 +255,7 @@ struct ReloadView {
     node_id: String,
     /// The fields whose new values were applied.
     changed: Vec<String>,
-    /// Those of them that have no effect, because the fleet's policy sets them.
+    /// The changed fields that have no effect, because the fleet's policy sets them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     overridden: Vec<String>,
     /// Why the configuration was rejected.

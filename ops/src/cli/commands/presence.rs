@@ -29,7 +29,7 @@ struct NamedEntry {
     entry: Entry,
     #[serde(flatten)]
     identity: Identity,
-    /// Only if there are no claims.
+    /// Where the client was last seen. Set only if there are no claims.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_seen: Option<LastSeen>,
 }
@@ -48,7 +48,7 @@ impl NamedEntry {
     }
 }
 
-/// Only DERP clients have names.
+/// The keys whose names can be looked up. Only DERP clients have names.
 fn with_names(space: Space, keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     keys.filter(|key| space == Space::Derp && !key.is_empty()).collect()
 }

@@ -12,7 +12,8 @@ use crate::base::poll::{Polled, poll};
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
 
-/// Without `--timeout`: enough for a restart, and for the fleet to notice that the node's old identity is gone.
+/// The wait without `--timeout`. It is enough for a restart, and for the fleet to notice that the node's old identity
+/// is gone.
 const WAIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

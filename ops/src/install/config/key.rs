@@ -89,7 +89,7 @@ pub(crate) const fn advertised(address: IpAddr) -> Key<String> {
 
 /// A key whose value is a `T`.
 pub(crate) struct Key<T> {
-    /// With its sections, as `--set` takes it.
+    /// The key's full dotted name, as `--set` takes it.
     pub(crate) name: &'static str,
     value: PhantomData<T>,
 }

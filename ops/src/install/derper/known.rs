@@ -18,7 +18,7 @@ pub enum Kind {
 /// A flag.
 #[derive(Debug, Clone, Copy)]
 pub struct Flag {
-    /// Without dashes.
+    /// The flag's name, without dashes.
     pub name: &'static str,
     /// The type of its value.
     pub kind: Kind,

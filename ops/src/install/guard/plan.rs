@@ -14,7 +14,8 @@ const HOOK_NAMES: [&str; 2] = ["machine", "member"];
 /// The part of a resource address with which a region module calls the module of one node.
 const NODE_CALL: &str = ".module.node[\"";
 
-/// Far more than a fleet has. The rules walk the plan once for each region and each removed node.
+/// Maximum number of nodes in a plan, far more than a fleet has. The rules walk the plan once for each region and each
+/// removed node.
 const NODES_MAX: usize = 1024;
 
 /// A Terraform plan.

@@ -35,7 +35,7 @@ pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Also handles a rerun without `--manage`, which edits nothing.
+/// Sets up a managed link. Also handles a rerun without `--manage`, which edits nothing.
 pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let headscale = link.running_headscale().await;
     let mut settings = choose_settings(&link, args, &headscale)?;

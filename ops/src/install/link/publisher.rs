@@ -35,7 +35,7 @@ impl Publisher {
         Self { map_file, ..Self::default() }
     }
 
-    /// Empty for a new link.
+    /// Reads the stored variables and options. They are empty for a new link.
     pub(super) fn read(files: &Files) -> Self {
         let words = shlex::split(&input::read_string(&files.variables).unwrap_or_default()).unwrap_or_default();
         let pairs = words.iter().filter_map(|word| word.split_once('='));

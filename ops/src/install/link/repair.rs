@@ -90,7 +90,8 @@ impl LocalLinks {
     }
 }
 
-/// After a restore, a link that reports to the fleet still has the previous fleet ID in its token.
+/// Whether a link's token belongs to this fleet. After a restore, a link that reports to the fleet still has the
+/// previous fleet ID in its token.
 fn belongs_to(ticket: &Ticket, fleet_id: &str, reporting: &[MapLink]) -> bool {
     let id = token_id(&secret_hash(ticket.secret()));
     ticket.is_of_fleet(fleet_id) || reporting.iter().any(|link| link.token == id)

@@ -154,7 +154,7 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
     Ok(())
 }
 
-/// For the node `name`, whose SSH connection has failed with `why`.
+/// The failure for the node `name`, whose SSH connection has failed with `why`, but which `witness` still reaches.
 pub(super) fn still_reached(name: &str, why: &str, witness: &str) -> Failure {
     Failure::Unreachable(format!(
         "{why}\n{name} was not removed, because {witness} still reaches {name}. Make SSH to it work, or run `causeway node leave \

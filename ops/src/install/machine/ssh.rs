@@ -321,7 +321,7 @@ impl<'a> Ssh<'a> {
         Ok(output.with_context(|| format!("{}: Causeway is not installed", self.name))?)
     }
 
-    /// With `keep_as`, the release's file stays in `folder` under that name.
+    /// Installs a release's programs into `folder`. With `keep_as`, the release's file stays in `folder` under that name.
     pub(crate) async fn install_into(&self, release: &Release, folder: &str, keep_as: Option<&str>) -> Result<(), Failure> {
         let (command, file) = release.installation(folder)?;
         let keep_as = format!("CAUSEWAY_KEEP_AS={}", keep_as.unwrap_or_default());

@@ -188,7 +188,7 @@ impl<'a> Change<'a> {
         Err(Failure::Other { code: failure.code(), text: format!("{failure}\n{outcome}{retries}") })
     }
 
-    /// Only waiting is interrupted, so that [`Self::undo`] knows what has been done.
+    /// Attempts the change. Only its waits can be interrupted, so that [`Self::undo`] knows what has been done.
     async fn attempt(&mut self, installation: &mut Installation, stop: &CancellationToken) -> Result<Relay, Failure> {
         if self.may_restart() {
             unless_stopped(stop, self.await_turn(installation)).await?;

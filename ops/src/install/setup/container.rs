@@ -29,7 +29,7 @@ use crate::install::paths::{CONFIG, DATA};
 
 const RECORD_FILE: &str = "command.json";
 const RECORD_VERSION: u32 = 1;
-/// Has the error with which the container has ended before it had a node to run.
+/// The file with the error that ended the container before it had a node to run.
 const FAILURE_FILE: &str = "failure";
 
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl Container {
         outcome
     }
 
-    /// Fails unless there is a node to run.
+    /// Applies the container's command if it is new. Fails unless there is a node to run afterwards.
     async fn apply(
         &self,
         role: &Role<'_>,

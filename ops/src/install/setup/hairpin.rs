@@ -32,7 +32,7 @@ pub(super) async fn leads_here(address: IpAddr, is_proxied: bool, config: &Confi
     matches!(timeout(TIMEOUT, arrival).await, Ok(Some(())))
 }
 
-/// Like the node, a wildcard listener falls back to IPv4.
+/// The addresses to try binding. As in the node, a wildcard listener falls back to IPv4.
 pub(super) fn bind_addresses(listen: SocketAddr) -> Vec<SocketAddr> {
     if listen.ip().is_unspecified() { vec![listen, (Ipv4Addr::UNSPECIFIED, listen.port()).into()] } else { vec![listen] }
 }

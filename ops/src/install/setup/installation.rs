@@ -32,7 +32,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const ORIGIN: &str = "# Written by: ";
 const HINT: &str = "# Every key is explained in /usr/share/doc/causeway/examples/causewayd.toml.\n\n";
 
-/// In a container's volume: the configuration and the mesh key.
+/// The directory in a container's volume that holds the configuration and the mesh key.
 pub(super) const VOLUME_DIR: &str = "setup";
 
 #[derive(Clone, Copy)]

@@ -1,6 +1,7 @@
 //! Finds ports that are free now, and that Headscale does not need after a reboot.
 //!
-//! No search comes near the stock TCP ports of Headscale (8080, 9090, 50443) or of Prometheus and its exporters (9090 to 9999).
+//! No search comes near the default TCP ports of Headscale (8080, 9090, 50443) or of Prometheus and its exporters (9090 to
+//! 9999).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};

@@ -22,9 +22,9 @@ use crate::client::api::Operator;
 use crate::client::token::TokenClient;
 use crate::install::config::key;
 
-/// Covers an election, and the silence after which the new leader fences a node.
+/// How long to wait for the fence. It covers an election, and the silence after which the new leader fences a node.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(25);
-/// Covers the first probe of the successor.
+/// How long to wait for the eviction. It covers the first probe of the successor.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// A member must also start while its fleet is unreachable.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -48,7 +48,7 @@ pub(crate) struct Request<'a> {
     pub(crate) admission: Option<Admission>,
     pub(crate) ignores_survivors: bool,
     pub(crate) wait: Duration,
-    /// Has the operator's certificate, for a fleet that requires signed changes.
+    /// The settings with the operator's certificate, for a fleet that requires signed changes.
     pub(crate) settings: &'a Settings,
 }
 

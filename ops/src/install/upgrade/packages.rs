@@ -17,7 +17,7 @@ use crate::operate::release::Release;
 /// The names of `uname -m` and of Debian.
 const ARCHITECTURES: [[&str; 2]; 2] = [["x86_64", "amd64"], ["aarch64", "arm64"]];
 
-/// Their versions are unknown until they run on a server.
+/// The release files. Their versions are unknown until they run on a server.
 pub(super) struct Packages(Vec<Release>);
 
 impl Packages {

@@ -23,7 +23,7 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Empty only for a client that is connected.
+    /// The reasons why the client cannot connect. Empty only for a client that is connected.
     pub(super) fn obstacles(&self) -> Vec<Answer> {
         let mut answers = Vec::new();
         if let Login::ExpiredIn(server) = self.login {
@@ -88,7 +88,7 @@ impl Evidence<'_> {
         nodes.into_iter().map(answer).collect()
     }
 
-    /// Empty unless the key lists of these nodes have lines that may be comments.
+    /// Describes the lines in these nodes' key lists that may be comments. Empty if there are none.
     fn doubtful_lines(&self, nodes: &[&str]) -> String {
         let findings = self.health.findings.iter().filter(|finding| Code::named(&finding.code) == Some(Code::KeyListDoubtful));
         let findings: Vec<_> = findings.filter(|finding| nodes.contains(&&*finding.node)).collect();

@@ -31,10 +31,10 @@ pub(crate) struct Diagnosis {
     pub(crate) answers: Vec<Answer>,
     /// The one to its home region first.
     pub(crate) connections: Vec<Client>,
-    /// Only if there are no connections.
+    /// Where the client was last seen. Set only if there are no connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_seen: Option<LastSeen>,
-    /// At each node that refused its latest login.
+    /// The refusal at each node that refused the client's latest login.
     pub(crate) refusals: Vec<Refusal>,
     pub(crate) unanswered: Vec<Unanswered>,
 }

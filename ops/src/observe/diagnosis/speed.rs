@@ -17,7 +17,7 @@ const BULK_RATE: f64 = 250_000.0;
 /// Loss needs both this many segments and one of the shares below.
 const LOST_SEGMENTS_MIN: u32 = 3;
 const RETRANSMITTED_PERCENT: f64 = 1.0;
-/// Higher, because all segments that follow a lost one are out of order until it is retransmitted.
+/// This threshold is higher, because all segments that follow a lost one are out of order until it is retransmitted.
 const OUT_OF_ORDER_PERCENT: f64 = 5.0;
 /// Another client's connection counts as free of loss from this many segments on.
 const CLEAN_SEGMENTS_MIN: u32 = 50;
@@ -137,7 +137,7 @@ impl Path<'_> {
         }
     }
 
-    /// Unlike the pings, TCP's own RTT excludes the socket buffers.
+    /// Whether there is a queue on the link itself. Unlike the pings, TCP's own RTT excludes the socket buffers.
     fn has_queue_on_line(&self) -> bool {
         self.measured.tcp.is_some_and(|tcp| tcp.rtt_us.saturating_sub(tcp.lowest_rtt_us) >= QUEUE_US)
     }

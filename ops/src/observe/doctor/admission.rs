@@ -37,7 +37,7 @@ pub(super) struct Admission {
 }
 
 impl Fleet {
-    /// Has a new key admitted for long enough to measure so many servers.
+    /// Asks the fleet to admit a new key for long enough to measure this many `servers`.
     pub(super) async fn admit(&self, servers: usize) -> Result<Admission, NotAdmitted> {
         let operator = match self {
             Self::Connected(operator) => Operator::clone(operator),

@@ -23,7 +23,7 @@ const NODES_AT_ONCE: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct Doctor {
-    /// Has the proxy and the trusted roots.
+    /// The client settings, with the proxy and the trusted roots.
     pub(crate) client: ClientBuilder,
     /// `None`: each login has a new key.
     pub(crate) key: Option<NodePrivate>,

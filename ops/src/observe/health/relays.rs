@@ -17,7 +17,7 @@ pub(crate) struct Relay {
     pub(crate) state: &'static str,
     pub(crate) accepts_clients: bool,
     pub(crate) clients: u64,
-    /// Those of its clients that use it as a substitute. `None` if it did not answer.
+    /// How many of its clients use it as a substitute. `None` if it did not answer.
     pub(crate) displaced_clients: Option<u64>,
     /// It accepts logins, but none of its reports arrive, so its clients are unknown.
     #[serde(skip)]

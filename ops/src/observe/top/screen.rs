@@ -110,7 +110,7 @@ fn wrap(row: &Row<'_>, width: usize) -> Vec<Line<'static>> {
     lines.into_iter().map(|line| Line::styled(line, style(row.state))).collect()
 }
 
-/// For a severity, or the state of the fleet or a node.
+/// The style for a severity, or for the state of the fleet or a node.
 fn style(state: &str) -> Style {
     Style::new().fg(match state {
         "healthy" => Color::Green,

@@ -117,7 +117,7 @@ fn label(client: &Client) -> String {
     if text.chars().count() <= NAME_WIDTH_MAX { text } else { text.chars().take(NAME_WIDTH_MAX - 1).chain(['…']).collect() }
 }
 
-/// So that rare drops are not shown as none.
+/// Formats a rate, rounded up so that rare drops are not shown as none.
 fn rounded_up(rate: f64) -> String {
     count(rate.ceil() as u64)
 }

@@ -171,7 +171,7 @@ async fn refusals(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>
 
 #[derive(Deserialize, Clone, PartialEq, Eq, Hash)]
 struct DiagnosisQuery {
-    /// As for `causeway client get`.
+    /// The client, in any form that `causeway client get` accepts.
     client: String,
 }
 
@@ -268,7 +268,7 @@ async fn find_end(client: &FleetClient, text: &str) -> Result<(NodePublic, Value
 #[derive(Deserialize)]
 struct UsageQuery {
     by: String,
-    /// Including today.
+    /// The number of days, including today.
     days: u32,
     offset: usize,
     limit: u32,

@@ -11,7 +11,7 @@ macro_rules! embed {
 
 const PAGE: &str = include_str!("../../../web/src/index.html");
 
-/// By the directory in `ops/web` that their URLs are relative to.
+/// The embedded files, by the directory in `ops/web` that their URLs are relative to.
 const FILES: &[(&str, &[u8])] = embed! {
     "src/": "components/basics.js" "components/chart.js" "components/findings.js" "components/header.js" "components/icon.js"
         "components/map-layout.js" "components/map.js" "components/matrix.js" "components/table.js" "fleet.js" "format.js"

@@ -30,12 +30,12 @@ pub(super) struct Sealed {
     /// Empty for an item of the fleet.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     node: String,
-    /// In base64.
+    /// The sealed value, in base64.
     data: String,
 }
 
 impl Sealed {
-    /// Only `init --restore` reads such an item.
+    /// Whether this is a node's setup, which only `init --restore` reads.
     pub(super) fn is_setup(&self) -> bool {
         self.kind == SETUP_ITEM
     }
@@ -105,7 +105,7 @@ pub(crate) struct Selection {
 #[derive(Default, Serialize)]
 pub(super) struct Outcome {
     pub(super) changed: Vec<String>,
-    /// Not restored, because the fleet has its own.
+    /// The items that were not restored, because the fleet has its own.
     pub(super) kept: Vec<String>,
     pub(super) failed: Vec<String>,
 }

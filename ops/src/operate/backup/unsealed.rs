@@ -23,7 +23,7 @@ pub(crate) struct Unsealed {
     items: Vec<Item>,
     /// Empty if nothing is sealed, and no key was given.
     pub(crate) keys: Keys,
-    /// By the name of their node.
+    /// The servers, by the name of their node.
     pub(crate) servers: BTreeMap<String, Server>,
 }
 
@@ -111,7 +111,7 @@ impl Unsealed {
         self.restore_items(|item| item.node.is_empty() && item.kind != LINKS_ITEM, settings).await
     }
 
-    /// From now on, links publish this fleet's map.
+    /// Restores the link tokens. From then on, links publish this fleet's map.
     pub(crate) async fn restore_link_tokens(&self, settings: &Settings) -> Result<(), Failure> {
         self.restore_items(|item| item.kind == LINKS_ITEM, settings).await
     }

@@ -14,13 +14,13 @@ use super::{Document, for_each_network, text_of};
 /// The clients that a policy admits. It contains no secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Access {
-    /// By ID. Without `default` if the policy has turned that off.
+    /// The networks by ID. `default` is missing if the policy has turned it off.
     networks: BTreeMap<String, Network>,
     /// The deny list of `[admission]`, which applies to all networks.
     denied: BTreeSet<String>,
 }
 
-/// It admits a client if all of its sources do.
+/// A network, which admits a client if all of its sources do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Network {
     /// `None` without an allow list.

@@ -36,7 +36,7 @@ impl Document {
         self.networks_with(is_closed).is_empty()
     }
 
-    /// Without this section, each node has its own rules.
+    /// Adds an `[admission]` section if there is none. Without it, each node has its own rules.
     pub(crate) fn ensure_admission(&mut self) {
         self.toml.entry("admission").or_insert_with(toml_edit::table);
     }

@@ -20,7 +20,7 @@ const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Serialize)]
 pub(crate) struct Preview {
     pub(crate) changed: bool,
-    /// Of the text, in the unified format.
+    /// The diff of the policy's text, in the unified format.
     diff: String,
     /// Changed files and renamed networks.
     changes: Vec<String>,

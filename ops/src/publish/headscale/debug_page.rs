@@ -59,7 +59,7 @@ impl DebugPage {
         Ok(parse(&body).with_context(|| format!("{} has an unknown format", self.map_url))?)
     }
 
-    /// Empty if the page cannot be read.
+    /// The running server's settings. Empty if the page cannot be read.
     pub(crate) async fn settings(&self) -> Running {
         Running::from_page(&self.get(&self.settings_url).await.unwrap_or_default())
     }

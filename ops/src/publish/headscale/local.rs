@@ -70,7 +70,7 @@ impl Config {
         self
     }
 
-    /// With the file as it is now.
+    /// The same configuration, with the file read again.
     pub(crate) fn reloaded(&self) -> anyhow::Result<Self> {
         Ok(Self { settings: Self::load(&self.file)?.settings, ..self.clone() })
     }

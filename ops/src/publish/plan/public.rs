@@ -23,7 +23,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const ALIAS_AGE_MIN: Duration = DAY;
 /// An outdated copy of this age gets a restart of its own.
 pub(in crate::publish) const COPY_AGE_MAX: Duration = Duration::from_secs(7 * DAY.as_secs());
-/// The same, if most of its regions are useless.
+/// The age at which an outdated copy gets its own restart if most of its regions are useless.
 const USELESS_COPY_AGE_MAX: Duration = DAY;
 
 type Regions = BTreeMap<RegionId, Region>;

@@ -54,7 +54,7 @@ impl PublicMap {
         self.state.borrow().failure.clone()
     }
 
-    /// After a failure, the previous map stays.
+    /// Fetches Tailscale's map. After a failure, the previous map stays.
     pub(crate) async fn refresh(&self) {
         let fetched = web::fetch(self.url.clone(), DERP_MAP_LEN_MAX).await.and_then(|json| parse(&json));
         self.state.send_modify(|state| match fetched {

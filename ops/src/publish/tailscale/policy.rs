@@ -18,7 +18,7 @@ use crate::publish::other_regions::is_same_server;
 /// Tailscale reserves the other ids for its own regions.
 const CUSTOM_IDS: RangeInclusive<u64> = 900..=999;
 
-/// Followed by the fleet's name and a backtick.
+/// The comment that marks a fleet's region. The fleet's name and a backtick follow it.
 const MARKER: &str = "// Managed by `causeway derpmap sync --fleet ";
 
 /// Returns `policy` with the regions of `map`, and without the other regions that are marked as those of `fleet`.

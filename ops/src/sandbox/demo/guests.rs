@@ -52,7 +52,7 @@ struct Place {
 /// All clients, one per region. They disconnect when this is dropped.
 #[derive(Debug)]
 pub struct Guests {
-    /// By region, in the order of the map.
+    /// The clients, one for each region, in the order of the map.
     pub all: Vec<Guest>,
     cancel: CancellationToken,
 }

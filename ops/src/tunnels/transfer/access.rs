@@ -5,7 +5,7 @@
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux reports all of them"))]
 pub(super) enum Protection {
     Mounted,
-    /// Or append-only.
+    /// The file is immutable or append-only.
     Immutable,
     /// It is another user's, in a sticky directory.
     Sticky,

@@ -33,7 +33,7 @@ pub(super) struct Finder<'a> {
     pub(super) peer: Peer,
     pub(super) sender: Address,
     quic: Quic<'a>,
-    /// Until the sender says that it has no QUIC, or only TCP gets through.
+    /// Whether to try QUIC. It is tried until the sender reports that it has no QUIC, or only TCP gets through.
     tries_quic: bool,
 }
 

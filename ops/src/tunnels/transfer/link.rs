@@ -33,7 +33,7 @@ const REFUSED: &str = "a file with that name already exists, or the destination 
 
 pub(super) enum Link {
     Quic(Connection, SendStream, RecvStream),
-    /// With the number of bytes that have arrived.
+    /// A TCP stream, with a counter of the bytes that have arrived.
     Tcp(Stream, Arc<AtomicU64>),
 }
 

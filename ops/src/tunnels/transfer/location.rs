@@ -21,7 +21,8 @@ pub(super) struct Location {
 }
 
 impl Location {
-    /// Beside `root`, the target of the first entry, or inside it if only that works. `to` is the value of `--to`.
+    /// Chooses a location beside `root`, the target of the first entry, or inside it if only that works. `to` is the
+    /// value of `--to`.
     pub(super) fn choose(manifest: &Manifest, root: &Path, to: Option<&Path>) -> Self {
         let [mut preferred, mut fallback] = beside(root);
         let mut earlier: Vec<_> = [root].into_iter().chain(to).flat_map(beside).collect();

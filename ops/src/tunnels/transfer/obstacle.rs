@@ -20,7 +20,7 @@ pub(super) struct Obstacle {
 }
 
 pub(super) enum Cause {
-    /// Only `--overwrite` is missing.
+    /// The target exists, and `--overwrite` would replace it.
     Exists,
     /// A symbolic link with this target.
     Link(PathBuf),

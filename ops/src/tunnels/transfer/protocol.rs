@@ -15,7 +15,8 @@ use crate::base::output::one_line;
 /// The confirmation. The receiver sends it when it has stored everything, and the sender then acknowledges with it.
 const DONE: [u8; 1] = [1];
 
-/// In place of a chunk's length: the receiver keeps what it has of the next file, or drops the current one.
+/// Markers in place of a chunk's length. `KEEP` makes the receiver keep what it has of the next file, and `SKIP` makes
+/// it drop the current one.
 const KEEP: u32 = u32::MAX;
 const SKIP: u32 = u32::MAX - 1;
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::base::failure::Failure;
 use crate::base::stdio::Chunks;
 
-/// More than can be in flight when a connection is lost.
+/// How many of the latest bytes are kept: more than can be in flight when a connection is lost.
 const WINDOW: usize = 64 << 20;
 
 pub(super) struct Replay {

@@ -242,7 +242,8 @@ fn open_at(path: &Path, offset: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Also finds unreadable files before a code is printed, and those of `/proc`, which claim to be empty.
+/// Classifies an entry. Also detects unreadable files before a code is printed, and those of `/proc`, which claim to be
+/// empty.
 fn content_of(path: &Path, metadata: &Metadata) -> io::Result<Content> {
     let unsupported = |why: &str| io::Error::new(io::ErrorKind::Unsupported, why);
     if metadata.is_dir() {

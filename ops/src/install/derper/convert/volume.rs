@@ -62,7 +62,7 @@ fn is_writable_volume(dir: &Path) -> bool {
     points.any(|point| point != "/" && dir.starts_with(point.replace("\\040", " "))) && tempfile::tempfile_in(&dir).is_ok()
 }
 
-/// With rcgen's default validity, from 1975 to 4096, the node never replaces it.
+/// Generates a self-signed certificate. With rcgen's default validity, from 1975 to 4096, the node never replaces it.
 fn generate(host: &str) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new([host.to_owned()])?;

@@ -168,7 +168,7 @@ fn public_address(config: &Config, listener: Key<SocketAddr>) -> Option<SocketAd
 
 #[derive(PartialEq, Eq)]
 enum Dialled {
-    /// Also assumed if the server lacks the programs to try.
+    /// The connection succeeded. This is also assumed if the server lacks the programs to try.
     Connected,
     Refused,
     Dropped,
@@ -203,7 +203,7 @@ async fn answers(address: SocketAddr) -> bool {
     matches!(timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
-/// As in `init`, an address that works is not exchanged for one that does not.
+/// Checks that a working address is not replaced by one that does not work, as `init` does.
 async fn check_addresses(running: &Config, wanted: &Config) -> anyhow::Result<()> {
     let Some(listen) = running.get(key::DERP_LISTEN) else { return Ok(()) };
     let answers = |address| answers(SocketAddr::new(address, listen.port()));

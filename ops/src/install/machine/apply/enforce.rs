@@ -35,7 +35,7 @@ pub(super) struct Enforcer<'a, F> {
 }
 
 impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
-    /// Applies the policy if one of these servers is a voter with a quorum. Returns whether it is in force.
+    /// Applies the policy if one of these servers is a voter with a quorum. Returns whether it was applied.
     pub(super) async fn try_apply(&self, servers: &[&Server]) -> Result<bool, Failure> {
         if !self.desired.has_policy() {
             return Ok(false);
@@ -53,7 +53,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
         self.apply(&nodes, &servers.iter().map(|server| server.route()).collect::<Vec<_>>()).await.map(|()| true)
     }
 
-    /// For an apply that has problems: outlasts an election that a dead server has caused, and says what has happened.
+    /// Applies the policy although the apply has problems, and describes the outcome. It waits out an election that a
+    /// dead server has caused.
     pub(super) async fn despite_problems(&self, servers: &[&Server]) -> String {
         if !self.desired.has_policy() {
             return "Nothing was changed.".to_owned();

@@ -85,7 +85,7 @@ impl Inventory {
     }
 }
 
-/// Without the private key's path, which belongs to a checkout.
+/// The routes to `machines`, without the private key's path, which is specific to one checkout.
 fn routes<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Vec<Machine> {
     let route = |machine: &Machine| Machine { name: machine.name.clone(), ssh: Access { key_file: None, ..machine.ssh.clone() } };
     machines.into_iter().filter(|machine| !machine.is_in_cloud()).map(route).collect()

@@ -41,7 +41,7 @@ impl Keys {
         let mut history =
             servers.iter().map(|found| &found.key_history).max_by_key(|history| history.len()).cloned().unwrap_or_default();
         let has_no_record = history.is_empty() && servers.iter().any(|found| found.key.is_some() && found.owner().is_some());
-        // Somebody may have rotated it without Terraform.
+        // An operator may have rotated the key without Terraform.
         history.extend(current.as_ref().map(digest).filter(|current| !history.contains(current)));
         let Some(wanted) = wanted.map(digest) else {
             return Ok(Self { current, needs_rotation: false, is_split: false, history });

@@ -74,7 +74,7 @@ impl<'a> Task<'a> {
 }
 
 pub(super) struct Plan<'a> {
-    /// For the declared nodes that have no problem.
+    /// The tasks of the declared nodes that have no problem.
     pub(super) tasks: Vec<Task<'a>>,
     /// The servers that are no longer declared, and whose nodes have no successor. They are removed last.
     pub(super) retiring: Vec<&'a Server>,

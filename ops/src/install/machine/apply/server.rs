@@ -103,7 +103,7 @@ pub(super) mod tests {
         Server { machine: desired(&[name]).nodes.remove(0).machine, found: Found::default(), cluster: None, tunnel: None }
     }
 
-    /// With the declared node, and the mark of [`desired`].
+    /// A server with the declared node, stopped, and the mark of [`desired`].
     pub(in super::super) fn stopped(name: &str) -> Server {
         let inventory = Some(Inventory::of(&desired(&[name]), None));
         Server { found: Found { birth: format!("{name} 2"), inventory, ..Found::default() }, ..empty(name) }

@@ -68,7 +68,8 @@ async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Op
     Ok(preview.changed.then_some((draft, preview)))
 }
 
-/// Whom the fleet admits once an apply has replaced the policy `current`. `None` if the variables leave that open.
+/// The clients that the fleet admits once an apply has replaced the policy `current`. `None` if the variables leave
+/// that open.
 pub(super) fn access_after(desired: &Desired, current: &Revision) -> Result<Option<Access>, Failure> {
     let old = current.content.clone().unwrap_or_default();
     let document = match (&desired.policy, &desired.headscale) {

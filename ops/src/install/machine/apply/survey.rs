@@ -95,7 +95,7 @@ impl Survey {
         self.all().find_map(Server::fleet)
     }
 
-    /// Empty if no node runs.
+    /// The fleet's ID. Empty if no node runs.
     pub(super) fn fleet_id(&self) -> &str {
         self.fleet().map_or("", |fleet| &fleet.fleet_id)
     }

@@ -20,7 +20,7 @@ use crate::observe::health::{Summary, causes};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, a wait says what it is waiting for.
 const QUIET_WAIT: Duration = Duration::from_secs(10);
-/// Enough for two probes whose checks time out.
+/// How long to wait for probes. It is enough for two whose checks time out.
 const PROBE_WAIT: Duration = Duration::from_secs(25);
 
 /// Calls `missing` until it returns nothing. Each of its sentences names one thing that is not as declared yet.

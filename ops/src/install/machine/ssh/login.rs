@@ -188,7 +188,7 @@ struct Master {
 }
 
 impl Master {
-    /// With `is_persistent`, it hands the connection to a background process of ssh, and exits.
+    /// Starts ssh. With `is_persistent`, it hands the connection to a background process of ssh, and exits.
     fn start(login: &Login, is_persistent: bool) -> anyhow::Result<Self> {
         let destination = login.destination.as_str();
         let dir = private_dir(&std::env::temp_dir())?;
@@ -213,7 +213,8 @@ impl Master {
         matches!(self.ssh.try_wait(), Ok(None)) && self.socket().exists()
     }
 
-    /// Has no time limit, because the user may have to type a password. The error is what ssh has printed.
+    /// Waits for the login, without a time limit, because the user may have to type a password. The error is what ssh
+    /// has printed.
     async fn await_login(&mut self, destination: &str) -> Result<(), String> {
         let started = Instant::now();
         let mut shown = String::new();

@@ -19,7 +19,7 @@ pub(super) struct Pinned {
 }
 
 impl Pinned {
-    /// Without `host_key`, any server is accepted.
+    /// Builds the options. Without `host_key`, any server is accepted.
     pub(super) fn new(access: &Access, host_key: Option<&str>) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
         let known_hosts = dir.path().join("known_hosts");

@@ -92,7 +92,7 @@ fn edit_entry(config: &mut Config, old: &Config, node: &Options, origin: &str, p
     Ok(())
 }
 
-/// Without an option, the source changes only between an address and a name.
+/// The certificate source if no option sets one. It changes only if the host changes between an address and a name.
 fn default_source(config: &Config, old: &Config, origin: &str) -> Certificate {
     let was_chosen = origin.split(' ').any(|word| word == "--self-signed");
     let is_new_host = !config.has_same_value(old, key::ADVERTISE_HOST_NAME.name);

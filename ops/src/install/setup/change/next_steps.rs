@@ -165,7 +165,7 @@ impl Change<'_> {
     }
 }
 
-/// For a container, whose log must not contain a token.
+/// The advice for relinking in a container, whose log must not contain a token.
 fn relink_without_token(link: &MapLink) -> String {
     one_line(&format!(
         "The link of network `{}` needs the new address. With --link-token-file it follows by itself; otherwise give it a new token \

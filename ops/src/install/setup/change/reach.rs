@@ -55,7 +55,7 @@ impl<'a> Reach<'a> {
         join_all(tests).await.contains(&true)
     }
 
-    /// False behind a NAT without hairpinning.
+    /// Whether `address` leads to this machine. False behind a NAT without hairpinning.
     pub(super) async fn leads_here(&self, address: IpAddr) -> bool {
         if probe::is_own_address(address) {
             return true;

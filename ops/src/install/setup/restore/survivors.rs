@@ -26,7 +26,7 @@ use crate::operate::backup::unsealed::{Server, Unsealed};
 const WAIT: Duration = Duration::from_secs(3);
 /// The timeout for each connection, because unrelated hosts connect too.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// Shorter than a node's timeout for a handshake.
+/// How long to wait for a peer to close the connection. It is shorter than a node's handshake timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const DIALS_MAX: usize = 64;
 

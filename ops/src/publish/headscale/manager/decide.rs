@@ -47,7 +47,7 @@ pub(super) enum Decision {
     },
 }
 
-/// Fails if a restart is needed, but cannot happen soon.
+/// Decides whether to restart Headscale. Fails if a restart is needed, but cannot happen soon.
 pub(super) fn decide(facts: &Facts<'_>) -> anyhow::Result<Decision> {
     let (wanted, conflict) = without_conflicts(facts.published, facts.others)?;
     let reason = if wanted != *facts.delivered || facts.is_uncertain {

@@ -181,7 +181,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     input::read(file, WITH_POLICY_LEN_MAX).with_context(|| format!("Headscale is not restarted without {}", file.display()))
 }
 
-/// Like Headscale, this ignores the case of keys, and keys without a value.
+/// Flattens nested settings into dotted keys. Like Headscale, it ignores the case of keys, and keys without a value.
 fn flatten(path: &str, value: &Value, settings: &mut BTreeMap<String, String>) {
     match value {
         Value::Null => {}

@@ -91,7 +91,8 @@ fn check_contents(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without its issuer, Headscale either exits, which `configtest` shows, or runs without OIDC until its next restart.
+/// Checks that the OIDC issuer is reachable. Without it, Headscale either exits, which `configtest` shows, or runs
+/// without OIDC until its next restart.
 pub(super) async fn check_issuer(config: &Config, is_tested: bool) -> anyhow::Result<()> {
     let Some(issuer) = config.text("oidc.issuer") else { return Ok(()) };
     if is_tested && config.flag("oidc.only_start_if_oidc_is_available") != Some(false) {

@@ -31,7 +31,7 @@ impl Snapshot {
         Ok(Self { file: file.to_owned(), old })
     }
 
-    /// Also restores the time, or the file would look like a pending edit.
+    /// Restores the file, including its modification time. Otherwise it would look like a pending edit.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         match &self.old {
             Some((content, metadata)) => write(&self.file, content, metadata, metadata.modified()?),

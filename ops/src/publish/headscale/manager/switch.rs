@@ -31,7 +31,7 @@ pub(crate) struct Edit {
     new_text: String,
     old: Config,
     new: Config,
-    /// Has inspected the process that `old` describes. The manager that makes the edit continues with it.
+    /// The observer that has inspected the process which `old` describes. The manager that makes the edit continues with it.
     server: Server,
 }
 

@@ -133,7 +133,7 @@ impl Manager {
         Ok(true)
     }
 
-    /// After a failure, Headscale has its last good map, and `map` is postponed.
+    /// Restarts Headscale with `map`. After a failure, Headscale has its last good map, and `map` is postponed.
     async fn restart_with(&mut self, Seen { config, run, .. }: &Seen, map: &Map, reason: Reason) -> anyhow::Result<()> {
         self.limit.record(reason, Instant::now());
         let Err(error) = self.deliver(config, map, reason).await else { return Ok(()) };
