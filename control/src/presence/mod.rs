@@ -1,4 +1,4 @@
-//! Presence: which node holds which client key (`architecture.md` section 3).
+//! Presence: which node holds which client key (`architecture.md` section 1).
 //!
 //! Only the node that holds a client, its *owner*, may claim it, and does so in its [`OwnerLog`]. Prefixes of that log reach
 //! every node over watch streams and through Raft. [`Table`] is the state that Raft has applied. [`PresenceView`] holds the

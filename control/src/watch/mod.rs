@@ -1,4 +1,4 @@
-//! Watch, the fast path of presence: every node streams its owner log to its peers over gRPC (`architecture.md` section 3).
+//! Watch, the fast path of presence: every node streams its owner log to its peers over gRPC (`architecture.md` section 1).
 //!
 //! [`WatchService`] serves this node's log; one [`Follower`] task per peer feeds the [`PresenceView`](crate::presence::PresenceView).
 

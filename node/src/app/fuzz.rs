@@ -14,7 +14,7 @@ use crate::dataplane::{forward, mesh};
 use crate::server::{admission, http};
 
 pub const TARGETS: &[(&str, Target)] = &[
-    ("burst_scan", forward::followers::fuzz::burst_scan),
+    ("burst_scan", forward::burst_tail::fuzz::burst_scan),
     ("config", super::settings::fuzz::config),
     ("entries_file", super::entries::file::fuzz),
     ("history_file", causeway_control::testing::fuzz_history_file),

@@ -2,8 +2,10 @@
 
 use super::{PacketForwarder, Verdict};
 
-/// Offers a packet to each forwarder in order, and tries the next only after `NotHere` or `LinkDown`. All failover follows this
-/// rule.
+/// Offers a packet to each forwarder in order, and tries the next only after `NotHere` or `LinkDown`.
+///
+/// A link to another node uses a chain to choose among its connections. Failover to another node is not a chain: the router
+/// makes a new decision when a packet is returned to it.
 ///
 /// The alternatives are a lazy iterator, best first, so nothing is looked up or allocated for one that is not tried.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::Stale;
 use causeway_proto::packet::RoutedPacket;
 
-use super::{Followers, Verdict};
+use super::{BurstTail, Verdict};
 
 /// The links from this node to the others.
 pub trait NodeLinks: Send + Sync {
@@ -15,9 +15,9 @@ pub trait NodeLinks: Send + Sync {
     /// Queues a packet on the link to `node`. `LinkDown` returns the packet.
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket>;
 
-    /// As [`Self::forward_to`], and may take followers too. The verdict is that of the last packet taken.
+    /// As [`Self::forward_to`], and may take the rest of the burst too. The verdict is that of the last packet taken.
     #[doc(hidden)]
-    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, _followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
+    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, _tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
         self.forward_to(node, packet)
     }
 

@@ -5,10 +5,10 @@
 
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod accounting;
+pub(crate) mod burst_tail;
 pub mod chain;
 mod drop_counts;
 pub mod drop_reason;
-pub(crate) mod followers;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 pub(crate) mod spans;
@@ -17,9 +17,9 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
 pub use accounting::{Accounting, Neighbour, PacketTotals};
+pub(crate) use burst_tail::BurstTail;
 pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;
-pub(crate) use followers::Followers;
 
 /// A destination for packets. It only enqueues, and must never block.
 pub trait PacketForwarder<P = Packet>: Send + Sync {
@@ -38,9 +38,9 @@ pub trait PacketTaker<P>: Send + Sync {
     /// Takes a packet that is already counted as accepted.
     fn take(&self, packet: P);
 
-    /// As [`Self::take`], and may take followers too.
+    /// As [`Self::take`], and may take the rest of the burst too.
     #[doc(hidden)]
-    fn take_burst(&self, packet: P, _followers: &mut Followers<'_>) {
+    fn take_burst(&self, packet: P, _tail: &mut BurstTail<'_>) {
         self.take(packet);
     }
 

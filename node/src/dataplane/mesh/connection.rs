@@ -21,7 +21,7 @@ use super::link::{MeshLink, Stripe};
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::forward::spans::Step;
-use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
+use crate::dataplane::forward::{BurstTail, DropReason, Neighbour, PacketTaker};
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
@@ -326,10 +326,9 @@ impl LinkHandler {
         match &self.connection.direction {
             Direction::Incoming(router) if is_consistent(&packet.route, self.connection.peer) => {
                 let len = packet.packet.payload.len();
-                let mut followers =
-                    frame::with_packet_header(&packet, |header| Followers::of(&packet.packet.payload, header, buffer));
-                router.take_burst(packet, &mut followers);
-                accounting.accepted_many(Neighbour::Node, followers.taken(), len);
+                let mut tail = frame::with_packet_header(&packet, |header| BurstTail::of(&packet.packet.payload, header, buffer));
+                router.take_burst(packet, &mut tail);
+                accounting.accepted_many(Neighbour::Node, tail.taken(), len);
             }
             // Packets travel only on connections that their sender dialled.
             Direction::Incoming(_) | Direction::Dialled { .. } => {

@@ -15,7 +15,7 @@ use super::LinkStatus;
 use super::liveness::Liveness;
 use crate::dataplane::forward::chain::ForwarderChain;
 use crate::dataplane::forward::links::flow_hash;
-use crate::dataplane::forward::{Followers, PacketForwarder, Verdict};
+use crate::dataplane::forward::{BurstTail, PacketForwarder, Verdict};
 use crate::dataplane::pump::queues::Outbox;
 
 /// One connection of a link, after the peer's hello.
@@ -50,18 +50,18 @@ impl Stripe {
 #[derive(Debug, Default)]
 pub(super) struct StripeSlot(pub(super) ArcSwapOption<Stripe>);
 
-type Burst<'a, 'b> = (RoutedPacket, &'a mut Followers<'b>);
+type Burst<'a, 'b> = (RoutedPacket, &'a mut BurstTail<'b>);
 
 impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
-    fn forward(&self, (packet, followers): Burst<'a, 'b>) -> Verdict<Burst<'a, 'b>> {
+    fn forward(&self, (packet, tail): Burst<'a, 'b>) -> Verdict<Burst<'a, 'b>> {
         let stripe = self.0.load();
-        let Some(stripe) = stripe.as_ref().filter(|stripe| stripe.is_up()) else { return Verdict::LinkDown((packet, followers)) };
+        let Some(stripe) = stripe.as_ref().filter(|stripe| stripe.is_up()) else { return Verdict::LinkDown((packet, tail)) };
         let (src, dst, route) = (packet.packet.src, packet.packet.dst, Route { trace: None, ..packet.route });
-        let routed = followers.map(|payload| RoutedPacket { packet: ClientPacket { src, dst, payload }, route });
+        let routed = tail.map(|payload| RoutedPacket { packet: ClientPacket { src, dst, payload }, route });
         match stripe.outbox.forward_burst(packet, routed) {
             // The connection closed after it was selected.
-            Verdict::NotHere(packet) => Verdict::LinkDown((packet, followers)),
-            verdict => verdict.map(|packet| (packet, followers)),
+            Verdict::NotHere(packet) => Verdict::LinkDown((packet, tail)),
+            verdict => verdict.map(|packet| (packet, tail)),
         }
     }
 }
@@ -93,11 +93,11 @@ impl MeshLink {
     }
 
     /// Queues the packets on the connection of their flow, or the next one that is up.
-    pub(super) fn forward_burst(&self, packet: RoutedPacket, followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
+    pub(super) fn forward_burst(&self, packet: RoutedPacket, tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
         let count = self.stripes.len();
         let first = flow_hash(&packet.packet.src, &packet.packet.dst) as usize % count;
         let stripes = ForwarderChain::new((first..first + count).map(|place| &self.stripes[place % count]));
-        stripes.forward((packet, followers)).map(|(packet, _)| packet)
+        stripes.forward((packet, tail)).map(|(packet, _)| packet)
     }
 
     /// Queues a control frame on any connection that is up. Returns false if that fails.
@@ -125,6 +125,6 @@ impl MeshLink {
 
 impl PacketForwarder<RoutedPacket> for MeshLink {
     fn forward(&self, packet: RoutedPacket) -> Verdict<RoutedPacket> {
-        self.forward_burst(packet, &mut Followers::default())
+        self.forward_burst(packet, &mut BurstTail::default())
     }
 }

@@ -1,4 +1,4 @@
-//! Packet links to the other nodes: `causeway-link/1` over mutual TLS, on the same pump as clients (`architecture.md` section 4).
+//! Packet links to the other nodes: `causeway-link/1` over mutual TLS, on the same pump as clients (`architecture.md` section 2).
 //!
 //! Each node dials every other one. Packets from A to B use the connections that A dialled, so a path that works in only one
 //! direction is still used in that direction.
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::dataplane::forward::links::NodeLinks;
-use crate::dataplane::forward::{Followers, PacketTaker, Verdict};
+use crate::dataplane::forward::{BurstTail, PacketTaker, Verdict};
 use crate::dataplane::limits::slots::Slots;
 use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::PumpShared;
@@ -154,12 +154,12 @@ impl NodeLinks for Mesh {
     }
 
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket> {
-        self.forward_burst_to(node, packet, &mut Followers::default())
+        self.forward_burst_to(node, packet, &mut BurstTail::default())
     }
 
-    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
+    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
         match self.links.load().get(&node) {
-            Some(link) => link.forward_burst(packet, followers),
+            Some(link) => link.forward_burst(packet, tail),
             None => Verdict::LinkDown(packet),
         }
     }

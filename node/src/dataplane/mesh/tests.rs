@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::dataplane::clients::Registration;
-use crate::dataplane::forward::{DropReason, Followers, Neighbour};
+use crate::dataplane::forward::{BurstTail, DropReason, Neighbour};
 use crate::dataplane::pump::queues::Batch;
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::router::explain::RoutingService;
@@ -116,9 +116,9 @@ async fn bursts_cross_a_transit_node_in_order_and_every_book_balances() {
     for (len, count) in [(1, 8), (9_001, 24)] {
         let mut buffer: BytesMut = (1..count).flat_map(|n| vec![n; len]).collect();
         let payload = Payload::new(vec![0; len].into());
-        let mut followers = Followers::of(&payload, &[], &mut buffer);
+        let mut tail = BurstTail::of(&payload, &[], &mut buffer);
         a.pump.accounting.accepted_many(Neighbour::Client, count.into(), len);
-        assert_eq!(a.router.route_burst(&Arrival::Client, ClientPacket { src, dst, payload }, &mut followers), Ok(()));
+        assert_eq!(a.router.route_burst(&Arrival::Client, ClientPacket { src, dst, payload }, &mut tail), Ok(()));
         for n in 0..count {
             assert_eq!(b.next(&at_b).await, ClientPacket { src, dst, payload: Payload::new(vec![n; len].into()) });
         }

@@ -89,61 +89,61 @@ mod tests {
 
     /// One poll by the writer.
     #[derive(Debug)]
-    struct Look {
-        left: usize,
+    struct Poll {
+        sent: usize,
         waiting: usize,
     }
 
-    /// Simulates three seconds in which `comes` gives the arrivals of each millisecond, and the writer polls `every`
+    /// Simulates three seconds in which `arrivals` gives the arrivals of each millisecond, and the writer polls `every`
     /// milliseconds.
-    fn looks(comes: impl Fn(u64) -> usize, round_trip_ms: u64, every: u64) -> Vec<Look> {
-        let (mut pacer, start, mut waiting, mut looks) = (Pacer::default(), Instant::now(), 0, Vec::new());
+    fn polls(arrivals: impl Fn(u64) -> usize, round_trip_ms: u64, every: u64) -> Vec<Poll> {
+        let (mut pacer, start, mut waiting, mut polls) = (Pacer::default(), Instant::now(), 0, Vec::new());
         for ms in 0..3_000 {
-            waiting += comes(ms);
+            waiting += arrivals(ms);
             if ms % every == 0 {
                 let now = start + Duration::from_millis(ms);
                 let allowed = pacer.allows(waiting as f64, Duration::from_millis(round_trip_ms), now);
-                let left = (0..waiting).take_while(|before| (*before as f64) < allowed).count();
-                pacer.sent(left as f64);
-                waiting -= left;
-                looks.push(Look { left, waiting });
+                let sent = (0..waiting).take_while(|before| (*before as f64) < allowed).count();
+                pacer.sent(sent as f64);
+                waiting -= sent;
+                polls.push(Poll { sent, waiting });
             }
         }
-        looks
+        polls
     }
 
-    fn burst(packets: usize, round_trip_ms: u64) -> Vec<Look> {
-        looks(|ms| if ms == 0 { packets } else { 0 }, round_trip_ms, 1)
+    fn burst(packets: usize, round_trip_ms: u64) -> Vec<Poll> {
+        polls(|ms| if ms == 0 { packets } else { 0 }, round_trip_ms, 1)
     }
 
     #[test]
-    fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
-        let takes = |packets, round_trip_ms| burst(packets, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
+    fn a_burst_is_spread_over_more_time_as_the_rtt_grows() {
+        let takes = |packets, round_trip_ms| burst(packets, round_trip_ms).iter().filter(|poll| poll.waiting > 0).count();
         let ms = [0, 1, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
         assert_eq!(ms, [0, 3, 3, 4, 8, 8]);
         assert_eq!(takes(1_000, 0), 0);
         assert_eq!(takes(200, 50), 16, "twelve in a millisecond");
-        assert_eq!(takes(5, 50), 0, "a few are no clump");
+        assert_eq!(takes(5, 50), 0, "five packets are sent at once");
     }
 
     #[test]
-    fn a_window_that_comes_as_a_clump_in_each_round_trip_leaves_over_most_of_it() {
-        let looks = looks(|ms| if ms % 100 == 0 { 800 } else { 0 }, 50, 1);
-        let last = &looks[2_900..];
-        assert!(last.iter().all(|look| look.left <= 20) && last[60].left > 0 && last[99].waiting == 0, "{last:?}");
+    fn a_window_that_arrives_as_one_burst_per_rtt_is_spread_over_most_of_it() {
+        let polls = polls(|ms| if ms % 100 == 0 { 800 } else { 0 }, 50, 1);
+        let last = &polls[2_900..];
+        assert!(last.iter().all(|poll| poll.sent <= 20) && last[60].sent > 0 && last[99].waiting == 0, "{last:?}");
     }
 
     #[test]
-    fn no_queue_stands_at_any_speed_and_none_of_more_than_twenty_milliseconds_if_the_writer_is_always_late() {
+    fn steady_traffic_leaves_no_queue_and_at_most_20_ms_if_the_writer_is_late() {
         for (each_ms, round_trip_ms) in [(4, 50), (20, 50), (100, 1), (100, 5), (100, 200)] {
-            let waiting = |every| looks(|_| each_ms, round_trip_ms, every).last().map(|look| look.waiting);
+            let waiting = |every| polls(|_| each_ms, round_trip_ms, every).last().map(|poll| poll.waiting);
             assert_eq!(waiting(1), Some(0), "{each_ms} at {round_trip_ms} ms");
             assert!(waiting(2) <= Some(20 * each_ms), "{each_ms} at {round_trip_ms} ms: {:?}", waiting(2));
         }
     }
 
     #[test]
-    fn a_client_that_was_near_owes_nothing_for_what_it_got_then() {
+    fn packets_sent_without_pacing_do_not_delay_later_ones() {
         let (mut pacer, now) = (Pacer::default(), Instant::now());
         pacer.allows(1.0, RTT_MIN, now);
         pacer.allows(1e6, Duration::ZERO, now);

@@ -452,9 +452,9 @@ impl<C, P: Parcel> Outbox<C, P> {
             && !self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Queues `packet`, and then `followers` until one is refused or the queue fills. The verdict is that of the last packet
+    /// Queues `packet`, and then those of `tail` until one is refused or the queue fills. The verdict is that of the last packet
     /// taken. Returns `packet` as `NotHere` if the connection is closed or finishing.
-    pub(crate) fn forward_burst(&self, mut packet: P, mut followers: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
+    pub(crate) fn forward_burst(&self, mut packet: P, mut tail: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
         let mut guard = self.queues.lock();
         let queues = &mut *guard;
         if queues.closed || queues.finishing {
@@ -462,8 +462,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         }
         let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
         // All threads share the budget, so a burst that stays uncopied is charged in one step.
-        let burst_cost =
-            (1 + followers.len()).min(UNCOPIED_MAX.saturating_sub(queues.uncopied)) * Waiting::uncopied_cost(&packet);
+        let burst_cost = (1 + tail.len()).min(UNCOPIED_MAX.saturating_sub(queues.uncopied)) * Waiting::uncopied_cost(&packet);
         let mut prepaid = if burst_cost > 0 && self.shared.budget.take_spare(burst_cost) { burst_cost } else { 0 };
         let verdict = loop {
             if !self.make_room(queues, class, Waiting::cost_of(&packet)) {
@@ -472,14 +471,14 @@ impl<C, P: Parcel> Outbox<C, P> {
             let Some(copied) = self.hold(queues, &mut packet, &mut prepaid) else {
                 break self.refuse(DropReason::QueueMemory, &packet);
             };
-            queues.push_back(Waiting { packet, copied, since }, followers.len());
+            queues.push_back(Waiting { packet, copied, since }, tail.len());
             queued += 1;
             if self.fills(queues) {
                 wake::queue_fills();
                 break Verdict::Queued;
             }
-            let Some(follower) = followers.next() else { break Verdict::Queued };
-            packet = follower;
+            let Some(next) = tail.next() else { break Verdict::Queued };
+            packet = next;
         };
         if prepaid > 0 {
             self.shared.budget.give_back(prepaid);

@@ -1,5 +1,5 @@
 //! The routing decision: a pure function, which the router executes and `explain` shows to operators (`architecture.md` section
-//! 4).
+//! 2).
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;

@@ -1,4 +1,4 @@
-//! Routes packets to a local client, or towards the node that has the destination (`architecture.md` section 4).
+//! Routes packets to a local client, or towards the node that has the destination (`architecture.md` section 2).
 //!
 //! [`mod@decide`] makes the decision, and this module executes it. Nothing here blocks, and local delivery takes only the
 //! destination's lock.
@@ -25,7 +25,7 @@ use crate::dataplane::clients::{ClientConnection, Delivery, NotKept, Registry};
 use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::forward::spans::Step;
-use crate::dataplane::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
+use crate::dataplane::forward::{Accounting, BurstTail, DropReason, PacketForwarder, PacketTaker, Verdict};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Network;
 use decide::{Action, Arrival, Claimed, Decision, Local, Role, RouteQuery, Tables, decide};
@@ -104,20 +104,20 @@ impl Router {
     /// # Errors
     /// The reason under which it was dropped and counted.
     pub fn route(&self, arrival: &Arrival, packet: ClientPacket) -> Result<(), DropReason> {
-        self.route_burst(arrival, packet, &mut Followers::default())
+        self.route_burst(arrival, packet, &mut BurstTail::default())
     }
 
-    /// As [`Self::route`]. The queue that accepts the packet may take its followers too; the result is that of the last one taken.
+    /// As [`Self::route`]. The queue that accepts the packet may take its `tail` too; the result is that of the last one taken.
     pub(crate) fn route_burst(
         &self,
         arrival: &Arrival,
         mut packet: ClientPacket,
-        followers: &mut Followers<'_>,
+        tail: &mut BurstTail<'_>,
     ) -> Result<(), DropReason> {
         let egress = self.parts.registry.networks().egress();
         let is_throttled = egress.is_throttled();
         if is_throttled {
-            followers.truncate(0);
+            tail.truncate(0);
         }
         let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
         let mut query = RouteQuery { src: &src, dst: &dst, arrival, ignore_local: false };
@@ -125,7 +125,7 @@ impl Router {
             let verdict = self.parts.registry.look_up(&dst, |connection| {
                 let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
                 let decision = self.decide(&query, network, reachable);
-                let trace = self.trace(&decision, arrival, &mut packet, followers);
+                let trace = self.trace(&decision, arrival, &mut packet, tail);
                 // A packet that is dropped anyway costs no egress.
                 if is_throttled && !matches!(decision.action, Action::Drop { .. }) && !egress.admits_packet(&packet, now) {
                     reachable.inspect(|to| to.outbox().drops().add(DropReason::QueueTail, 1));
@@ -134,7 +134,7 @@ impl Router {
                 }
                 match self.isolating(&decision, &packet, connection) {
                     Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
-                    None => self.execute(decision, arrival, packet, followers, reachable, trace),
+                    None => self.execute(decision, arrival, packet, tail, reachable, trace),
                 }
             });
             packet = match verdict {
@@ -197,7 +197,7 @@ impl Router {
         decision: Decision,
         arrival: &Arrival,
         packet: ClientPacket,
-        followers: &mut Followers<'_>,
+        tail: &mut BurstTail<'_>,
         connection: Option<&Arc<ClientConnection>>,
         trace: Option<TraceContext>,
     ) -> Verdict<ClientPacket> {
@@ -210,8 +210,8 @@ impl Router {
                     }
                     self.parts.registry.note_delivery(connection);
                     let (src, dst, from_derper) = (packet.src, packet.dst, arrival.is_from_derper());
-                    let followers = followers.map(|payload| Delivery { packet: ClientPacket { src, dst, payload }, from_derper });
-                    connection.outbox().forward_burst(Delivery { packet, from_derper }, followers).map(|delivery| delivery.packet)
+                    let tail = tail.map(|payload| Delivery { packet: ClientPacket { src, dst, payload }, from_derper });
+                    connection.outbox().forward_burst(Delivery { packet, from_derper }, tail).map(|delivery| delivery.packet)
                 }
                 None => Verdict::NotHere(packet),
             },
@@ -219,8 +219,8 @@ impl Router {
                 let Some(route) = self.route_onward(arrival, rank_used, redirects, trace) else {
                     return Verdict::Dropped(self.drop_packet(DropReason::PathFull, &packet));
                 };
-                let verdict = self.parts.links.forward_burst_to(next_hop, RoutedPacket { packet, route }, followers);
-                let queued = followers.taken() as u64 + u64::from(verdict == Verdict::Queued);
+                let verdict = self.parts.links.forward_burst_to(next_hop, RoutedPacket { packet, route }, tail);
+                let queued = tail.taken() as u64 + u64::from(verdict == Verdict::Queued);
                 self.metrics.forwarded(queued, decision.role, next_hop != route.target, redirects > 0);
                 verdict.map(|routed| routed.packet)
             }
@@ -290,12 +290,12 @@ impl Router {
 /// Routes packets from other nodes.
 impl PacketTaker<RoutedPacket> for Router {
     fn take(&self, packet: RoutedPacket) {
-        self.take_burst(packet, &mut Followers::default());
+        self.take_burst(packet, &mut BurstTail::default());
     }
 
-    fn take_burst(&self, RoutedPacket { packet, route }: RoutedPacket, followers: &mut Followers<'_>) {
+    fn take_burst(&self, RoutedPacket { packet, route }: RoutedPacket, tail: &mut BurstTail<'_>) {
         // A drop is already counted.
-        let _dropped = self.route_burst(&Arrival::Link(route), packet, followers);
+        let _dropped = self.route_burst(&Arrival::Link(route), packet, tail);
     }
 
     fn not_here(&self, src: NodePublic, dst: NodePublic) {

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::Router;
 use super::decide::{Action, Arrival, Decision, Role, RouteQuery};
 use crate::dataplane::forward::spans::Step;
-use crate::dataplane::forward::{DropReason, Followers, Neighbour, Verdict};
+use crate::dataplane::forward::{BurstTail, DropReason, Neighbour, Verdict};
 
 /// The network of probe packets. No other network accepts them, so a probe cannot reach a client.
 const NETWORK: NetworkId = NetworkId(u32::MAX);
@@ -80,9 +80,9 @@ impl Mailbox {
         if matches!(decision.action, Action::Forward { .. }) {
             router.parts.registry.networks().egress().count_probe(packet.payload.len() as u64);
             router.parts.accounting.accepted(Neighbour::Client, &packet.payload);
-            let (decision, followers) = (Decision { role: Role::Origin, ..decision }, &mut Followers::default());
-            let trace = router.trace(&decision, &arrival, &mut packet, followers);
-            if let Verdict::LinkDown(packet) = router.execute(decision, &arrival, packet, followers, None, trace) {
+            let (decision, tail) = (Decision { role: Role::Origin, ..decision }, &mut BurstTail::default());
+            let trace = router.trace(&decision, &arrival, &mut packet, tail);
+            if let Verdict::LinkDown(packet) = router.execute(decision, &arrival, packet, tail, None, trace) {
                 router.drop_packet(DropReason::LinkDown, &packet);
             }
         }

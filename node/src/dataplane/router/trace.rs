@@ -4,7 +4,7 @@ use causeway_proto::packet::{ClientPacket, TraceContext};
 
 use super::decide::{Action, Arrival, Decision, Role};
 use super::{Router, probes};
-use crate::dataplane::forward::Followers;
+use crate::dataplane::forward::BurstTail;
 use crate::dataplane::forward::spans::Step;
 
 /// Decides whether a trace starts with this packet.
@@ -12,8 +12,8 @@ pub type Sampler = fn() -> bool;
 
 /// Whether a trace starts with the first packet of a burst. It stands in for the first packet that `sampler` picks, and the burst
 /// ends there, so that bursts are sampled at the same ratio as single packets.
-fn samples(sampler: Sampler, followers: &mut Followers<'_>) -> bool {
-    (0..=followers.len()).find(|_| sampler()).inspect(|picked| followers.truncate(*picked)).is_some()
+fn samples(sampler: Sampler, tail: &mut BurstTail<'_>) -> bool {
+    (0..=tail.len()).find(|_| sampler()).inspect(|picked| tail.truncate(*picked)).is_some()
 }
 
 impl Router {
@@ -23,12 +23,12 @@ impl Router {
         decision: &Decision,
         arrival: &Arrival,
         packet: &mut ClientPacket,
-        followers: &mut Followers<'_>,
+        tail: &mut BurstTail<'_>,
     ) -> Option<TraceContext> {
         let parent = if let Arrival::Link(route) = arrival { route.trace } else { None };
         let is_traced = parent.is_some()
             || packet.payload.span_slot().is_some()
-            || (decision.role == Role::Origin && self.starts_trace(decision, followers));
+            || (decision.role == Role::Origin && self.starts_trace(decision, tail));
         if !is_traced {
             return None;
         }
@@ -40,10 +40,10 @@ impl Router {
         self.parts.accounting.spans().record(packet, decision.role.label(), parent, step)
     }
 
-    fn starts_trace(&self, decision: &Decision, followers: &mut Followers<'_>) -> bool {
+    fn starts_trace(&self, decision: &Decision, tail: &mut BurstTail<'_>) -> bool {
         match decision.action {
-            Action::Deliver | Action::Forward { .. } => samples(self.parts.sampler, followers),
-            // These take no followers, which are sampled when their own turn comes.
+            Action::Deliver | Action::Forward { .. } => samples(self.parts.sampler, tail),
+            // These leave the rest of the burst, whose packets are sampled when they are routed.
             Action::ToDerper | Action::Drop { .. } => (self.parts.sampler)(),
         }
     }

@@ -19,7 +19,7 @@ use super::downlink::Downlink;
 use super::{DerpMetrics, DerpServer};
 use crate::dataplane::clients::peer_gone::TrackedPeers;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
-use crate::dataplane::forward::{DropReason, Followers};
+use crate::dataplane::forward::{BurstTail, DropReason};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::Direction;
@@ -420,10 +420,10 @@ impl ConnectionHandler {
             self.connection().traffic().drops.add_for_backlog();
             return Ok(());
         }
-        let mut followers =
-            if self.paused_until.is_none() { Followers::of(&packet.payload, header, buffer) } else { Followers::default() };
-        let routed = parts.router.route_burst(arrival, packet, &mut followers);
-        if let taken @ 1.. = followers.taken() {
+        let mut tail =
+            if self.paused_until.is_none() { BurstTail::of(&packet.payload, header, buffer) } else { BurstTail::default() };
+        let routed = parts.router.route_burst(arrival, packet, &mut tail);
+        if let taken @ 1.. = tail.taken() {
             parts.accounting.accepted_many(from, taken, len);
             self.count_packets(taken, len);
             self.connection().traffic().note_received(taken * (header.len() + len));
@@ -431,7 +431,7 @@ impl ConnectionHandler {
         }
         if is_measured {
             // A transfer begins with small packets. A ping at its first bulk packet would already wait behind the rest of the burst.
-            let bulk_packets = if is_bulk { 1 + followers.taken() } else { 0 };
+            let bulk_packets = if is_bulk { 1 + tail.taken() } else { 0 };
             self.measure_backlog(BulkCount::new(bulk_packets, len), now)?;
         }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {

@@ -48,8 +48,8 @@ impl<P: Parcel> Flows<P> {
         self.turns.iter().flat_map(|flow| &flow.packets)
     }
 
-    /// A new flow gets room for the `followers` of its first packet.
-    pub(super) fn push(&mut self, waiting: Waiting<P>, followers: usize) {
+    /// A new flow gets room for the `tail_len` packets that follow its first.
+    pub(super) fn push(&mut self, waiting: Waiting<P>, tail_len: usize) {
         self.len += 1;
         let (number, cost) = (waiting.packet.flow() % FLOWS, waiting.cost());
         if let Some(flow) = self.turns.iter_mut().find(|flow| flow.number == number) {
@@ -57,7 +57,7 @@ impl<P: Parcel> Flows<P> {
             flow.packets.push_back(waiting);
             return;
         }
-        let mut packets = VecDeque::with_capacity(1 + followers);
+        let mut packets = VecDeque::with_capacity(1 + tail_len);
         packets.push_back(waiting);
         self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, codel: Codel::default() });
     }

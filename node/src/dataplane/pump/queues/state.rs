@@ -63,13 +63,13 @@ impl<C, P: Parcel> Queues<C, P> {
         }
     }
 
-    pub(super) fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
+    pub(super) fn push_back(&mut self, waiting: Waiting<P>, tail_len: usize) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
         self.uncopied += usize::from(!waiting.copied);
         match waiting.packet.payload().class() {
             Class::Liveness => self.liveness.push_back(waiting),
-            Class::Data => self.data.push(waiting, followers),
+            Class::Data => self.data.push(waiting, tail_len),
         }
     }
 

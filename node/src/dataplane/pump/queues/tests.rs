@@ -305,8 +305,8 @@ fn readers_give_way_to_a_writer_whose_lane_fills_and_not_to_one_that_waits_for_i
 #[test]
 fn a_burst_is_taken_until_the_lane_fills_or_a_packet_is_refused() {
     let burst = |outbox: &Outbox<u32, ClientPacket>| {
-        let mut followers = (1..40).map(|tag| packet(Class::Data, tag, 1_000));
-        (outbox.forward_burst(packet(Class::Data, 0, 1_000), &mut followers), 39 - followers.len())
+        let mut tail = (1..40).map(|tag| packet(Class::Data, tag, 1_000));
+        (outbox.forward_burst(packet(Class::Data, 0, 1_000), &mut tail), 39 - tail.len())
     };
     let (roomy, shared) = outbox(QueueLimits::CLIENT);
     assert_eq!(burst(&roomy), (Verdict::Queued, 23));

@@ -135,8 +135,8 @@ fn a_burst_ends_with_the_packet_that_is_sampled() {
     let every_fifth = || CALLS.fetch_add(1, Ordering::Relaxed) % 5 == 4;
     let sampled = |sampler: Sampler| {
         let mut buffer = BytesMut::zeroed(9);
-        let mut followers = Followers::of(&Payload::new(Bytes::from_static(&[0])), &[], &mut buffer);
-        (samples(sampler, &mut followers), 1 + followers.len())
+        let mut tail = BurstTail::of(&Payload::new(Bytes::from_static(&[0])), &[], &mut buffer);
+        (samples(sampler, &mut tail), 1 + tail.len())
     };
     assert_eq!([sampled(|| true), sampled(every_fifth), sampled(|| false)], [(true, 1), (true, 5), (false, 10)]);
 }
@@ -146,7 +146,7 @@ async fn only_an_origin_starts_a_trace_and_a_node_without_exporter_passes_it_on(
     let node = LoneNode::default();
     let trace = |sampler: Sampler, role: Role, parent: Option<TraceContext>| {
         let (decision, arrival) = (Decision { role, action: Action::Deliver, why: "" }, from_link(NodeId(3), NodeId(2), parent));
-        router(&node, sampler).trace(&decision, &arrival, &mut packet(key(2)), &mut Followers::default())
+        router(&node, sampler).trace(&decision, &arrival, &mut packet(key(2)), &mut BurstTail::default())
     };
     assert_eq!(trace(|| false, Role::Transit, Some(PARENT)), Some(PARENT));
     let _exporting = Exported::on_this_thread();

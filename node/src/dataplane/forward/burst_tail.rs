@@ -5,13 +5,13 @@ use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{Class, Payload};
 
 /// Bounds the time for which a burst holds a queue's lock.
-const FOLLOWERS_MAX: usize = 23;
+const TAIL_LEN_MAX: usize = 23;
 
 /// The payloads of the data packets that follow one in its read buffer, with the same header and length.
 ///
 /// The queue that accepts that packet may take them too. Those that it leaves stay in the buffer, and are decoded as usual.
 #[derive(Debug, Default)]
-pub struct Followers<'a> {
+pub struct BurstTail<'a> {
     buffer: Option<&'a mut BytesMut>,
     network: NetworkId,
     header_len: usize,
@@ -20,8 +20,8 @@ pub struct Followers<'a> {
     taken: usize,
 }
 
-impl<'a> Followers<'a> {
-    /// The followers of `first`, whose frame was `header` and that payload, and has just been taken from `buffer`.
+impl<'a> BurstTail<'a> {
+    /// The packets behind `first`, whose frame began with `header` and has just been taken from `buffer`.
     pub(crate) fn of(first: &Payload, header: &[u8], buffer: &'a mut BytesMut) -> Self {
         // An empty payload would pin the buffer without being charged for it.
         if first.class() != Class::Data || first.is_empty() {
@@ -33,7 +33,7 @@ impl<'a> Followers<'a> {
             let difference = its_header.iter().zip(header).fold(0, |difference, (a, b)| difference | (a ^ b));
             difference == 0 && Class::of(payload) == Class::Data
         };
-        let len = buffer.chunks_exact(header.len() + first.len()).take(FOLLOWERS_MAX).take_while(follows).count();
+        let len = buffer.chunks_exact(header.len() + first.len()).take(TAIL_LEN_MAX).take_while(follows).count();
         Self { buffer: Some(buffer), network: first.network(), header_len: header.len(), payload_len: first.len(), len, taken: 0 }
     }
 
@@ -48,7 +48,7 @@ impl<'a> Followers<'a> {
     }
 }
 
-impl Iterator for Followers<'_> {
+impl Iterator for BurstTail<'_> {
     type Item = Payload;
 
     fn next(&mut self) -> Option<Payload> {
@@ -64,7 +64,7 @@ impl Iterator for Followers<'_> {
     }
 }
 
-impl ExactSizeIterator for Followers<'_> {}
+impl ExactSizeIterator for BurstTail<'_> {}
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz {
@@ -75,14 +75,14 @@ pub(crate) mod fuzz {
 
     use super::*;
 
-    /// The bursts in `buffer`, if a queue takes at most `room` followers at a time.
+    /// The bursts in `buffer`, if a queue takes at most `room` packets of a tail at a time.
     pub(super) fn bursts(mut buffer: BytesMut, room: usize) -> Vec<(NodePublic, Vec<Payload>)> {
         let (mut decoder, mut bursts) = (Decoder::server(), Vec::new());
         while let Ok(Some(Frame::SendPacket { dst, payload })) = decoder.decode(&mut buffer) {
             let first = Payload::new(payload).in_network(NetworkId(7));
-            let mut followers = Followers::of(&first, &send_packet_header(&dst, first.len()), &mut buffer);
-            let burst: Vec<Payload> = std::iter::once(first).chain(followers.by_ref().take(room)).collect();
-            assert_eq!(followers.taken(), burst.len() - 1);
+            let mut tail = BurstTail::of(&first, &send_packet_header(&dst, first.len()), &mut buffer);
+            let burst: Vec<Payload> = std::iter::once(first).chain(tail.by_ref().take(room)).collect();
+            assert_eq!(tail.taken(), burst.len() - 1);
             bursts.push((dst, burst));
         }
         bursts
