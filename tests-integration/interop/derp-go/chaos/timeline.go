@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// An assertion is one of those in docs/testing.md.
+// An assertion is one of those in README.md.
 type assertion string
 
 const (
