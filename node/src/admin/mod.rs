@@ -1,5 +1,5 @@
-//! The operator-facing parts of a node: the operator API, fleet monitoring, the fleet's policy, the links' reports, the prober
-//! and usage records.
+//! The operator-facing parts of a node: the operator API, fleet monitoring, the fleet's policy, the state of each
+//! `causeway link` process, the prober and usage records.
 
 pub(crate) mod fanout;
 pub(crate) mod invitations;

@@ -41,7 +41,7 @@ pub(super) fn add_mesh_key(health: &Health, status: &Status) {
     health.add_check(Code::MeshKeyWrong, condition(true));
 }
 
-/// Adds the certificate's faults to the node's health, each with the cause that matches its effect on clients.
+/// Adds the certificate's faults to the node's health. The cause depends on whether clients are shown this certificate.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
     health.add_job(&certificate.update);
     for cause in [Cause::Certificate, Cause::UnseenCertificate] {

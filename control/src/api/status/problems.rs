@@ -63,7 +63,7 @@ impl Status {
             record.relay.iter_mut().for_each(|relay| relay.derp_public_key.clear());
             record
         };
-        // Every start brings a new server key, which is not in the map.
+        // Ignore the DERP server key: it changes at every start, and the DERP map does not contain it.
         let only_awaits_leader = || {
             let stored = self.fleet.consensus.machine().read(|state| state.fleet.nodes.get(&self.own()).cloned());
             let seen = self.group();

@@ -1,5 +1,7 @@
 //! The latest request and report of each link token, and how two copies merge. No I/O.
 //!
+//! A link here is a `causeway link` process, which polls the fleet and publishes its DERP map. It is not a mesh connection.
+//!
 //! A revision is a wall-clock time, but always above the previous one, so clocks need not agree. A link's silence is measured in
 //! node uptime, so an outage of the fleet does not count against a link.
 
@@ -44,7 +46,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Whether the link is a service, so that silence is a fault.
+    /// Whether the link polls regularly, so that missed polls are a fault.
     pub(super) const fn polls(&self) -> bool {
         self.contact.interval_ms > 0
     }
@@ -86,7 +88,7 @@ impl Record {
         }
     }
 
-    /// Only steady polling distinguishes a link of release 0.3.0 from a dry run, or from a newer link's other requests.
+    /// A link of release 0.3.0 sends no report. Nor does a dry run, so only regular requests count as a running link.
     fn count_request_without_report(&mut self) {
         if self.is_silent() {
             self.contact.unreported_ms = 0;

@@ -34,7 +34,7 @@ impl Replica {
         LinkSyncServer::from_arc(self).max_decoding_message_size(MESSAGE_LEN_MAX)
     }
 
-    /// Whether a running node may answer a link without telling the others.
+    /// Whether a running peer is too old to share its records, so that a link may be polling it unnoticed.
     pub(super) fn has_older_peer(&self) -> bool {
         let nodes = self.others.all();
         self.older.lock().iter().any(|peer| nodes.get(*peer).is_some_and(|node| !node.fenced))

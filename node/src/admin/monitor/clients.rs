@@ -92,7 +92,7 @@ impl Search {
     }
 
     /// The active connections that match. A complete key takes one lookup, and yields one connection for each region that the
-    /// client has dialled. A client has two if its own node is also the substitute in another region.
+    /// client has dialled. One node can be listed in several regions of a failover map.
     fn find(&self, monitor: &Monitor) -> Vec<Arc<ClientConnection>> {
         let registry = &monitor.registry;
         if let Some(key) = &self.key {

@@ -99,7 +99,7 @@ impl ApprovalFile {
         None
     }
 
-    /// Writes a page at a time, because the whole file is as large as the tables. Returns its length.
+    /// Writes a page at a time, to avoid a second copy of all approvals in memory. Returns its length.
     fn write(&self, file: &mut File) -> io::Result<u64> {
         let header = StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: Vec::new() };
         let pages = self.approvals.pages().map(|answers| StoredAnswers { answers, ..StoredAnswers::default() });

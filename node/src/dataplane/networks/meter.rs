@@ -53,7 +53,7 @@ pub(crate) struct Reading {
 pub(crate) struct Meter {
     pub(crate) network: Arc<Network>,
     pub(crate) client: Client,
-    /// The names under which the unread bytes were sent. They outlast the roster's entry.
+    /// The machine to bill `unread` to. It is kept here, because the machine may leave the roster before the bytes are collected.
     names: Mutex<Option<Machine>>,
     unread: [AtomicU64; 2],
     closed: OnceLock<(u64, &'static str)>,

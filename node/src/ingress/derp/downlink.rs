@@ -1,4 +1,7 @@
-//! Applies backlog control to the packets for a client. Its writer sends the pings, and its reader gets the pongs.
+//! Keeps the queue towards a client short. Pings measure the queueing delay during a download, and if it stays high, a full-size
+//! ("bulk") packet is dropped so that the sender slows down. [`Backlog`] decides when.
+//!
+//! The state is shared, because the connection's writer sends the pings and its reader receives the pongs.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The addresses of the node's listeners, under the names that all listings use. Disabled listeners are omitted.
+//! The addresses of the node's listeners, keyed by the listener names that the ready file and the CLI show. Disabled listeners are omitted.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -56,7 +56,7 @@ mod tests {
     use super::reached_at;
 
     #[test]
-    fn clients_dial_the_nodes_name_unless_the_door_is_on_loopback() {
+    fn clients_dial_the_nodes_name_unless_the_listener_is_on_loopback() {
         for (bound, host_name, address) in [
             ("0.0.0.0:8443", "relay.example", "relay.example:8443"),
             ("[::]:8443", "2001:db8::1", "[2001:db8::1]:8443"),

@@ -20,7 +20,7 @@ use crate::install::host::sockets;
 use crate::install::local::prepare;
 use crate::install::ready::FleetNode;
 
-/// How often the kernel's table is read for a socket that it does not list.
+/// How many times to search the kernel's socket table, which can omit entries while it changes.
 const LOOKUPS_MAX: usize = 3;
 /// The delay after a failure to accept a connection, such as a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -74,7 +74,7 @@ struct Receiver {
     is_pipe: bool,
     progress: Progress,
     session: Session,
-    /// QUIC needs no side connection.
+    /// Cancelled once the transfer runs over TCP, which needs a second connection to report an abort.
     uses_tcp: CancellationToken,
     tasks: TaskTracker,
 }
