@@ -1,13 +1,14 @@
 //! What runs on the two hosts: a TCP transfer for a fixed time, and pings beside it. A process of its own, because each host is a network
 //! namespace: `causeway-bench bulk receive ADDRESS FLOWS SECONDS` and `causeway-bench bulk send ADDRESS FLOWS SECONDS CONGESTION`.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use rustix::event::{PollFd, PollFlags, poll};
 use socket2::SockRef;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout, timeout_at};
@@ -101,8 +102,8 @@ async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &st
         let socket = TcpSocket::new_v4()?;
         // Before it connects: what a machine's default has begun, such as the pacing of BBR, stays with the connection.
         SockRef::from(&socket).set_tcp_congestion(congestion.as_bytes())?;
-        let stream = timeout(CONNECT_TIMEOUT, socket.connect(to)).await.context("no way to the other host")??;
-        transfers.spawn(fill(stream));
+        let stream = timeout(CONNECT_TIMEOUT, socket.connect(to)).await.context("cannot reach the other host")??.into_std()?;
+        transfers.spawn_blocking(move || fill(&stream));
     }
     let (mut loaded, began) = (Vec::new(), Instant::now());
     // At a fixed rate. Waiting for each answer would take fewer samples of long delays.
@@ -120,10 +121,18 @@ async fn send(address: IpAddr, flows: usize, measured: Duration, congestion: &st
     Ok(())
 }
 
-/// Sends until the receiver has seen enough.
-async fn fill(mut stream: TcpStream) {
+/// Sends until the receiver closes the connection. Blocks.
+///
+/// It polls before every write, as programs with a timeout or an event loop do. The kernel reports a socket as writable only
+/// while a third of its send buffer is free, so they keep less data in flight than a program that writes until the buffer is full.
+/// That makes them sensitive to any delay that a relay adds while they recover from a loss.
+fn fill(mut stream: &std::net::TcpStream) {
     let block = vec![0x5a; 1 << 17];
-    while stream.write_all(&block).await.is_ok() {}
+    while poll(&mut [PollFd::new(stream, PollFlags::OUT)], None).is_ok() {
+        if stream.write(&block).is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
+            return;
+        }
+    }
 }
 
 /// A ping holds the time since `epoch` at which it was sent.
