@@ -56,6 +56,7 @@ impl PacketPath {
             announce: config.derp_mesh.as_ref().map_or(Announce::Region, |mesh| mesh.announce),
         };
         let registry = Registry::with_networks(parts, Arc::new(Networks::metered()), hurry);
+        registry.set_pacing(config.limits.pacing);
         let derpers = Derpers::new(Arc::clone(&registry), config.derp_mesh.as_ref().map_or(0, |mesh| mesh.keys_max));
         let mesh = Mesh::new(MeshParts {
             own,

@@ -187,6 +187,7 @@ mod tests {
         for (toml, expected) in [
             ("[tls]", "unknown field `tls`"),
             ("limits.conections = 1", "limits.conections: unknown field"),
+            ("limits.pacing = false", "limits.pacing: cannot change while"),
             ("limits.queue_bytes_total = 9000000", "limits.queue_bytes_total: cannot change while"),
             ("nodes.other.limits.egress_billing_day = 40", "nodes.other.limits.egress_billing_day: 40 is out of range"),
             ("admission.networks = [{ rate_bits_per_second = '1Mbit' }]", "rate_bits_per_second: expected a number"),

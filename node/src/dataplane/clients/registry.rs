@@ -99,6 +99,7 @@ pub struct Registry {
     parts: RegistryParts,
     limits: ArcSwap<ClientLimits>,
     sender_backlog_ms: AtomicU32,
+    pacing: AtomicBool,
     active: papaya::HashMap<NodePublic, Arc<ClientConnection>, KeyHash>,
     hasher: KeyHash,
     shards: Vec<Mutex<HashMap<NodePublic, KeyState>>>,
@@ -132,6 +133,7 @@ impl Registry {
         Arc::new(Self {
             limits: ArcSwap::default(),
             sender_backlog_ms: AtomicU32::new(0),
+            pacing: AtomicBool::new(true),
             parts,
             active: papaya::HashMap::with_hasher(KeyHash::new()),
             hasher: KeyHash::new(),
@@ -240,6 +242,11 @@ impl Registry {
 
     pub(crate) fn sender_backlog_ms(&self) -> u32 {
         self.sender_backlog_ms.load(Ordering::Relaxed)
+    }
+
+    /// Sets `limits.pacing`, which applies to new connections.
+    pub(crate) fn set_pacing(&self, pacing: bool) {
+        self.pacing.store(pacing, Ordering::Relaxed);
     }
 
     /// Calls `use_it` with the active connection of `key`, if the key is connected here. Takes no lock.
@@ -360,6 +367,9 @@ impl Registry {
         let to = if facts.is_derper { Neighbour::Derper } else { Neighbour::Client };
         let outbox = Outbox::new(self.limits.load().lanes, to, self.parts.pump.clone());
         outbox.set_round_trip(facts.round_trip);
+        if !self.pacing.load(Ordering::Relaxed) {
+            outbox.disable_pacing();
+        }
         ClientConnection {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             facts,

@@ -77,6 +77,10 @@ section! {
         /// the node drops an occasional full-size packet, so that the transfer slows down. 0: never;
         /// at most 10000. See docs/operations/throughput.md.
         sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
+        /// Spread bursts of packets for distant clients, which speeds up transfers from CUBIC senders. See
+        /// docs/operations/throughput.md.
+        // Not live, so that no policy can set it: release 0.5.0 could not read that policy.
+        pacing: bool = true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
         /// Bytes that this node may send in a billing period, including headers and mesh traffic. It warns

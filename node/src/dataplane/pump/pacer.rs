@@ -16,8 +16,7 @@ const RTT_MIN: Duration = Duration::from_millis(1);
 const SPREAD_MIN: f64 = 0.004;
 const SPREAD_MAX: f64 = 0.010;
 
-/// The bounds of the rate at which a burst is sent. A transfer leaves slow start without loss once it fills this link
-/// (HyStart, RFC 9406), and grows only slowly from there. The maximum is about 120 Mbit/s, which is what an upstream client sustains.
+/// The bounds of the rate that spreads a burst. The maximum is about 120 Mbit/s, which is what an upstream client sustains.
 const BURST_RATE_MIN: f64 = 1_000.0;
 const BURST_RATE_MAX: f64 = 12_000.0;
 
@@ -31,6 +30,10 @@ const AT_ONCE: f64 = 5.0;
 /// client overflows its queue.
 const HEADROOM: f64 = 1.1;
 
+/// The queue drains within the time in which this many packets arrive on average. The faster a transfer is, the less it is
+/// therefore delayed. A sender that has a fixed amount of data in flight, as with BBR, loses throughput in proportion to any delay.
+const DELAY_PACKETS: f64 = 8.0;
+
 /// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
 const MEMORY_MIN: f64 = 0.04;
@@ -38,9 +41,6 @@ const MEMORY_MAX: f64 = 0.4;
 
 /// Credit accumulates for at most one interval of a punctual writer, in seconds, because catching up would cause a burst.
 const CREDIT_INTERVAL: f64 = 0.001_25;
-
-/// A writer that is always late must still keep up, so it may send this share of the backlog.
-const SHARE_WHEN_LATE: f64 = 0.125;
 
 /// The pacing state of one connection.
 #[derive(Debug, Default)]
@@ -55,12 +55,17 @@ pub(super) struct Pacer {
     free: f64,
     /// The time of the last call to [`Self::allows`].
     at: Option<Instant>,
+    is_disabled: bool,
 }
 
 impl Pacer {
+    pub(super) const fn disable(&mut self) {
+        self.is_disabled = true;
+    }
+
     /// How many packets may be sent now, if `waiting` packets are queued.
     pub(super) fn allows(&mut self, waiting: f64, round_trip: Duration, now: Instant) -> f64 {
-        if round_trip < RTT_MIN {
+        if self.is_disabled || round_trip < RTT_MIN {
             self.at = None;
             return f64::INFINITY;
         }
@@ -71,8 +76,8 @@ impl Pacer {
         self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
         self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
         let for_burst = (self.burst / (round_trip / 2.0).clamp(SPREAD_MIN, SPREAD_MAX)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
-        let rate = for_burst.max(self.arrival_rate * HEADROOM + waiting / memory);
-        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL).max(left_over * SHARE_WHEN_LATE));
+        let rate = for_burst.max(self.arrival_rate * HEADROOM.max(waiting / DELAY_PACKETS));
+        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL));
         self.free
     }
 
@@ -122,15 +127,26 @@ mod tests {
         let ms = [0, 1, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
         assert_eq!(ms, [0, 3, 3, 4, 8, 8]);
         assert_eq!(takes(1_000, 0), 0);
-        assert_eq!(takes(200, 50), 16, "twelve in a millisecond");
+        assert_eq!(takes(200, 50), 13);
         assert_eq!(takes(5, 50), 0, "five packets are sent at once");
     }
 
     #[test]
-    fn a_window_that_arrives_as_one_burst_per_rtt_is_spread_over_most_of_it() {
-        let polls = polls(|ms| if ms % 100 == 0 { 800 } else { 0 }, 50, 1);
-        let last = &polls[2_900..];
-        assert!(last.iter().all(|poll| poll.sent <= 20) && last[60].sent > 0 && last[99].waiting == 0, "{last:?}");
+    fn the_faster_a_transfer_is_the_less_its_bursts_are_delayed() {
+        // How long the last burst is held, in milliseconds, if a burst of 40 packets arrives every `period` milliseconds.
+        let held_ms = |period: u64| {
+            let polls = polls(|ms| if ms % period == 0 { 40 } else { 0 }, 50, 1);
+            polls.iter().rev().take(period as usize).filter(|poll| poll.waiting > 0).count()
+        };
+        let [slow, medium, fast] = [100, 10, 4].map(held_ms);
+        assert!(slow > medium && medium > fast && fast == 0, "{slow}, {medium} and {fast} ms");
+    }
+
+    #[test]
+    fn a_window_that_is_sent_again_after_a_loss_is_not_held_back() {
+        // A BBR sender at 110 Mbit/s: 2,400 packets at 30 a millisecond, and then a pause until the loss is repaired.
+        let polls = polls(|ms| if ms % 200 < 80 { 30 } else { 0 }, 50, 1);
+        assert_eq!(polls[1_000..].iter().map(|poll| poll.waiting).max(), Some(0));
     }
 
     #[test]

@@ -267,6 +267,11 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
+    /// Sends packets as they arrive, whatever the RTT.
+    pub(crate) fn disable_pacing(&self) {
+        self.queues.lock().pacer.disable();
+    }
+
     /// Takes the RTT of a ping through a proxy, where the socket's RTT covers only part of the path.
     pub(crate) fn note_proxied_ping(&self, round_trip: Duration) {
         let shortest = &mut self.queues.lock().proxied_round_trip;

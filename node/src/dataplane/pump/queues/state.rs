@@ -24,7 +24,7 @@ pub(super) struct Queues<C, P> {
     pub(super) held: usize,
     /// How many of their packets are slices of read chunks.
     pub(super) uncopied: usize,
-    pacer: Pacer,
+    pub(super) pacer: Pacer,
     /// How long the first data packet of the last batch had waited.
     pub(super) last_wait: Duration,
     pub(super) control_max: usize,

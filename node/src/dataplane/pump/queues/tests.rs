@@ -390,8 +390,12 @@ fn packets_for_a_distant_client_are_spread_and_no_others() {
     assert!(first < 20 && liveness == 200 && paces, "{first} packets");
     assert!(pop(&outbox, usize::MAX).packets.len() < 20);
     outbox.finish();
-    assert!(pop(&outbox, usize::MAX).packets.len() > 60, "who finishes has no time");
+    assert!(pop(&outbox, usize::MAX).packets.len() > 60, "a finishing connection is not paced");
     let node: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
     node.set_round_trip(Duration::from_millis(50));
     assert_eq!(fill(&node), (101, 200, false), "the next node spreads them");
+    let unpaced: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone());
+    unpaced.set_round_trip(Duration::from_millis(50));
+    unpaced.disable_pacing();
+    assert_eq!(fill(&unpaced), (101, 200, false));
 }
