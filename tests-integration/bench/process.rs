@@ -14,6 +14,11 @@ pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
     Ok(Duration::from(clock.now()?).as_secs_f64())
 }
 
+/// The machine's cores, including those that this process is not pinned to.
+pub(crate) fn machine_cores() -> anyhow::Result<usize> {
+    Ok(std::fs::read_to_string("/proc/stat")?.lines().skip(1).take_while(|line| line.starts_with("cpu")).count())
+}
+
 /// CPU seconds in which the machine was not idle.
 pub(crate) fn machine_cpu_seconds() -> anyhow::Result<f64> {
     let [user, nice, system, _idle, _iowait, irq, softirq, _stolen] = machine_seconds()?;

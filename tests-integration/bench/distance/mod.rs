@@ -27,7 +27,7 @@ pub(crate) fn run(
     only: Option<&str>,
     chosen: &[String],
 ) -> anyhow::Result<()> {
-    let mut relays = vec![Relay::Node, Relay::Off, Relay::Link, Relay::Peer, Relay::Line];
+    let mut relays = vec![Relay::Node, Relay::Off, Relay::Unpaced, Relay::Link, Relay::Peer, Relay::Line];
     relays.extend(Programs::released().map(Relay::Released));
     relays.extend(derper.map(Relay::Derper));
     let names: Vec<_> = relays.iter().map(Relay::name).collect();

@@ -13,7 +13,7 @@ pub(super) fn print_runs(relay: &str, runs: &[Figures]) {
         let other = run.other_mbit.map(|mbit| format!(" beside {mbit:.2}")).unwrap_or_default();
         println!(
             "  {relay:8} {:6.2} Mbit/s{other}, longest stall {:.1} s; ping {:.0} ms idle, {:.0} loaded, p95 {:.0}; sender dropped {}; \
-             unsent kB/TCP RTT {:.0}/{:.0} at the sender, {:.0}/{:.0} at the relay; stolen {:.1} s",
+             unsent kB/TCP RTT {:.0}/{:.0} at the sender, {:.0}/{:.0} at the relay; CPU {:.0} %, stolen {:.1} s",
             run.mbit,
             run.stall_s,
             run.idle_ms,
@@ -24,17 +24,20 @@ pub(super) fn print_runs(relay: &str, runs: &[Figures]) {
             sender.rtt_ms,
             at_relay.unsent_kb,
             at_relay.rtt_ms,
+            run.cpu_share * 100.0,
             run.stolen_s,
         );
     }
 }
 
 pub(super) fn table_header(first: &str, last: &str) -> String {
-    format!("| Case | {last}, Mbit/s | {first}, Mbit/s | Ratio | {last}, ping | {first}, ping |\n|{}", " --- |".repeat(6))
+    format!("| Case | {last}, Mbit/s | {first}, Mbit/s | Ratio | {last}, ping | {first}, ping | CPU |\n|{}", " --- |".repeat(7))
 }
 
 pub(super) fn table_row(case: &str, first: &[Figures], last: &[Figures]) -> String {
     let mbit = [last, first].map(|runs| median_of(runs, |run| run.mbit));
     let ping = [last, first].map(|runs| median_of(runs, |run| run.loaded_ms));
-    format!("| {case} | {:.1} | {:.1} | {:.2} | {:.0} | {:.0} |", mbit[0], mbit[1], mbit[1] / mbit[0], ping[0], ping[1])
+    let cpu = median_of(first, |run| run.cpu_share).max(median_of(last, |run| run.cpu_share)) * 100.0;
+    let ratio = mbit[1] / mbit[0];
+    format!("| {case} | {:.1} | {:.1} | {ratio:.2} | {:.0} | {:.0} | {cpu:.0} % |", mbit[0], mbit[1], ping[0], ping[1])
 }

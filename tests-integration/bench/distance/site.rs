@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use causeway_test_support::fixture;
@@ -21,7 +21,7 @@ use serde_json::json;
 use super::cases::{Case, Condition};
 use super::queues::{self, Queue};
 use crate::haproxy::Haproxy;
-use crate::process::{pin, stolen_seconds};
+use crate::process::{machine_cores, machine_cpu_seconds, pin, stolen_seconds};
 
 const STALL_PERIOD: Duration = Duration::from_millis(250);
 const PROXY_PORT: u16 = 443;
@@ -34,6 +34,8 @@ pub(super) enum Relay<'a> {
     Node,
     /// The same with `limits.sender_backlog_ms = 0`.
     Off,
+    /// The same with `limits.pacing = false`.
+    Unpaced,
     /// Two nodes of two regions; each host is at its own.
     Link,
     /// One node of an earlier release.
@@ -49,6 +51,7 @@ impl Relay<'_> {
             Self::Line => "line",
             Self::Node => "node",
             Self::Off => "off",
+            Self::Unpaced => "unpaced",
             Self::Link => "link",
             Self::Released(_) => "released",
             Self::Derper(_) => "derper",
@@ -70,7 +73,9 @@ pub(super) struct Figures {
     pub(super) loaded_p95_ms: f64,
     /// At the sender, and at the relay towards the receiver.
     pub(super) queues: [Queue; 2],
-    /// Each hitch of the machine is one of the clients, and costs them packets.
+    /// The share of all cores that was in use.
+    pub(super) cpu_share: f64,
+    /// Time that the hypervisor withheld. Each such stall costs the clients packets.
     pub(super) stolen_s: f64,
     /// Packets that the sender's `tailscaled` dropped from its queue for the relay.
     pub(super) sender_drops: f64,
@@ -115,12 +120,13 @@ impl Site {
                     derper.start(None).await?;
                     self.transfer(case, relay, network.hub(), &hosts, [derper.addr(); 2]).await?
                 }
-                Relay::Node | Relay::Off | Relay::Link | Relay::Peer | Relay::Released(_) => {
+                Relay::Node | Relay::Off | Relay::Unpaced | Relay::Link | Relay::Peer | Relay::Released(_) => {
                     let regions = if matches!(relay, Relay::Link) { 2 } else { 1 };
                     let mut arguments = vec![format!("--regions={regions}"), "--nodes-per-region=1".to_owned()];
                     arguments.extend((1..=regions).map(|number| format!("--bind={}", address(number))));
                     arguments.extend(["--set", "limits.key_rate_bits_per_second=0"].map(str::to_owned));
                     arguments.extend(matches!(relay, Relay::Off).then(|| "--set=limits.sender_backlog_ms=0".to_owned()));
+                    arguments.extend(matches!(relay, Relay::Unpaced).then(|| "--set=limits.pacing=false".to_owned()));
                     arguments
                         .extend(case.has(Condition::SpentBudget).then(|| "--set=limits.egress_bytes_per_month=1".to_owned()));
                     arguments.extend(case.has(Condition::Proxy).then(|| format!("--set=advertise.derp_port={PROXY_PORT}")));
@@ -214,6 +220,7 @@ impl Site {
     /// Sends from one host to an address of the other. Blocks.
     fn send(&self, case: &Case, from: &Host, congestion: &str, to: &Host, address: &str) -> anyhow::Result<Figures> {
         let (flows, seconds, stolen_before) = (case.flows.to_string(), case.seconds.to_string(), stolen_seconds()?);
+        let (began, cpu_before) = (Instant::now(), machine_cpu_seconds()?);
         let mut receive = to.command(&self.bench);
         receive.args(["bulk", "receive", address, &flows, &seconds]);
         let mut receiver = Talking::start(receive, "ready")?;
@@ -224,7 +231,8 @@ impl Site {
         let numbers: Vec<f64> = words.map(str::parse).collect::<Result<_, _>>()?;
         let [mbit, stall_s, idle_ms, loaded_ms, loaded_p95_ms] = *numbers.first_chunk().context("five figures")?;
         let stolen_s = stolen_seconds()? - stolen_before;
-        Ok(Figures { mbit, stall_s, idle_ms, loaded_ms, loaded_p95_ms, stolen_s, ..Figures::default() })
+        let cpu_share = (machine_cpu_seconds()? - cpu_before) / (began.elapsed().as_secs_f64() * machine_cores()? as f64);
+        Ok(Figures { mbit, stall_s, idle_ms, loaded_ms, loaded_p95_ms, cpu_share, stolen_s, ..Figures::default() })
     }
 }
 
