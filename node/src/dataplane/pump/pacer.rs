@@ -34,6 +34,9 @@ const HEADROOM: f64 = 1.1;
 /// therefore delayed. A sender that has a fixed amount of data in flight, as with BBR, loses throughput in proportion to any delay.
 const DELAY_PACKETS: f64 = 8.0;
 
+/// Below this RTT in seconds, the sender's buffer does not limit a transfer, so [`DELAY_PACKETS`] grows in inverse proportion.
+const RTT_FAR: f64 = 0.050;
+
 /// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
 const MEMORY_MIN: f64 = 0.04;
@@ -76,7 +79,8 @@ impl Pacer {
         self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
         self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
         let for_burst = (self.burst / (round_trip / 2.0).clamp(SPREAD_MIN, SPREAD_MAX)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
-        let rate = for_burst.max(self.arrival_rate * HEADROOM.max(waiting / DELAY_PACKETS));
+        let delay_packets = DELAY_PACKETS * (RTT_FAR / round_trip).max(1.0);
+        let rate = for_burst.max(self.arrival_rate * HEADROOM.max(waiting / delay_packets));
         self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL));
         self.free
     }
@@ -147,6 +151,16 @@ mod tests {
         // A BBR sender at 110 Mbit/s: 2,400 packets at 30 a millisecond, and then a pause until the loss is repaired.
         let polls = polls(|ms| if ms % 200 < 80 { 30 } else { 0 }, 50, 1);
         assert_eq!(polls[1_000..].iter().map(|poll| poll.waiting).max(), Some(0));
+    }
+
+    #[test]
+    fn a_fast_transfer_is_still_paced_at_a_short_rtt() {
+        let largest_write = |round_trip_ms| {
+            let polls = polls(|ms| if ms % 4 == 0 { 40 } else { 0 }, round_trip_ms, 1);
+            polls[1_000..].iter().map(|poll| poll.sent).max()
+        };
+        assert!(largest_write(6) < Some(16), "{:?}", largest_write(6));
+        assert_eq!(largest_write(50), Some(40));
     }
 
     #[test]
