@@ -40,7 +40,6 @@ impl Reloader {
     pub(super) fn reload(&mut self) -> Reloaded {
         self.certificate.retry_order();
         let mut reloaded = self.source.reload();
-        self.metrics.reloaded(reloaded.is_ok());
         if let Ok((Config { node, .. }, changed)) = &mut reloaded
             && !self.source.file.mesh_key_path(Files::Here).is_empty()
             && self.mesh_keys.take_up(&node.mesh_key, node.mesh_key_next.as_ref())
@@ -49,7 +48,7 @@ impl Reloader {
             // The contents of the key files have changed.
             changed.push("mesh_key_file".to_owned());
         }
-        match reloaded {
+        let outcome = match reloaded {
             Ok((_, changed)) if changed.is_empty() => {
                 tracing::info!("the configuration has not changed");
                 Ok(changed)
@@ -69,7 +68,10 @@ impl Reloader {
                 tracing::warn!(%error, "failed to reload the configuration; keeping the current one");
                 Err(error)
             }
-        }
+        };
+        // Last, so that whoever waits for the metric finds the new configuration in effect.
+        self.metrics.reloaded(outcome.is_ok());
+        outcome
     }
 
     fn take_up(&mut self, config: Config, changed: &[String]) {
