@@ -247,9 +247,16 @@ async fn eventually(what: &str, mut is: impl AsyncFnMut() -> bool) -> Duration {
 
 async fn all_healthy(nodes: &[TestNode]) {
     for node in nodes {
+        let mut last = String::new();
         eventually("a healthy fleet", async || {
-            let cluster = node.cluster();
-            cluster.healthy && cluster.nodes.len() == nodes.len() && node.handles.status.not_ready_because().is_empty()
+            let (cluster, not_ready) = (node.cluster(), node.handles.status.not_ready_because());
+            // Shown if the test fails.
+            let state = format!("{} nodes, problems {:?}, not ready {not_ready:?}", cluster.nodes.len(), cluster.problems);
+            if state != last {
+                eprintln!("{}: {state}", node.id());
+                last = state;
+            }
+            cluster.healthy && cluster.nodes.len() == nodes.len() && not_ready.is_empty()
         })
         .await;
     }
