@@ -245,6 +245,7 @@ async fn eventually(what: &str, mut is: impl AsyncFnMut() -> bool) -> Duration {
     began.elapsed()
 }
 
+#[expect(clippy::print_stderr, reason = "the test runner shows it after a failure")]
 async fn all_healthy(nodes: &[TestNode]) {
     for node in nodes {
         let mut last = String::new();
