@@ -69,7 +69,7 @@ impl Reloader {
                 Err(error)
             }
         };
-        // Last, so that whoever waits for the metric finds the new configuration in effect.
+        // Count the reload last, so that the metric rises only once the new configuration is in effect.
         self.metrics.reloaded(outcome.is_ok());
         outcome
     }
