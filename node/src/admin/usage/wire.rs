@@ -18,6 +18,9 @@ struct Measured {
 }
 
 /// Counts the bytes sent. Payload and datagrams are always up to date. The overhead of TCP is that of the last measurement.
+///
+/// Payload is counted after it is written, so a measurement during a write mistakes that write for overhead. The total is then too
+/// high by that much until the next measurement. The error does not accumulate.
 #[derive(Debug)]
 pub(crate) struct Wire {
     accounting: Arc<Accounting>,

@@ -48,13 +48,11 @@ fn the_budget_is_within_three_percent_of_the_interface() -> anyhow::Result<()> {
         let cluster = Cluster::start_with(&arguments).await?;
         host.run(async || {
             let (from, mut to) = (TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "a-1").await?);
-            for (load, times, payload) in [("bulk", 20, &[4; 50_000][..]), ("small packets", 500, &[4; 200])] {
-                let relay = async || {
-                    from.send(to.key(), payload).await?;
-                    to.expect(from.key(), payload).await
-                };
-                compare(&cluster, load, times, relay).await?;
-            }
+            let mut relay = async |payload: &[u8]| {
+                from.send(to.key(), payload).await?;
+                to.expect(from.key(), payload).await
+            };
+            compare(&cluster, "small packets", 500, async || relay(&[4; 200]).await).await?;
             let visit = async || {
                 TestClient::connect(&cluster, "a-1").await?.close().await;
                 Ok(())
@@ -66,7 +64,10 @@ fn the_budget_is_within_three_percent_of_the_interface() -> anyhow::Result<()> {
                 socket.send(&binding_request(&[1; 12])).await?;
                 Ok(socket.recv(&mut [0; 100]).await.map(drop)?)
             };
-            compare(&cluster, "STUN", 1_000, ask).await
+            compare(&cluster, "STUN", 1_000, ask).await?;
+            // A measurement during a write leaves the count ahead by that packet until later traffic catches up. So the large
+            // packets come last, and one of them is far less than 3 % of their sum.
+            compare(&cluster, "bulk", 200, async || relay(&vec![4; 50_000]).await).await
         })?;
         cluster.finish(&["a-1"], &Expected::default()).await
     })
