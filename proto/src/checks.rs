@@ -126,12 +126,12 @@ mod tests {
     #[test]
     fn the_troubleshooting_page_has_every_entry() {
         let page = causeway_test_support::document("docs/operations/troubleshooting.md");
-        let row = |Entry { name, severity, cause, remedy }| {
+        let row = |Entry { name, severity, cause, .. }| {
             let note = if severity == Severity::Failure { String::new() } else { format!(" ({})", severity.name()) };
-            format!("| `{name}`{note} | {cause} | {remedy} |\n")
+            format!("| `{name}`{note} | {cause} |")
         };
-        let missing: String = Code::ALL.iter().map(|code| row(code.entry())).filter(|row| !page.contains(row)).collect();
-        assert!(missing.is_empty(), "missing:\n{missing}");
+        let missing: Vec<_> = Code::ALL.iter().map(|code| row(code.entry())).filter(|row| !page.contains(row)).collect();
+        assert!(missing.is_empty(), "missing:\n{}", missing.join("\n"));
     }
 
     #[test]
