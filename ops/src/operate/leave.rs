@@ -40,7 +40,7 @@ pub(crate) struct DrainArgs {
     /// Reason to show to other operators.
     #[arg(long, value_name = "TEXT", default_value = "drained")]
     pub(crate) why: String,
-    /// Spread the disconnections over this time [default: as fast as other nodes accept the clients].
+    /// Spread the disconnections over this time [default: 200 clients per second].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) over: Option<Duration>,
     /// Time to wait for the maintenance lease while other nodes are out of service.

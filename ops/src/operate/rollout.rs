@@ -80,7 +80,7 @@ pub(crate) struct RolloutArgs {
     /// Time that the fleet must stay healthy before the next node is upgraded.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
     pub(crate) watch: Duration,
-    /// Spread the disconnections of each drain over this time [default: as fast as other nodes accept the clients].
+    /// Spread the disconnections of each drain over this time [default: 200 clients per second].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) over: Option<Duration>,
     /// Drain a node even if the others lack the capacity for all its clients.

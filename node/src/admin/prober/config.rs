@@ -15,7 +15,7 @@ section! {
         interval_seconds: u64 = 30, range: 1..=3_600;
         /// PEM file with the root certificates that verify other nodes' DERP ports. Empty: the system's.
         ca_file: String;
-        /// Warn if [advertise] lacks the addresses that its host name has in DNS, or has others. Turn this
+        /// Warn if the IP addresses in [advertise] are missing, or differ from those of its host name in DNS. Turn this
         /// off with dynamic DNS (docs/operations/addresses.md).
         check_addresses: bool = true;
     }

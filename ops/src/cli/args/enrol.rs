@@ -28,8 +28,8 @@ pub(crate) enum AnyNodeCommand {
     },
     /// Drain a node and remove it from the fleet permanently.
     ///
-    /// Connect to NODE or to a voter. If the fleet needs the node's vote, it moves to a node that stays.
-    /// Safe to rerun. With --timeout, waits for the maintenance lease and limits
+    /// Connect to NODE or to a voter. If NODE is a voter that the fleet needs, another node is promoted in its place.
+    /// Safe to rerun. With --timeout, waits until no other node is under maintenance, and limits
     /// the whole operation to that time. Does nothing if CAUSEWAY_TEARDOWN=1 is set in the environment.
     #[command(display_order = 100)]
     Leave {

@@ -69,8 +69,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Save the fleet's settings to a file.
     ///
-    /// The file contains the DERP map settings, the join policy and the operator CA. The policy, invitations, relay keys,
-    /// self-signed certificates and the nodes' configuration are in it too, sealed with the mesh key.
+    /// The file contains the DERP map settings, the join and signing policies and the operator CA. The policy, link tokens,
+    /// invitations, relay keys, self-signed certificates and the nodes' configuration are in it too, sealed with the mesh key.
     Backup {
         /// File to write, or `-` for standard output; replaced if it exists.
         file: PathBuf,

@@ -103,8 +103,8 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (4, "Authentication failed: the machine has another nonce, name or mesh key"),
         ],
         "status" => &[
-            (0, "A relay accepts clients, and nothing has failed; a link's findings are only warnings"),
-            (1, "Something has failed, no node accepts clients, or `init` or `join` has not finished"),
+            (0, "A relay accepts clients, and nothing has failed; there may be warnings"),
+            (1, "Something has failed, no node accepts clients, a network's map has no working relay, or setup has not finished"),
             (4, "The connected node is unreachable"),
         ],
         "node leave" => &[
@@ -114,12 +114,13 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (3, "The name was never in the fleet, or the node did not leave in time"),
             (4, "The connected node is unreachable, or is not a voter"),
         ],
-        "usage" | "budget" => &[
+        "usage" => &[
             (0, "The report is complete"),
             (2, "Invalid usage"),
             (3, "The network is unknown"),
             (4, "A node did not answer, or records are missing; the rest is printed"),
         ],
+        "budget" => &[(0, "The report is complete"), (2, "Invalid usage"), (4, "A node did not answer; the rest is printed")],
         "client get" => &[
             (0, "The client is connected"),
             (2, "Invalid usage, or the name is ambiguous"),
