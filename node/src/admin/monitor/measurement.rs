@@ -140,7 +140,7 @@ fn difference(before: &Socket, after: &Socket, seconds: f64) -> Option<TcpMeasur
     let new = after.delivery?;
     Some(TcpMeasurement {
         rtt_us: micros(after.info.round_trip),
-        lowest_rtt_us: micros(after.info.distance),
+        lowest_rtt_us: micros(after.info.min_rtt),
         segments_to: new.segments_out.wrapping_sub(old.segments_out),
         retransmitted: new.retransmitted.wrapping_sub(old.retransmitted),
         segments_from: new.segments_in.wrapping_sub(old.segments_in),
@@ -184,7 +184,7 @@ async fn measure_others(registry: &Registry, connection: &ClientConnection, befo
     let measured = |other: &ClientConnection, pings: Option<Pings>| {
         let (pings, before) = (pings.filter(|pings| pings.answered > 0)?, before.of(other)?);
         let tcp = difference(&before, &after.of(other)?, OTHERS_WINDOW.as_secs_f64())?;
-        Some((pings.median_us.saturating_sub(micros(before.info.distance)), tcp))
+        Some((pings.median_us.saturating_sub(micros(before.info.min_rtt)), tcp))
     };
     others.iter().zip(pings).filter_map(|(other, pings)| measured(other, pings)).collect()
 }

@@ -44,7 +44,7 @@ pub(crate) fn log_congestion_control() {
 
 /// Tunes a socket for its RTT, and returns that RTT, or zero if the kernel does not report it.
 pub(crate) fn tune(socket: &TcpStream) -> Duration {
-    let round_trip = TcpInfo::of(socket).map_or(Duration::ZERO, |info| info.distance);
+    let round_trip = TcpInfo::of(socket).map_or(Duration::ZERO, |info| info.min_rtt);
     if round_trip >= NEAR {
         // Only an optimisation.
         let _unchanged = SockRef::from(socket).set_tcp_notsent_lowat(NOTSENT_LOWAT);

@@ -21,7 +21,7 @@ pub(crate) struct TcpInfo {
     /// The smoothed RTT, which includes queueing and delayed acknowledgements.
     pub(crate) round_trip: Duration,
     /// The minimum RTT of the last few minutes.
-    pub(crate) distance: Duration,
+    pub(crate) min_rtt: Duration,
     /// A segment has been retransmitted.
     pub(crate) has_lost: bool,
 }
@@ -41,8 +41,8 @@ impl TcpInfo {
         let time = |at| field(at).map(|micros| Duration::from_micros(micros.into()));
         let round_trip = time(offset_of!(tcp_info, tcpi_rtt))?;
         // Before the first sample, the smoothed RTT is zero and the minimum is `u32::MAX`.
-        let distance = time(offset_of!(tcp_info, tcpi_min_rtt))?.min(round_trip);
-        Some(Self { round_trip, distance, has_lost: field(offset_of!(tcp_info, tcpi_total_retrans))? > 0 })
+        let min_rtt = time(offset_of!(tcp_info, tcpi_min_rtt))?.min(round_trip);
+        Some(Self { round_trip, min_rtt, has_lost: field(offset_of!(tcp_info, tcpi_total_retrans))? > 0 })
     }
 }
 
@@ -99,11 +99,11 @@ mod tests {
 
     #[test]
     fn a_near_end_that_answers_late_is_near_and_so_is_one_that_was_never_measured() {
-        for (smoothed, shortest, distance) in [(40_000_u32, 300_u32, 300), (0, u32::MAX, 0)] {
+        for (smoothed, shortest, min_rtt) in [(40_000_u32, 300_u32, 300), (0, u32::MAX, 0)] {
             let mut bytes = [0; LEN];
             bytes[68..72].copy_from_slice(&smoothed.to_ne_bytes());
             bytes[148..].copy_from_slice(&shortest.to_ne_bytes());
-            assert_eq!(TcpInfo::read(&bytes).map(|info| info.distance), Some(Duration::from_micros(distance)));
+            assert_eq!(TcpInfo::read(&bytes).map(|info| info.min_rtt), Some(Duration::from_micros(min_rtt)));
             assert!(TcpInfo::read(&bytes[1..]).is_none());
         }
     }

@@ -23,7 +23,7 @@ const RTT_MARGIN: Duration = Duration::from_millis(20);
 fn wants_bbr(info: &TcpInfo, uses_bbr: bool) -> bool {
     // BBR's own queue can triple the RTT while it starts.
     let factor = if uses_bbr { 3.0 } else { 1.25 };
-    info.has_lost && info.round_trip <= info.distance.mul_f64(factor) + RTT_MARGIN
+    info.has_lost && info.round_trip <= info.min_rtt.mul_f64(factor) + RTT_MARGIN
 }
 
 pub(super) struct Distant {
@@ -91,7 +91,7 @@ mod tests {
             [(false, 50, false), (true, 400, false), (true, 60, true), (true, 150, true), (true, 400, false), (true, 150, false)]
         {
             let info =
-                TcpInfo { round_trip: Duration::from_millis(round_trip_ms), distance: Duration::from_millis(50), has_lost };
+                TcpInfo { round_trip: Duration::from_millis(round_trip_ms), min_rtt: Duration::from_millis(50), has_lost };
             uses_bbr = wants_bbr(&info, uses_bbr);
             assert_eq!(uses_bbr, expected, "{info:?}");
         }

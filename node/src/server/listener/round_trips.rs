@@ -78,7 +78,7 @@ pub async fn keep_reading(
         {
             tracing::info!(%error, "failed to read the TCP round-trip times of clients");
         }
-        count(&registry, &read.unwrap_or_default(), &metrics);
+        apply_samples(&registry, &read.unwrap_or_default(), &metrics);
     }
 }
 
@@ -93,11 +93,12 @@ fn read_all(listeners: &[SocketAddr]) -> io::Result<HashMap<u64, TcpInfo>> {
     Ok(all)
 }
 
-fn count(registry: &Registry, read: &HashMap<u64, TcpInfo>, metrics: &RoundTripMetrics) {
+/// Stores each connection's RTT in its outbox and its traffic statistics, and updates the metrics.
+fn apply_samples(registry: &Registry, read: &HashMap<u64, TcpInfo>, metrics: &RoundTripMetrics) {
     for connection in registry.connections() {
         match connection.facts().socket.and_then(|socket| read.get(&socket)) {
             Some(info) => {
-                connection.outbox().set_round_trip(info.distance);
+                connection.outbox().set_round_trip(info.min_rtt);
                 connection.traffic().set_round_trip(info.round_trip);
                 metrics.seconds.observe(info.round_trip.as_secs_f64());
             }
