@@ -1,4 +1,4 @@
-//! `causeway expose`.
+//! Implements `causeway expose`: makes a local TCP service reachable through the fleet's relays, and manages its guests.
 
 use std::convert::Infallible;
 use std::io;
@@ -32,12 +32,13 @@ use crate::base::signals::interrupted;
 use crate::base::values::parse_lifetime;
 use crate::client::connection::Settings;
 
-/// A removed guest's open connections end within this time.
+/// How often the guest files are reloaded. A removed guest's open connections are closed within this time.
 const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long `--add-guest` waits for the current relays.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The wait if a rejection would change the fleet. A rejection counts only once it has lasted, because a node may lag.
+/// Replaces `REFRESH_TIMEOUT` when a rejected invitation would move the service to another fleet. A rejection counts only once it
+/// has persisted, because one node's state may lag.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `causeway expose`.
@@ -122,7 +123,7 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
         printed.map_err(|error| Failure::from(error).even_if_output_is_closed())
     };
     if let Some(name) = &args.add_guest {
-        // Without an answer, the address names the remembered relays.
+        // If no relay answers in time, the printed address names the cached relays.
         let wait = if login.may_yield() { REJECTION_TIMEOUT } else { REFRESH_TIMEOUT };
         if let Ok(Err(failure)) = timeout(wait, check(&login.fleet.invitation, &login.relays)).await {
             login.yield_to_default(&failure);
@@ -130,7 +131,7 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
         let secret = guests.add(name, args.expires)?;
         let mut flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
         match &args.fleet {
-            // Only running the service there moves it.
+            // Do not store the choice: the service moves to that fleet only when it is run with `--fleet`.
             Some(fleet) => flag = format!("{flag} --fleet {}", quote::shell(fleet)),
             None => login.remember(),
         }
@@ -156,7 +157,7 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
     serve(target, login, args.service, guests, &interrupted).await
 }
 
-/// Waits for a relay, with the latest login to the service's fleet.
+/// Registers at a relay, retrying until one accepts. Starts over if the user logs in to the service's fleet again.
 async fn register(peer: Peer, login: &mut ServiceLogin<'_>, file: &Path, replace: bool) -> Result<Target, Failure> {
     loop {
         let (options, relay) = login.registration()?;
@@ -201,7 +202,7 @@ async fn serve(
     failure.map_or(Ok(()), Err)
 }
 
-/// Serves with the latest login to the service's fleet.
+/// Serves connections, and registers again with the new invitation whenever the user logs in to the service's fleet again.
 async fn follow_logins(target: &mut Target, login: &mut ServiceLogin<'_>, service: &Arc<Service>) -> Result<Infallible, Failure> {
     loop {
         let served = Arc::clone(service);
@@ -234,7 +235,7 @@ struct Service {
     place: String,
     host: Host,
     guests: Guests,
-    /// Why the guests cannot be read. Its lock also keeps an older list from replacing a newer one.
+    /// The last reported error from reading the guest files. Its lock also keeps an older guest list from replacing a newer one.
     problem: Mutex<News>,
     tasks: TaskTracker,
     cancel: CancellationToken,

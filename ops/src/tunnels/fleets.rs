@@ -1,6 +1,7 @@
 //! The fleets that the user has logged in to, each with one invitation.
 //!
-//! The file `invitation` has that of the default fleet. Earlier releases read and write only this file, so it overrides the list.
+//! The file `invitation` holds the default fleet's invitation, and `fleets.json` lists all fleets. Earlier releases read and
+//! write only `invitation`, so it takes precedence over the list.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -112,7 +113,7 @@ impl Fleets {
         Err(Failure::Usage(format!("{flag}: expected one of your fleets: {}", names.join(", "))))
     }
 
-    /// Makes the fleet of `invitation` the default. `former_key` identifies one whose relay key has changed.
+    /// Stores `invitation`, and makes its fleet the default. If the fleet's relay key has changed, `former_key` is its old key.
     pub(super) fn log_in(&mut self, invitation: Ticket, former_key: Option<&str>) {
         self.put(invitation, former_key);
         self.0[0].logins = self.0[0].logins.wrapping_add(1);
@@ -171,7 +172,7 @@ fn read_default(dir: &Path) -> Result<Option<Ticket>, Failure> {
 }
 
 fn read_list(dir: &Path) -> Result<Fleets, Failure> {
-    // The parser's message could quote a secret.
+    // Discard the parser's error message, because it could quote a secret.
     let parse = |text: &str| match serde_json::from_str(text) {
         Ok(List { version: VERSION, fleets }) => Ok(Fleets(fleets)),
         _ => Err("it is damaged, or from a newer release: move it away to continue with only the default fleet".to_owned()),

@@ -24,7 +24,7 @@ const FILE_LEN_MAX: u64 = 4096;
 
 pub(super) type Secret = [u8; SECRET_LEN];
 
-/// A field that a later release adds may restrict the guest, so it must not be ignored.
+/// The content of a guest's file. Unknown fields are rejected, because a field from a later release may restrict the guest.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Guest {
@@ -48,7 +48,7 @@ impl Guests {
     /// The guests of the `identity` in `file`. A new key in the same file starts without any.
     pub(super) fn of(identity: &Identity, file: &Path) -> Self {
         let tag = data_encoding::HEXLOWER.encode(&identity.digest().as_bytes()[..4]);
-        // Released addresses depend on this derivation.
+        // Do not change this derivation: the addresses that earlier releases have printed depend on it.
         let hash = Sha256::new_with_prefix("causeway address secret").chain_update(identity.expose_pem().as_bytes()).finalize();
         Self { dir: file.with_added_extension(format!("{tag}.guests")), default: std::array::from_fn(|at| hash[at]) }
     }
@@ -73,7 +73,8 @@ impl Guests {
         Ok(guests)
     }
 
-    /// A valid guest keeps its secret, and without a `lifetime` its expiry too.
+    /// Adds or updates a guest, and returns its secret. A guest that is still valid keeps its secret, and also keeps its expiry
+    /// if `lifetime` is `None`.
     pub(super) fn add(&self, name: &str, lifetime: Option<Duration>) -> anyhow::Result<Secret> {
         let before = self.list()?.remove(name).filter(|guest| guest.valid_secret().is_some()).unwrap_or_default();
         let secret = before.secret.unwrap_or_else(rand::random);

@@ -1,4 +1,4 @@
-//! Reaches a fleet with an invitation or an address.
+//! Options for connecting to a fleet's relays with an invitation or a service address, and a check that an invitation works.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,16 @@ pub(crate) fn invited(invitation: &Ticket, relays: Arc<Relays>) -> Result<Option
     Ok(Options { credential: Some(Zeroizing::new(invitation.secret().to_vec())), ..resumable(relays)? })
 }
 
-/// Registers once, from which `relays` learn the fleet's nodes and the expiry.
+/// Checks `invitation` by registering once with a temporary identity. This also updates `relays` with the fleet's nodes and the
+/// invitation's expiry.
 pub(super) async fn check(invitation: &Ticket, relays: &Arc<Relays>) -> Result<(), Failure> {
     let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
     let peer = peer.with_options(invited(invitation, Arc::clone(relays))?);
     let limits = Limits::at_first(Duration::ZERO);
     let attempt = || async {
         match peer.bind(invitation.address()).await {
-            // The relay checks the invitation before that limit, which the user's own service may have reached.
+            // `NETWORK_FULL` counts as success: the relay checks the invitation before the network's connection limit, which the
+            // user's own service may have reached.
             Ok(_) | Err(ConnectError::Refused { code: RefusalCode::NETWORK_FULL, .. }) => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,4 +1,4 @@
-//! `causeway login`.
+//! Implements `causeway login`: checks and stores an invitation, and lists, selects or forgets the user's fleets.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ struct LoggedIn<'a> {
     relays: Vec<String>,
     file: PathBuf,
     fleet: &'a str,
-    /// `None`: never, or the relay does not report it.
+    /// When the invitation expires. `None` if it never does, or if the relay does not report it.
     expires_at_us: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ fn config_dir(settings: &Settings) -> Result<&Path, Failure> {
     dir.ok_or_else(|| Failure::Usage("no home directory in which to store the invitation: set HOME".to_owned()))
 }
 
-/// The lock keeps concurrent logins from losing an invitation.
+/// Applies `edit` to the stored fleets, under a file lock that keeps concurrent logins from losing an invitation.
 fn change(dir: &Path, edit: impl FnOnce(&mut Fleets)) -> Result<Fleets, Failure> {
     make_private_dir(dir)?;
     let _lock = FileLock::wait(&dir.join(LOCK_FILE))?;
@@ -124,7 +124,7 @@ fn change(dir: &Path, edit: impl FnOnce(&mut Fleets)) -> Result<Fleets, Failure>
     Ok(fleets)
 }
 
-/// Recognises a fleet that has a new relay key by its `relays`, and returns the key by which it is known.
+/// Looks for a `known` fleet that shares a relay with `relays`, and so has only changed its relay key. Returns its old key.
 async fn former_key(known: &Fleets, relays: &Relays, settings: &Settings) -> Option<String> {
     let current = relays.all();
     for Fleet { invitation, .. } in known.all() {
@@ -132,7 +132,8 @@ async fn former_key(known: &Fleets, relays: &Relays, settings: &Settings) -> Opt
         if !theirs.all().iter().any(|place| current.contains(place)) {
             continue;
         }
-        // A server may have moved to another fleet. The earlier invitation then still works, but not there.
+        // A shared server may instead have moved to another fleet. In that case the old invitation still works, but only at a
+        // relay that is not in `current`.
         if check(invitation, &theirs).await.is_err() || theirs.working().is_some_and(|place| current.contains(&place)) {
             return Some(key_of(invitation));
         }

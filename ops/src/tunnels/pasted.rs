@@ -14,9 +14,9 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::stdio::standard_input;
 
-/// Leaves room for UTF-16 and for line breaks.
+/// Maximum input size in bytes. It exceeds the longest ticket, to leave room for UTF-16 and for line breaks.
 const LEN_MAX: usize = 4 * TICKET_LEN_MAX;
-/// The lines of one paste follow each other within this time.
+/// How long to wait for the next line of incomplete input. The lines of one paste arrive within this time.
 const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Parses `argument`, the file that it names as `@FILE`, or else standard input. `what` is for the prompt.
@@ -44,7 +44,8 @@ pub(crate) async fn read<T, E: Display>(
     parsed.map_err(Failure::Usage)
 }
 
-/// Reads on after an incomplete line, because mail and chat programs wrap long ones.
+/// Reads standard input until `is_complete` accepts it. This may take several lines, because mail and chat programs wrap long
+/// ones.
 async fn read_lines(bytes: &mut Vec<u8>, is_complete: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     let (mut input, mut limit) = (standard_input()?, Duration::MAX);
     while let Ok(Some(chunk)) = timeout(limit, input.recv()).await {
@@ -56,7 +57,8 @@ async fn read_lines(bytes: &mut Vec<u8>, is_complete: impl Fn(&[u8]) -> bool) ->
             if is_complete(bytes) {
                 return Ok(());
             }
-            // A terminal holds back the last line of a paste until Enter is pressed, and a blank line gives up.
+            // A terminal holds back the last line of a paste until Enter is pressed, so prompt and keep waiting. After a blank
+            // line, or if the input is not a terminal, wait only for `LINE_TIMEOUT`.
             if io::stdin().is_terminal() && !line.trim_ascii().is_empty() {
                 note("that is incomplete or mistyped: enter the rest, or an empty line");
             } else if line.ends_with(b"\n") {

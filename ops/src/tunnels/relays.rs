@@ -32,7 +32,7 @@ pub(crate) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings
     )
 }
 
-/// Relays for a code, which is used once.
+/// Returns a relay list that is not cached on disk, for a transfer code, which is used only once.
 pub(crate) fn transient(given: &[Place]) -> Arc<Relays> {
     Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}).announcing(note))
 }

@@ -1,4 +1,7 @@
-//! The fleet of an exposed service. The service stays there across restarts until it is rejected, and follows new logins to it.
+//! Chooses the fleet that an exposed service uses.
+//!
+//! The service keeps that fleet across restarts until its invitation is rejected, and switches to the new invitation when the
+//! user logs in to the fleet again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use crate::base::output::{News, note};
 use crate::base::quote;
 use crate::client::connection::Settings;
 
-/// A running service notices a login within this time.
+/// How often a running service checks for a new login.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 const VERSION: u32 = 1;
 
@@ -34,10 +37,10 @@ pub(super) struct ServiceLogin<'a> {
     pub(super) fleet: Fleet,
     pub(super) relays: Arc<Relays>,
     settings: &'a Settings,
-    /// Holds [`LastUsed`].
+    /// The file in which [`LastUsed`] is stored.
     file: PathBuf,
     has_other_fleets: bool,
-    /// `--fleet` has named the fleet.
+    /// Whether the user chose the fleet with `--fleet`.
     is_typed: bool,
     expiry: Reported,
     problem: News,
@@ -70,7 +73,7 @@ impl<'a> ServiceLogin<'a> {
         })
     }
 
-    /// Keeps the service with this fleet, because addresses name its relays.
+    /// Records this fleet for the service's next start, because the addresses that guests hold name its relays.
     pub(super) fn remember(&self) {
         let last = LastUsed { version: VERSION, relay_key: key_of(&self.fleet.invitation) };
         // The directory may be read-only, which is harmless with one fleet.
@@ -86,7 +89,8 @@ impl<'a> ServiceLogin<'a> {
         self.has_other_fleets && !self.is_typed
     }
 
-    /// Moves to the default fleet if `failure` is a rejection by one that was only remembered. Returns whether it has moved.
+    /// Switches to the default fleet if `failure` is a rejected invitation and `--fleet` was not given. Returns whether it
+    /// switched.
     pub(super) fn yield_to_default(&mut self, failure: &Failure) -> bool {
         if self.is_typed || !is_rejection(failure) {
             return false;
@@ -130,7 +134,7 @@ impl<'a> ServiceLogin<'a> {
             done = work => done,
             () = renewed => return Ok(None),
         };
-        // The earlier invitation may be revoked right after the login.
+        // The old invitation may have been revoked right after a new login, so check for one before reporting the error.
         if done.is_err() && self.renew() { Ok(None) } else { done.map(Some) }
     }
 
@@ -174,7 +178,8 @@ fn last_or_default<'a>(fleets: &'a Fleets, file: &Path, identity_file: &Path) ->
     Ok(fleet)
 }
 
-/// Release 0.3.0 records no fleet, but leaves a lock file for each relay key that a service has used.
+/// Infers the last fleet from the newest lock file, for a service last run by release 0.3.0. That release did not record the
+/// fleet, but left a lock file for each relay key that the service used.
 fn last_locked(fleets: &Fleets, identity_file: &Path) -> Option<String> {
     let keys = fleets.all().iter().flat_map(|fleet| &fleet.keys);
     let locked = keys.filter_map(|key| Some((lock_file(identity_file, key).metadata().ok()?.modified().ok()?, key)));

@@ -1,4 +1,4 @@
-//! `causeway tunnel status`.
+//! Prints the output of `causeway tunnel status`: the fleet's invitations and active tunnels.
 
 use causeway_rpc::invitations::ENDED_WITH_NETWORK;
 use causeway_rpc::wire::tunnels::{ActiveTunnel, ActiveTunnels, TunnelStatus};

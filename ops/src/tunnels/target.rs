@@ -1,4 +1,5 @@
-//! What the commands that accept connections through a tx3 relay share: registering, and staying registered.
+//! Registers at a tx3 relay and stays registered, for the commands that accept connections. tx3 calls the accepting end the
+//! target, and the connecting end the initiator.
 
 use std::collections::HashSet;
 use std::fs::{File, TryLockError};
@@ -25,15 +26,16 @@ use crate::base::failure::{Failure, certificate_error};
 use crate::base::output::note;
 use crate::client::connection::Settings;
 
-/// A registration that does not answer for this long is left over from a lost connection.
+/// Time limit for probing an existing registration of this identity. One that does not answer is left over from a lost
+/// connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent connections. A relay allows fewer by default.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// A credential counts as revoked after so many rejections in a row. One may come from a node that lags.
+/// A credential counts as revoked after this many rejections in a row. A single rejection may come from a node whose state lags.
 const REJECTIONS_MAX: u32 = 5;
-/// Keeps a relay that ends every registration at once from causing a busy loop.
+/// Delay before registering again. It prevents a busy loop if a relay closes every registration at once.
 const REBIND_DELAY: Duration = Duration::from_millis(100);
 
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +131,7 @@ impl Target {
         Ok(Self { peer, relay: relay.clone(), inbound, _lock: lock.ok().flatten() })
     }
 
-    /// Replaces the registration by one with other options. Open streams stay.
+    /// Replaces the registration with one that uses `options` and `relay`. Open streams are not interrupted.
     pub(crate) async fn register_again(&mut self, options: Options, relay: &Address) -> Result<(), Failure> {
         self.peer = self.peer.clone().with_options(options);
         self.relay = relay.clone();
@@ -196,7 +198,8 @@ impl Target {
             }
             note(&format!("the address is unreachable: {}; retrying", with_causes(&why)));
             sleep(REBIND_DELAY).await;
-            // What has replaced this registration may be only a late attempt of our own.
+            // The registration that replaced this one may be only a delayed attempt by this process. Probe the address, and
+            // register again unless another process serves it.
             let is_replaced = matches!(why, LostReason::Refused(RefusalCode::REPLACED));
             self.rebind(!is_replaced).await?;
             note("the address is reachable again");
@@ -218,7 +221,7 @@ async fn bind(peer: &Peer, relay: &Address, replace: bool, waits: bool) -> Resul
         if !waits || rejections == REJECTIONS_MAX {
             return Duration::ZERO;
         }
-        // Once for each kind of cause, not for each attempt.
+        // Report each kind of error once, not on every attempt.
         if !is_rejected && announced.insert(discriminant(error)) {
             note(&format!("waiting for a relay: {}", with_causes(error)));
         }

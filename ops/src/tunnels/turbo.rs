@@ -1,4 +1,4 @@
-//! Turbo Tunnel: byte streams through networks that cut connections.
+//! Implements `causeway turbo connect`. Turbo Tunnel keeps byte streams alive on networks that cut TCP connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,10 +23,11 @@ use crate::client::connection::Settings;
 /// How long the last data may take to be delivered when closing.
 const LINGER_TIME: Duration = Duration::from_secs(6);
 
-/// A shorter time without a connection is routine on networks that cut them, and is not reported.
+/// The shortest outage that is reported. Shorter ones are routine on networks that cut connections.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
-/// Upstream servers close the connection silently on a client that they do not understand.
+/// The error for a stream that closes before any data arrives. Servers built on the Go kcp-go and smux libraries silently close
+/// the connection of a client that they do not understand.
 const CLOSED_WITHOUT_DATA: &str = "the stream closed before any data arrived";
 
 /// The identity of a Turbo Tunnel client.
@@ -136,7 +137,7 @@ impl ServiceTunnel {
             }
         }
         let service = args.service.unwrap_or_default();
-        // Behind a listener, a new connection waits for as long as the session tries to resume.
+        // With `--listen`, a new local connection waits for as long as the session tries to resume.
         let timeout = if args.listen.is_some() { Duration::MAX } else { settings.timeout };
         Ok(Self { tunnel: tunnel.start(tasks, cancel), node, service, timeout })
     }

@@ -1,4 +1,5 @@
-//! Predicts whether the system will allow a rename. What a system does not reveal counts as allowed, and fails at the rename.
+//! Predicts whether the operating system will allow a rename. If it does not expose the information, the rename is assumed to be
+//! allowed, and any error appears when it is attempted.
 
 /// Why a file cannot be replaced, although its directory is writable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -7,7 +8,7 @@ pub(super) enum Protection {
     Mounted,
     /// The file is immutable or append-only.
     Immutable,
-    /// It is another user's, in a sticky directory.
+    /// The file belongs to another user, and is in a sticky directory.
     Sticky,
 }
 

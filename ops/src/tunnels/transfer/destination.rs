@@ -30,7 +30,7 @@ pub(super) struct Destination {
     to: Option<PathBuf>,
     overwrite: bool,
     safe_links: bool,
-    /// Identifies the code in the name of a partial download of release 0.1.0.
+    /// Identifies the transfer code. Release 0.1.0 put this tag in the file name of a partial download.
     code_tag: Option<String>,
     content: Option<Incoming>,
     pub(super) received: Received,
@@ -38,7 +38,7 @@ pub(super) struct Destination {
 
 /// The content that has arrived so far.
 pub(super) struct Incoming {
-    /// Identifies the manifest.
+    /// The hash of the manifest, to detect a sender that offers other files after reconnecting.
     id: Hash,
     name: String,
     sink: Sink,
@@ -68,7 +68,7 @@ impl Destination {
         Ok(destination)
     }
 
-    /// Also resumes what release 0.1.0 has downloaded with the code that has this tag.
+    /// Enables resuming a partial download that release 0.1.0 left for the transfer code with this tag.
     pub(super) fn with_code_tag(self, tag: String) -> Self {
         Self { code_tag: Some(tag), ..self }
     }
@@ -83,7 +83,7 @@ impl Destination {
         self.to.as_ref().is_some_and(|to| to.as_os_str() == STDIO || to.metadata().is_ok_and(|metadata| is_stream(&metadata)))
     }
 
-    /// Continues with what an earlier connection or process has left, or begins.
+    /// Returns the content to append to: what an earlier connection or process has received, or else a new, empty one.
     pub(super) fn open(
         &mut self,
         offer: &Offer,
@@ -150,7 +150,8 @@ impl Destination {
         Ok(incoming)
     }
 
-    /// Lets another receiver take over while this one has no connection. Fails once one has.
+    /// Unlocks the staging directory, so that another receiver can take over while this one is disconnected. Fails if another
+    /// receiver has taken over.
     pub(super) fn release(&self) -> Result<(), Failure> {
         match &self.content {
             Some(Incoming { sink: Sink::Files(staging), .. }) if !staging.lock.release() => Err(taken_over()),
@@ -185,7 +186,8 @@ impl Destination {
     }
 }
 
-/// The file behind a name such as `/dev/stdout`. These links are the system's, and must not be replaced as others are.
+/// Resolves a name such as `/dev/stdout` to the file behind it. Unlike other symbolic links at the destination, these belong to
+/// the system and must not be replaced.
 fn resolve_descriptor(to: &Path) -> PathBuf {
     let is_descriptor =
         atomic_file::parent(to).canonicalize().is_ok_and(|dir| dir == Path::new("/dev") || dir.starts_with("/proc"));
@@ -217,7 +219,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Continues from the partial download of release 0.1.0 at `path`, if there is one, and removes it. The sender's hash covers it.
+    /// Imports and removes the partial download that release 0.1.0 left at `path`, if there is one. The imported bytes are
+    /// verified against the sender's hash like all others.
     fn adopt(&mut self, path: &Path, offered: u64) -> Result<(), Failure> {
         let Some(kept) = path.symlink_metadata().ok().filter(std::fs::Metadata::is_file) else { return Ok(()) };
         let failed = |error: io::Error| file_failure(path, error);

@@ -33,7 +33,7 @@ pub(super) struct Finder<'a> {
     pub(super) peer: Peer,
     pub(super) sender: Address,
     quic: Quic<'a>,
-    /// Whether to try QUIC. It is tried until the sender reports that it has no QUIC, or only TCP gets through.
+    /// Whether to try QUIC. Cleared once the sender reports that it has no QUIC, or only TCP gets through.
     tries_quic: bool,
 }
 
@@ -128,9 +128,9 @@ impl<'a> Finder<'a> {
                 Ok(Either::Left(stream))
             }
             (Ok(stream), Err(_)) => Ok(Either::Left(tcp_only(stream, has_token))),
-            // QUIC needs the DERP port too, so its own failure adds nothing.
+            // QUIC setup needs the same unreachable DERP port, so report only the TCP error.
             (Err(tcp), Err(Failure::Unreachable(_) | Failure::Failed(_))) if is_relay_down && self.quic.end.is_none() => Err(tcp),
-            // The relay answered over TCP, so it is not what is missing.
+            // The relay answered over TCP, so report the missing sender rather than an unreachable relay.
             (Err(absent @ Failure::NotFound(_)), Err(Failure::Unreachable(_))) if self.quic.end.is_none() => Err(absent),
             (Err(Failure::NotFound(absent)), Err(udp)) if self.quic.end.is_none() => {
                 Err(Failure::NotFound(format!("{absent}; a sender of an older release needs QUIC: {udp}")))

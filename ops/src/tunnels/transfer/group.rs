@@ -24,7 +24,7 @@ pub(super) fn inherit(staged: &Path, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets the setgid bit of `dir` again, if it had that `before` it got the sender's permissions.
+/// Restores the setgid bit of `dir` after the sender's permissions were applied, if its earlier metadata `before` had the bit.
 pub(super) fn keep_setgid(dir: &File, before: &Metadata) -> io::Result<()> {
     if before.mode() & SETGID == 0 {
         return Ok(());

@@ -1,4 +1,5 @@
-//! SHA-256, which limits the speed of a transfer. AWS-LC also has assembly for processors without SHA instructions.
+//! SHA-256 of the transferred data. Hashing limits the speed of a transfer, so this uses AWS-LC, which has assembly code even for
+//! processors without SHA instructions.
 
 use aws_lc_rs::digest::{Context, SHA256};
 

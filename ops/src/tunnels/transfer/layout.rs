@@ -19,13 +19,13 @@ use super::shown;
 use crate::base::output::bytes;
 use crate::base::platform;
 
-/// Ends the name of a staging directory.
+/// The suffix of a staging directory's name.
 pub(super) const SUFFIX: &str = ".causeway-part";
-/// The directory in it that holds the entries.
+/// The subdirectory of a staging directory that holds the received entries.
 pub(super) const DATA: &str = "data";
-/// The file in it that a receiver locks.
+/// The file in a staging directory that a receiver locks.
 pub(super) const LOCK: &str = "lock";
-/// An empty file in it: entries may have been moved to their targets.
+/// An empty marker file in a staging directory. If it exists, some entries may already have been moved to their targets.
 pub(super) const PLACING: &str = "placing";
 /// The longest extension that a changed name keeps.
 const EXTENSION_LEN_MAX: usize = 16;
@@ -35,7 +35,7 @@ const EXTENSION_LEN_MAX: usize = 16;
 pub(super) struct Slot {
     /// Relative to the staged data. `None`: the entry is skipped.
     pub(super) path: Option<PathBuf>,
-    /// How many bytes an earlier attempt has left in it.
+    /// How many bytes an earlier attempt has left in the staged file.
     pub(super) kept: u64,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn prepare(data: &Path, manifest: &Manifest, notices: &mut Notices) -
     Ok(slots)
 }
 
-/// Removes a staging directory, except for what somebody else has put beside the entries.
+/// Removes a staging directory. If it contains files that the receiver did not create, those and the directory are kept.
 pub(super) fn remove(dir: &Path) {
     drop(fs::remove_dir_all(dir.join(DATA)));
     for file in [PLACING, LOCK] {
@@ -78,7 +78,7 @@ fn reuse(data: &Path, manifest: &Manifest) -> io::Result<Vec<Slot>> {
         fs::remove_file(data)?;
     }
     fs::create_dir_all(data)?;
-    // Release 0.2.0 staged the roots under the sender's names.
+    // Release 0.2.0 staged top-level entries under the sender's unsanitised names. Rename them, so that they can be resumed.
     for root in manifest.roots().filter(|root| is_local_name(&root.path) && root_name(&root.path) != root.path) {
         drop(fs::rename(data.join(&root.path), data.join(root_name(&root.path))));
     }
@@ -149,9 +149,10 @@ pub(super) fn renamed(entry: &Entry, path: &Path) -> Option<Notice> {
     Some(Notice::Renamed { file: entry.path.clone(), to: path.display().to_string(), why: why.to_owned() })
 }
 
-/// A sender must not plant a hidden file such as `.profile`, or a directory that a later transfer takes for its staging area.
+/// Sanitises the name of a top-level entry. A sender must not be able to create a hidden file such as `.profile`, or a directory
+/// that a later transfer mistakes for its staging directory.
 pub(super) fn root_name(name: &str) -> String {
-    // `file_name` shortens long names, which would lose their extension.
+    // Sanitise in two parts, because `file_name` would truncate a long name and drop its extension.
     let (start, end) = name.split_at(name.floor_char_boundary(NAME_LEN_MAX));
     let name = file_name(start) + &file_name(&format!("_{end}"))[1..];
     if name.to_lowercase().trim_end_matches(['.', ' ']).ends_with(SUFFIX) || !is_local_name(&name) {

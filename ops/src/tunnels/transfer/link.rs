@@ -26,7 +26,7 @@ use crate::base::failure::Failure;
 
 /// Over QUIC: the error code of a failed transfer. The reason phrase says why.
 const GIVEN_UP: u32 = 1;
-/// Packets in flight are acknowledged within this time and two round trips.
+/// How long to wait, in addition to two round trips, for packets in flight to be acknowledged before closing a QUIC connection.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 
 const REFUSED: &str = "a file with that name already exists, or the destination cannot take this transfer";
@@ -80,7 +80,7 @@ impl Link {
         Self::Tcp(stream, Arc::default())
     }
 
-    /// The name of the transport, as programs see it.
+    /// The name of the transport in JSON output.
     pub(super) const fn transport(&self) -> &'static str {
         match self {
             Self::Quic(..) => "quic",
@@ -117,12 +117,13 @@ impl Link {
             Self::Quic(connection, ..) => quic::version(connection),
             Self::Tcp(stream, _) => Version::of(stream.service().unwrap_or_default().as_bytes()),
         });
-        // The thread returns the wire, because dropping that ends the stream, which must not precede an abort.
+        // The thread returns `wire` instead of dropping it: dropping it ends the stream, which must not happen before a failure
+        // has aborted the session.
         let thread = tasks.spawn_blocking(move || (protocol(&mut wire), wire));
         let mut outcome = pin!(async {
             let (outcome, _wire) = thread.await.map_err(|panic| Failure::Failed(panic.into()))?;
             if let Err(Stopped::Failed(failure)) = &outcome {
-                // A usage error holds advice and paths that are meant for this user.
+                // A usage error contains advice and local paths that are meant for this user, so the peer gets a generic reason.
                 session.abort(Abort::Here(if matches!(failure, Failure::Usage(_)) {
                     REFUSED.to_owned()
                 } else {
@@ -158,11 +159,12 @@ impl Link {
                 });
                 Ok(Channel::Supervised(stream).forward_until(input, output, session.aborted_here()).await?)
             }
-            // QUIC has keepalives and a checked end of its own, and its close overtakes queued data.
+            // QUIC needs no extra framing: it has its own keepalives, acknowledges the end of a stream, and sends its close ahead
+            // of queued data.
             Self::Quic(connection, mut send, mut receive) => {
                 let forward = async {
                     if Channel::Plain(join(&mut receive, &mut send)).forward(input, output).await.is_err() {
-                        // The close that follows has the reason.
+                        // Wait for the connection to close, because the close carries the reason for the failure.
                         pending::<()>().await;
                     }
                     drop(send.stopped().await);
@@ -184,7 +186,8 @@ impl Link {
         match self {
             Self::Tcp(stream, _) => Channel::Supervised(stream).reset(reason).await,
             Self::Quic(connection, mut send, _receive) => {
-                // While the congestion window is full, QUIC does not even send the close.
+                // Reset the stream and let it drain first: while the congestion window is full, QUIC does not even send the
+                // close.
                 send.reset(GIVEN_UP.into()).ok();
                 sleep(connection.rtt() * 2 + DRAIN_TIME).await;
                 connection.close(GIVEN_UP.into(), reason.as_bytes());

@@ -33,16 +33,16 @@ use crate::tunnels::target::{self, Target};
 /// Maximum number of concurrent QUIC handshakes.
 pub(super) const HANDSHAKES_MAX: usize = 8;
 
-/// How much longer than the other one the slower of QUIC and TCP may take to register.
+/// Once either QUIC or TCP has registered, how long to keep waiting for the other.
 const SLOWER_MAX: Duration = Duration::from_secs(2);
 
 /// How long a receiver may take to decide between its TCP connection and QUIC.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Traffic makes a DERP connection fail soon after its network has changed.
+/// How often to ping the DERP server. The traffic makes a dead connection fail soon after a network change.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The name of a node's relay among its listeners.
+/// The key of the quicpipe relay in a node's map of listeners.
 const LISTENER: &str = "quicpipe";
 
 /// A code, and at least one registration for it.
@@ -53,7 +53,8 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Uses the relays of the flags, else of the settings, else of the default fleet, else that of the connected node.
+    /// Registers at the first relays that are configured: by `--relay` or `--fleet`, in the settings, by the default fleet's
+    /// invitation, or else the relay of the node that the CLI connects to.
     pub(super) async fn open(
         typed: Vec<Relay>,
         fleet: Option<&str>,
@@ -94,7 +95,8 @@ impl Listener {
         let peer = tcp::peer(&code.proof(), options)?;
         let target = retry(|| register(&peer, "", invitation.address()), |error| limits.after(error)).await;
         let target = target.map_err(|error| target::failed(&error))?;
-        // The receiver tries the first relay first, and at the sender's own the data crosses only one node.
+        // List the sender's own relay first. The receiver tries the relays in order, and with both ends on the same relay the
+        // data crosses only one node.
         let working = relays.working();
         let mut published = relays.to_publish();
         published.sort_by_key(|place| Some(place) != working.as_ref());
@@ -123,7 +125,7 @@ impl Listener {
                 (Some(end), target.ok())
             }
             (Err(udp), Ok(_)) => {
-                // Registered again, so that receivers do not wait for QUIC.
+                // Register again without advertising QUIC, so that receivers do not wait for it.
                 let target = over_tcp("").await?;
                 quic::note_unused(udp);
                 (None, Some(target))
@@ -153,7 +155,7 @@ async fn register_invited(
         let peer = peer.clone().with_options(invited(invitation, transient(places))?);
         match register(&peer, suffix, invitation.address()).await {
             Ok(target) => return Ok(Some(target)),
-            // Only the invitation's own fleet gets as far as a refusal.
+            // Only the fleet that issued the invitation can refuse it, so there is no point in trying the others.
             Err(error @ tx3::ConnectError::Refused { .. }) => return Err(target::failed(&error)),
             Err(error) => outcome = Err(target::failed(&error)),
         }
@@ -225,7 +227,8 @@ pub(super) async fn accept_tcp(
         let (arrivals, session, peer) = (arrivals.clone(), session.clone(), peer.clone());
         async move {
             if stream.service() == Some(SIDE_ALPN) {
-                // Nothing is queued in the receiver's direction, so its failure arrives just as soon on the data connection.
+                // Ignore the receiver's abort reason here. No data is queued from the receiver to the sender, so the reason
+                // arrives just as soon on the data connection.
                 session.serve_side(stream, &peer).await;
             } else if matches!(timeout(CHOICE_TIMEOUT, stream.read_u8()).await, Ok(Ok(tcp::CHOSEN))) {
                 drop(arrivals.send(Link::tcp(stream)).await);

@@ -1,4 +1,4 @@
-//! Chooses the staging directory. It must be on the mount of the target, because entries get there by a rename.
+//! Chooses the staging directory. It must be on the same mount as the target, because entries are moved there by renaming.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub(super) struct Location {
     preferred: PathBuf,
     /// The directory to use if the preferred name is invalid or taken.
     fallback: PathBuf,
-    /// Where an attempt has staged if the destination has changed since, or if it was of release 0.3.0.
+    /// Other directories that may hold a partial download: from before the destination changed, or from release 0.3.0.
     pub(super) earlier: Vec<PathBuf>,
 }
 
@@ -55,7 +55,8 @@ fn beside(target: &Path) -> [PathBuf; 2] {
         .map(|name| target.with_file_name(format!("{name}{SUFFIX}")))
 }
 
-/// No entry has one of these names, in any letter case, so none is merged into the staging directory.
+/// Returns two candidate staging directories inside `root`. No manifest entry has either name, in any letter case, so no entry
+/// can be merged into the staging directory.
 fn inside(root: &Path, manifest: &Manifest) -> [PathBuf; 2] {
     let hidden = manifest.entries().iter().filter(|entry| entry.name().starts_with('.') && entry.path.matches('/').count() == 1);
     let taken: HashSet<_> = hidden.map(|entry| entry.name().to_uppercase()).collect();

@@ -11,7 +11,7 @@ use crate::base::platform;
 pub(super) struct Lock {
     pub(super) file: File,
     path: PathBuf,
-    /// The file's content while no other receiver has had the lock.
+    /// A random ID that is written to the lock file. If the file's content differs, another receiver has taken over.
     owner: [u8; 32],
 }
 
@@ -32,7 +32,7 @@ impl Lock {
             return Ok(None);
         }
         if let Err(error) = lock.file.write_all(&lock.owner) {
-            // Leaves no empty directory on a full disk.
+            // Clean up, so that a full disk does not leave an empty staging directory behind.
             drop(fs::remove_file(&lock.path).and_then(|()| fs::remove_dir(dir)));
             return Err(error);
         }

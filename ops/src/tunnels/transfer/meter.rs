@@ -1,6 +1,6 @@
-//! Shows a transfer: a line that changes on a terminal, occasional lines elsewhere, and JSON for programs.
+//! Shows the progress of a transfer: an updating line on a terminal, occasional lines on other outputs, or JSON events.
 //!
-//! Once the code is printed, write errors are ignored: the transfer goes on without a reader.
+//! Once the transfer code is printed, write errors are ignored, so that the transfer continues if the output is closed.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};
@@ -17,16 +17,16 @@ use super::progress::{Progress, Report, Snapshot};
 use crate::base::failure::Failure;
 use crate::base::output::{Format, Output, byte_rate, bytes, milliseconds, one_line};
 
-/// The intervals between updates.
+/// The intervals between progress updates: on a terminal, in JSON output, and otherwise.
 const ON_TERMINAL: Duration = Duration::from_millis(200);
 const FOR_PROGRAMS: Duration = Duration::from_secs(1);
 const ELSEWHERE: Duration = Duration::from_secs(10);
 
 /// The rate is the average over this time.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
-/// A transfer that has not moved for this long says why.
+/// After this long without progress, the meter prints what the transfer is waiting for.
 const STALL: Duration = Duration::from_secs(3);
-/// If the terminal does not report its width.
+/// The width to assume if the terminal does not report one.
 const WIDTH_DEFAULT: usize = 80;
 
 /// The events of `-o jsonl`, besides notices. Fields are only ever added.
@@ -82,7 +82,7 @@ fn clear_line() {
     }
 }
 
-/// The path, for programs and for people.
+/// Describes the network path (direct or relayed): as a JSON value, and as text for the user.
 const fn path(now: &Snapshot) -> (&'static str, &'static str) {
     if now.is_direct { ("direct", "directly") } else { ("relay", "via the relay") }
 }
@@ -95,7 +95,7 @@ impl<'a, 'out> Meter<'a, 'out> {
     /// Prints the `command` to type at the other end.
     pub(super) fn ready(&mut self, code: &str, offer: &Offer, command: &str) -> io::Result<()> {
         if self.output.format() == Format::Table {
-            // People want the command last. Programs expect the code first.
+            // In text output, print the notices first, so that the command is the last line. In JSON, the code must come first.
             self.show_reports();
             note("ready; anyone who runs this command receives the data:");
         }
@@ -167,7 +167,8 @@ impl<'a, 'out> Meter<'a, 'out> {
         }
     }
 
-    /// Reports the outcome, which names the transfer. Fails if an entry is missing. `verb` says what this end did.
+    /// Reports the outcome: the transfer's name and result. Fails if an entry was skipped or changed. `verb` is "sent" or
+    /// "received".
     pub(super) fn finish(mut self, verb: &str, outcome: Result<(String, Stored), Failure>) -> Result<(), Failure> {
         outcome.iter().for_each(|(_, stored)| self.progress.report(&stored.notices));
         self.show_reports();
@@ -191,7 +192,8 @@ impl<'a, 'out> Meter<'a, 'out> {
     }
 }
 
-/// The most useful fields that fit. The last column stays empty, because writing there may wrap.
+/// Formats the progress line with as many fields as fit in `width`, the most useful first. The last column stays empty, because
+/// writing there may wrap the line.
 fn line(now: &Snapshot, rate: f64, width: usize) -> String {
     let mut fields = match (u128::from(now.bytes) * 100).checked_div(now.of.into()) {
         // The last megabytes may still be in buffers along the path.

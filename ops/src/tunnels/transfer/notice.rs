@@ -25,19 +25,21 @@ pub(super) enum Notice {
         file: String,
         why: String,
     },
-    /// Never sent, because a peer of 0.3.0 refuses a notice that it does not know.
+    /// A symbolic link may point outside the transferred directory. This notice is never sent to the peer, because release 0.3.0
+    /// rejects notices that it does not know.
     #[serde(skip_deserializing)]
     OutsideLink {
         file: String,
         to: String,
     },
-    /// The sender's link has replaced one that pointed `to` another path. Never sent either.
+    /// The sender's symbolic link replaced one that pointed `to` another path. Like `OutsideLink`, this is never sent to the
+    /// peer.
     #[serde(skip_deserializing)]
     ReplacedLink {
         file: String,
         to: String,
     },
-    /// It has arrived as it was when the transfer began.
+    /// The file changed at the sender during the transfer. The copy has the content from when the transfer began.
     Changed {
         file: String,
     },

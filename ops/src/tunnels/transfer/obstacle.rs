@@ -22,14 +22,14 @@ pub(super) struct Obstacle {
 pub(super) enum Cause {
     /// The target exists, and `--overwrite` would replace it.
     Exists,
-    /// A symbolic link with this target.
+    /// The target is a symbolic link, which points to this path.
     Link(PathBuf),
     Directory,
     Special,
     Protected(Protection),
     /// The directory that has this path in the transfer is on another mount than the staging directory.
     OtherMount(String),
-    /// The only root has become a mount point. The next attempt stages inside it.
+    /// The target of the only top-level entry has become a mount point. The next attempt stages inside it.
     NewMount,
     Unwritable(io::Error),
 }
@@ -41,7 +41,8 @@ impl Cause {
 }
 
 impl Obstacle {
-    /// A top-level entry is a usage error if it exists without `--overwrite`, or is a special file.
+    /// Adjusts the obstacle for a top-level entry. It is a usage error if the target is a special file, or exists and
+    /// `--overwrite` was not given.
     pub(super) fn of_root(mut self, overwrite: bool) -> Self {
         self.is_usage |= match self.cause {
             Cause::Special => true,
@@ -55,7 +56,7 @@ impl Obstacle {
         self.path == other.path && discriminant(&self.cause) == discriminant(&other.cause)
     }
 
-    /// The failure before the first byte.
+    /// Converts the obstacle to the error that is shown before any content has been received.
     pub(super) fn refusal(self) -> Failure {
         let Cause::OtherMount(entry) = &self.cause else { return self.failure(", or choose another path with --to") };
         let pattern = quote::shell(&format!("./{}", glob::Pattern::escape(entry)));
@@ -67,7 +68,8 @@ impl Obstacle {
         ))
     }
 
-    /// As [`Self::refusal`], for the only root of a transfer, which `--to` can direct to where a link points.
+    /// Like [`Self::refusal`], for a transfer with one top-level entry. If a symbolic link is in the way, suggests a `--to` that
+    /// names the link's target.
     pub(super) fn refusal_of_root(self, is_directory: bool) -> Failure {
         let (Cause::Link(_), Ok(real)) = (&self.cause, self.path.canonicalize()) else { return self.refusal() };
         let (verb, to) = if real.is_file() && !is_directory {
@@ -82,7 +84,8 @@ impl Obstacle {
         self.failure(&format!(", or {verb} with `--to {} --overwrite`", quote::path(to)))
     }
 
-    /// The failure once content has arrived in `data`. Another `--to` would not find it there.
+    /// Converts the obstacle to the error that is shown once content is staged in `data`. It does not suggest another `--to`,
+    /// because that attempt would not find the staged content.
     pub(super) fn interruption(self, data: &Path, needs_overwrite: bool) -> Failure {
         let flag = if needs_overwrite { " with --overwrite" } else { "" };
         self.failure(&format!(", and run the command again{flag}; the received data is kept in {}", shown(data)))

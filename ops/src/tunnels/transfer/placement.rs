@@ -44,7 +44,7 @@ fn place(entry: &Entry, step: &Step, staged: &Path, target: &Path) -> io::Result
             return Ok(());
         }
         (Step::ReplaceFile(_) | Step::ReplaceLink(_), Content::Directory) => fs::remove_file(target)?,
-        // A private file stays private if the sender has no mode for it.
+        // If the sender gave no mode, keep that of the replaced file, so that a private file stays private.
         (Step::ReplaceFile(existing), Content::File(_)) if entry.mode.is_none() => {
             fs::set_permissions(staged, existing.permissions())?;
         }
@@ -55,13 +55,14 @@ fn place(entry: &Entry, step: &Step, staged: &Path, target: &Path) -> io::Result
     fs::rename(staged, target)
 }
 
-/// The directories with their targets, children first: a directory may get a mode that denies access to them.
+/// Returns the directories and their targets, children first, because a parent's new mode may deny access to its children.
 pub(super) fn directories(plan: &Plan<'_>) -> Vec<(Entry, PathBuf)> {
     let directories = plan.entries().filter(|(_, entry, _)| entry.content == Content::Directory);
     directories.rev().map(|(_, entry, staged)| (entry.clone(), plan.target.of(staged))).collect()
 }
 
-/// Sets the attributes of a directory, after the last change in it. A sticky directory is shared, and keeps its own.
+/// Sets the attributes of a directory; call it after the last change inside. A sticky directory is shared with other users, so
+/// its attributes are left alone.
 pub(super) fn finish_directory(entry: &Entry, path: &Path) -> io::Result<()> {
     let set = platform::open_dir(path).and_then(|dir| {
         let Some(dir) = dir else { return Ok(()) };

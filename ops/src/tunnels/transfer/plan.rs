@@ -17,7 +17,7 @@ use super::obstacle::{Cause, Obstacle};
 /// The most obstacles that one attempt reports.
 const OBSTACLES_MAX: usize = 20;
 
-/// Where the roots of a transfer go.
+/// Where the top-level entries (roots) of a transfer go.
 pub(super) enum Target {
     /// The only root gets this path.
     Path(PathBuf),
@@ -54,7 +54,7 @@ pub(super) enum Step {
 pub(super) fn step(content: &Content, target: &Target, path: &Path, overwrite: bool) -> Result<Step, Obstacle> {
     let found = match path.symlink_metadata() {
         Ok(found) => found,
-        // The check of the directory reports the second.
+        // `NotADirectory` is reported later, when the parent directory is checked.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Step::Create),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             return Err(Cause::Unwritable(error).at(atomic_file::parent(path)));
@@ -99,13 +99,14 @@ impl Plan<'_> {
     /// What would make the placement fail now.
     pub(super) fn obstacles(&self) -> Vec<Obstacle> {
         let mut obstacles = Vec::new();
-        // By the index of each existing directory: the outermost directory around it that is on another mount. `None` holds the roots.
+        // The existing directories that entries are merged into, by manifest index (`None` is the parent of the roots). Each maps
+        // to the outermost enclosing directory that is on another mount than the staging directory, if any.
         let mut merged: HashMap<Option<usize>, Option<(&Entry, &Path)>> = HashMap::from([(None, None)]);
         let has_one_root = self.manifest.roots().count() == 1;
         let mut checked = HashSet::new();
         for (index, entry, staged) in self.entries() {
             let parent = self.manifest.parent(entry);
-            // Any other entry moves with its directory.
+            // An entry whose parent is not merged needs no check, because it is moved together with that parent.
             let Some(&other_mount) = merged.get(&parent) else { continue };
             let path = self.target.of(staged);
             let dir = atomic_file::parent(&path);
@@ -134,7 +135,7 @@ impl Plan<'_> {
     }
 }
 
-/// Many entries can meet the same obstacle.
+/// Records an obstacle once, although many entries may run into it.
 fn add(obstacles: &mut Vec<Obstacle>, new: Obstacle) {
     if obstacles.len() < OBSTACLES_MAX && !obstacles.iter().any(|known| known.is_same(&new)) {
         obstacles.push(new);

@@ -26,7 +26,7 @@ pub(super) struct Snapshot {
     pub(super) began: Option<Instant>,
     pub(super) is_direct: bool,
     pub(super) transport: &'static str,
-    /// What to announce if nothing moves. Empty without a connection.
+    /// What the transfer is doing or waiting for, which is shown if it stalls. Empty while there is no connection.
     pub(super) activity: &'static str,
 }
 
@@ -49,7 +49,7 @@ impl Progress {
         std::mem::take(&mut self.lock().1)
     }
 
-    /// A new connection goes through the relay, over `transport`.
+    /// Records a new connection over `transport`. Every connection starts on the relayed path.
     pub(super) fn connected(&self, transport: &'static str) {
         let now = &mut self.lock().0;
         (now.transport, now.is_direct) = (transport, false);
@@ -63,14 +63,14 @@ impl Progress {
         self.lock().0.activity = activity;
     }
 
-    /// A connection starts at `offset` of a content of `len` bytes.
+    /// Records that a connection starts at `offset`, in content of `len` bytes.
     pub(super) fn begin(&self, offset: u64, len: u64) {
         let now = &mut self.lock().0;
         (now.bytes, now.of) = (offset, len);
         now.began.get_or_insert_with(Instant::now);
     }
 
-    /// Counts bytes that have `moved`, or else were kept or skipped.
+    /// Advances the progress by `len` bytes. `moved` is true if they crossed the network, and false if they were kept or skipped.
     pub(super) fn add(&self, len: u64, moved: bool) {
         let now = &mut self.lock().0;
         now.bytes += len;

@@ -12,7 +12,7 @@ use super::wire::{Stopped, Version, Wire};
 use crate::base::failure::Failure;
 use crate::base::output::one_line;
 
-/// The confirmation. The receiver sends it when it has stored everything, and the sender then acknowledges with it.
+/// The final confirmation. The receiver sends it when it has stored everything, and the sender echoes it.
 const DONE: [u8; 1] = [1];
 
 /// Markers in place of a chunk's length. `KEEP` makes the receiver keep what it has of the next file, and `SKIP` makes
@@ -63,7 +63,7 @@ fn read_notices(wire: &mut Wire) -> Result<Notices, Stopped> {
 pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) -> Result<Stored, Stopped> {
     source.connect()?;
     let offer = source.offer();
-    // A single file arrives whole or not at all, and so does anything for an older receiver.
+    // Only a multi-entry transfer to a version 3 receiver may skip entries. Any other transfer is all or nothing.
     let may_skip = wire.version >= Version::Three && offer.entries.is_some();
     let advice = if offer.entries.is_some() { "use --exclude, or upgrade the receiver's older release" } else { "send it again" };
     let check = |notices: Notices| match notices.iter().find(|notice| notice.is_failure() && !may_skip) {
@@ -107,7 +107,7 @@ pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) ->
     progress.set_activity("waiting for the receiver to store everything");
     notices.append(&mut read_notices(wire)?);
     wire.read::<1>()?;
-    // The receiver has everything, whether or not this arrives.
+    // Ignore errors: the receiver has stored everything, whether or not this echo reaches it.
     drop(wire.write(&DONE).and_then(|()| wire.flush()));
     Ok(Stored { hash, notices })
 }
@@ -129,11 +129,12 @@ fn negotiate_start(source: &mut Source, wire: &mut Wire, progress: &Progress) ->
     {
         source.set_kept(u32::from_be_bytes(wire.read()?) as usize, len, wire.read()?);
     }
-    // Standard input may have nothing to read for a long time.
+    // Flush now, because the next read from standard input may block for a long time.
     wire.flush().map(|()| start)
 }
 
-/// Receives what the destination lacks, and completes it. Returns once the sender knows.
+/// Receives what the destination lacks, and stores it. Returns once the sender has been sent the confirmation and, from protocol
+/// version 2 on, has echoed it.
 pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Progress) -> Result<(), Stopped> {
     progress.set_activity("waiting for the sender's offer");
     let offer = Offer::from_json(&read_json(wire)?).ok_or_else(|| failed("the sender's offer is invalid"))?;
@@ -163,7 +164,7 @@ pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Pr
     let stored = destination.complete(sent, progress)?;
     write_notices(wire, &stored.notices)?;
     if let Some(notice) = stored.notices.iter().find(|notice| notice.is_failure() && wire.version < Version::Three) {
-        // An older sender would take the confirmation for success.
+        // Fail instead of confirming: an older sender gets no notices, and would treat the confirmation as full success.
         return Err(failed(notice));
     }
     wire.write(&DONE)?;
@@ -212,7 +213,7 @@ fn take_content(content: &mut Incoming, offer: &Offer, wire: &mut Wire, progress
     if offer.is_stream || content.len() == offer.bytes { Ok(()) } else { Err(failed("the sender sent less than it offered")) }
 }
 
-/// A single file or a stream becomes a manifest of one entry.
+/// Reads the manifest that follows `offer`. For a single file or a stream, builds a manifest of one entry instead.
 fn read_manifest(offer: &Offer, wire: &mut Wire) -> Result<Manifest, Stopped> {
     let mut manifest = Manifest::default();
     let mut push = |entry: Entry| {

@@ -106,7 +106,7 @@ impl End {
         let (mut unknown_since, mut knock) = (None, interval(PRESENCE_PROBE_INTERVAL));
         loop {
             let carry = async |datagram: bytes::Bytes| {
-                // QUIC retransmits lost datagrams.
+                // Ignore send errors, because QUIC retransmits lost datagrams.
                 drop(derp.send(&to, &pack_first(&datagram)).await);
             };
             let mut calling = pin!(peer.connect(config.clone(), NAME, carry));
@@ -135,7 +135,10 @@ impl End {
     }
 }
 
-/// Nodes report an absent peer only for disco packets. A sender that is connected ignores this one.
+/// Builds a packet that tests whether the sender is connected.
+///
+/// It has the header of Tailscale's discovery (disco) protocol, because nodes report an absent peer only for such packets. A
+/// connected sender ignores it.
 fn presence_probe() -> [u8; DISCO_LEN_MIN] {
     let mut packet = [0; DISCO_LEN_MIN];
     packet[..DISCO_MAGIC.len()].copy_from_slice(&DISCO_MAGIC);
@@ -162,7 +165,7 @@ pub(super) fn trust(args: &EndArgs, settings: &Settings) -> Result<Trust, Failur
     trust.map_err(|error| Failure::Usage(format!("{error}; name a CA file with --tls-ca")))
 }
 
-/// The relays are one region: either end connects to the first that answers.
+/// The only region of the DERP map that is built from the relays. Each end connects to the first relay that answers.
 const REGION: RegionId = RegionId(1);
 
 fn derp_map(relays: &[Relay]) -> DerpMap {

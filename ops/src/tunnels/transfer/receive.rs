@@ -1,4 +1,4 @@
-//! `causeway receive`.
+//! Implements `causeway receive`: connects to the sender with a transfer code, and reconnects until everything is stored.
 
 use std::future::pending;
 use std::io;
@@ -42,7 +42,7 @@ pub(crate) async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut
     let finder = Finder::new(&code, if args.relay.is_empty() { code.relays() } else { &args.relay }, &args.end, settings)?;
     let limits = Limits::at_first(settings.timeout);
     if destination.is_pipe() {
-        // The data may be what goes to standard output.
+        // Print the progress to standard error, because standard output may carry the data.
         run(finder, destination, limits, Meter::new(&mut Output::new(output.format(), &mut io::stderr()))).await
     } else {
         run(finder, destination, limits, Meter::new(output)).await
@@ -97,7 +97,8 @@ impl Receiver {
             reason = side => Err(Broken::by_peer(&reason)),
             never = stop => never,
         };
-        // Files must not be left half placed. A write to a pipe may never return.
+        // Wait for the writing thread, so that files are not left half moved. Skip this for a pipe, where a write may block
+        // forever.
         if !self.is_pipe {
             self.tasks.close();
             self.tasks.wait().await;

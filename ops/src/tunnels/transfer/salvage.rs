@@ -1,4 +1,4 @@
-//! Brings content that has arrived before into the staging directory. The sender compares it like any partial download.
+//! Recovers content from earlier attempts into the staging directory. The sender verifies it like any partial download.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Metadata};
@@ -28,7 +28,8 @@ impl Earlier {
         Some(Self { dir: dir.to_owned(), lock: Lock::acquire(dir).ok()?? })
     }
 
-    /// Makes its content the new directory `data`, which needs no space. Returns itself if it has to be copied instead.
+    /// Renames the earlier data directory to `data`, which needs no disk space. If that fails, returns `self` to be copied
+    /// instead.
     pub(super) fn rename(self, data: &Path) -> Option<Self> {
         if fs::rename(self.dir.join(DATA), data).is_err() {
             return Some(self);

@@ -1,4 +1,4 @@
-//! `causeway send`.
+//! Implements `causeway send`: prints a transfer code, and serves receivers until one has stored everything.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -28,9 +28,9 @@ use crate::base::stdio::complete_input;
 use crate::client::connection::Settings;
 use crate::tunnels::expiry;
 
-/// What a receiver sent before it reconnected has arrived after this time.
+/// When a second receiver connects, how long to let packets in flight arrive before checking whether the first is still active.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// A receiver that is then silent for this long gives way to another.
+/// If the first receiver is silent for this long after `SETTLE_TIME`, the second one replaces it.
 const DISPLACED_AFTER: Duration = KEEPALIVE.saturating_mul(3);
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -62,7 +62,8 @@ pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Outpu
     }
 
     let text = listener.code.expose_text();
-    // Over TCP the receiver verifies only the sender, but QUIC needs the relay's CA.
+    // Add `--tls-ca` to the printed command only if TCP is unavailable. Over TCP the receiver verifies only the sender, but QUIC
+    // needs the relay's CA.
     let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| listener.tcp.is_none());
     let trust = trust.into_iter().flat_map(|file| ["--tls-ca".to_owned(), file.display().to_string()]);
     let words = ["causeway", "receive", &text].map(str::to_owned).into_iter().chain(trust);
@@ -125,7 +126,8 @@ impl Sender {
                 failed = over_tcp => failure.insert(failed).to_string(),
                 reason = self.session.aborted_here() => reason,
             };
-            // Without a side connection, the data connection has to deliver the reason.
+            // `close` returns false if no side connection delivered the reason to the receiver. Then keep running, so that the
+            // data connection can deliver it.
             if self.session.close(&reason).await { Failure::Failed(anyhow::anyhow!(reason)) } else { pending().await }
         };
         let sent = tokio::select! {
@@ -163,8 +165,8 @@ impl Sender {
         }
     }
 
-    /// Refuses new receivers while the current one shows `activity`. Returns if it does not, with the new one `waiting`: that may
-    /// be the same receiver, on a new network or restarted.
+    /// Refuses new receivers while the current one shows `activity`. If the current one is silent, returns with the new one in
+    /// `waiting`: it may be the same receiver, after a network change or a restart.
     async fn refuse_others(&self, activity: impl Fn() -> u64, receivers: &mut mpsc::Receiver<Link>, waiting: &mut Option<Link>) {
         loop {
             *waiting = receivers.recv().await;

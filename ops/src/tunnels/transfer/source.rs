@@ -17,7 +17,7 @@ use super::{CHUNK_LEN, STDIO};
 use crate::base::failure::Failure;
 use crate::base::stdio::Chunks;
 
-/// The state of the hash is saved at this interval, for the last so many, so that resuming rereads little.
+/// The hash state is saved after this many bytes, so that resuming rereads little. The last `CHECKPOINTS_MAX` states are kept.
 const CHECKPOINT_INTERVAL: u64 = 1 << 20;
 const CHECKPOINTS_MAX: usize = 256;
 
@@ -34,7 +34,7 @@ pub(super) struct Source {
     checkpoints: VecDeque<(u64, Hasher)>,
     /// The length and hash of what the receiver has of later files, by their offset.
     kept: BTreeMap<u64, (u64, Hash)>,
-    /// A receiver may have seen the manifest.
+    /// Whether a receiver may have seen the manifest, which must not change afterwards.
     is_offered: bool,
 }
 
@@ -98,7 +98,7 @@ impl Source {
         self.tree().map(Tree::check).unwrap_or_default()
     }
 
-    /// Continues at `offset` if the bytes before it have the hash `prefix`, and else at 0. Returns which.
+    /// Resumes at `offset` if the bytes before it have the hash `prefix`, and otherwise restarts at 0. Returns the offset chosen.
     pub(super) fn resume(&mut self, offset: u64, prefix: Option<Hash>, wire: &Wire) -> Result<u64, Stopped> {
         let known = match &self.input {
             Input::Files(tree) => tree.len(),

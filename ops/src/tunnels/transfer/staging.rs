@@ -1,5 +1,5 @@
-//! Received files wait in a private directory near their target until all of them are complete, so that a part is never taken for
-//! the whole, and a later process can resume.
+//! Stages received files in a private directory near their target until all are complete, so that a partial transfer is never
+//! mistaken for a complete one, and a later process can resume it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -31,7 +31,7 @@ use crate::base::platform;
 /// Up to this many files are synced one by one. For more, Linux syncs their file system once.
 const SYNCED_SINGLY_MAX: usize = 8;
 
-/// A receiver whose sender has died releases the lock within this time.
+/// How long to wait for another receiver's lock. A receiver whose sender has died releases it within this time.
 const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -62,7 +62,8 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Opens the staging directory, unless the entries, of `offered` bytes, cannot be placed.
+    /// Opens and locks the staging directory. Fails if the entries, which total `offered` bytes, cannot be placed at their
+    /// targets.
     pub(super) fn open(
         manifest: Manifest,
         offered: u64,
@@ -171,7 +172,7 @@ impl Staging {
         let Some((free, block_len)) = platform::free_space(&self.dir) else { return Ok(()) };
         let mut missing = offered.saturating_sub(self.slots.iter().map(|slot| slot.kept).sum());
         if missing > 0 {
-            // Each file fills its last block.
+            // Round each new file up to a whole number of file system blocks.
             let slack = |len: u64| len.checked_next_multiple_of(block_len).map_or(0, |filled| filled - len);
             let new_files = self.manifest.entries().iter().zip(&self.slots).filter(|(_, slot)| slot.kept == 0);
             missing = missing.saturating_add(new_files.map(|(entry, _)| slack(entry.bytes())).sum());
@@ -195,7 +196,7 @@ impl Staging {
 
     /// The index, length and hash of what earlier attempts have left in the files that are still to come.
     pub(super) fn kept_files(&self, wire: &Wire) -> Result<Vec<(usize, u64, Hash)>, Stopped> {
-        // A single file has been compared already.
+        // Skip a file whose existing bytes were already compared when the start offset was negotiated. A single file always was.
         let first = self.next + usize::from(self.written > 0 || self.slots.len() == 1);
         let kept = self.slots.iter().enumerate().skip(first).filter(|(_, slot)| slot.kept > 0);
         kept.map(|(index, slot)| Ok((index, slot.kept, self.hash_kept(index, Hasher::default(), wire)?.hash()))).collect()
@@ -238,9 +239,9 @@ impl Staging {
         let end = self.written + part.len() as u64;
         self.open = self.take_file()?;
         match &mut self.open {
-            // A write would fill the gap with zeros.
+            // Another program has changed the file's length. If it was truncated, writing would silently fill the gap with zeros.
             Some(file) if file.metadata()?.len() != self.written => return Err(io::Error::other(TAMPERED)),
-            // A hole, so that a sparse file stays sparse.
+            // The data is all zeros: leave a hole, so that a sparse file stays sparse.
             Some(file) if part[0] == 0 && part[1..] == part[..part.len() - 1] => {
                 file.set_len(end)?;
                 file.seek(SeekFrom::Start(end))?;
@@ -266,7 +267,7 @@ impl Staging {
         Ok(Some(file))
     }
 
-    /// Finishes entries up to one that lacks content. Returns how much that lacks, or 0 at the end.
+    /// Finishes all complete entries, up to the first that lacks content. Returns how many bytes it lacks, or 0 if there is none.
     fn advance(&mut self) -> io::Result<u64> {
         while let Some(entry) = self.manifest.entries().get(self.next) {
             match entry.bytes() - self.written {
@@ -313,13 +314,13 @@ impl Staging {
 
     /// Makes everything durable, and moves it to its targets. What cannot be moved stays staged.
     pub(super) fn commit(mut self, progress: &Progress) -> Result<Notices, Failure> {
-        // A stream ends before the length that its entry has.
+        // A stream's entry has a placeholder length, so the last entry is checked against the bytes actually written.
         let (last, last_len) = (self.next, self.written);
         let finished = (self.next..self.slots.len()).try_for_each(|_| self.finish());
         finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(error))?;
         self.check_staged(|index, len| if index == last { last_len } else { len })?;
         self.check_plan().map_err(|obstacle| obstacle.interruption(&self.data, false))?;
-        // Without the marker, an interrupted placement only costs sending the placed files again.
+        // Ignore errors: without the marker, an interrupted placement only means that the files already moved are sent again.
         drop(File::create_new(self.dir.join(PLACING)));
         let needs_overwrite = !self.overwrite && self.targets().len() > 1;
         place_all(&self.plan(), progress).map_err(|obstacle| obstacle.interruption(&self.data, needs_overwrite))?;
@@ -332,7 +333,7 @@ impl Staging {
         let (enclosing, others): (Vec<_>, Vec<_>) = directories(&self.plan()).into_iter().partition(|(_, path)| *path == parent);
         let finish = |(entry, path): &(Entry, PathBuf)| finish_directory(entry, path).map_err(|error| file_failure(path, error));
         others.iter().try_for_each(finish)?;
-        // A drop box can be written, but not opened.
+        // Ignore `PermissionDenied`: a write-only directory (a drop box) cannot be opened for syncing.
         let synced = self.sync_many().and_then(|()| ignore(io::ErrorKind::PermissionDenied, atomic_file::sync_dir(&parent)));
         synced.map_err(|error| file_failure(&parent, error))?;
         let notices = std::mem::take(&mut self.notices);
@@ -341,7 +342,8 @@ impl Staging {
         Ok(notices)
     }
 
-    /// The hash covers what was written. A virus scanner, or a user who frees space, may have taken files away since.
+    /// Checks that the staged files still exist and have the right length. The hash covers only what was written, and a virus
+    /// scanner or a user who frees space may have removed files since.
     fn check_staged(&self, written: impl Fn(usize, u64) -> u64) -> Result<(), Failure> {
         for (index, (entry, slot)) in self.manifest.entries().iter().zip(&self.slots).enumerate() {
             let Some(path) = slot.path.as_ref().map(|path| self.data.join(path)) else { continue };
@@ -370,7 +372,8 @@ impl Staging {
     }
 }
 
-/// Comes before anything is created, because the staging directory may be inside a root.
+/// Checks that the top-level entries can be placed. This runs before anything is created, because the staging directory may be
+/// inside one of their targets.
 fn check_roots(manifest: &Manifest, target: &Target, overwrite: bool) -> Result<(), Failure> {
     for root in manifest.roots() {
         if let Err(obstacle) = step(&root.content, target, &target.of(Path::new(&root_name(&root.path))), overwrite) {

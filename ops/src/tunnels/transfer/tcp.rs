@@ -14,16 +14,17 @@ use crate::base::failure::Failure;
 /// The name in the certificate of both ends.
 pub(super) const NAME: &str = "causeway-send";
 
-/// Follows the ALPN name if the sender can also be reached over QUIC.
+/// Appended to the ALPN name if the sender can also be reached over QUIC.
 pub(super) const OR_QUIC: &str = "+quic";
 
-/// The receiver sends this when it has chosen the connection.
+/// The byte that the receiver sends on the TCP connection once it has chosen TCP rather than QUIC.
 pub(super) const CHOSEN: u8 = 1;
 
 /// An Ed25519 key in PKCS #8 is this prefix and its 32 bytes.
 const PKCS8_OF_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// The certificate and PKCS #8 key of both holders of the code with this `proof`. Ed25519 makes the certificate deterministic.
+/// Derives the certificate and PKCS #8 key that both ends use from the transfer code's `proof`. Ed25519 signatures are
+/// deterministic, so both ends get the same certificate.
 pub(super) fn certificate(proof: &[u8; 32]) -> anyhow::Result<(rcgen::Certificate, Zeroizing<Vec<u8>>)> {
     let key = Zeroizing::new([&PKCS8_OF_ED25519[..], proof].concat());
     let pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(&key[..]), &rcgen::PKCS_ED25519)?;

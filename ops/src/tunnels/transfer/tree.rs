@@ -53,7 +53,7 @@ impl Stamp {
 /// A manifest entry on this machine.
 struct Listed {
     path: PathBuf,
-    /// A symbolic link that the user names is followed.
+    /// Whether the user named this path. If so, a symbolic link is followed.
     is_root: bool,
     stamp: Stamp,
     /// The offset in the transfer at which its content ends.
@@ -77,7 +77,7 @@ pub(super) struct Tree {
     listed: Vec<Listed>,
     /// The notices from the scan.
     pub(super) notices: Notices,
-    /// The file being read, and the offset in the transfer that its next byte has.
+    /// The file being read: its index, its handle, and the transfer offset of its next byte.
     open: Option<(usize, File, u64)>,
 }
 
@@ -153,7 +153,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Lists directories again if they have changed while no receiver was there.
+    /// Scans the sources again if anything has changed while the sender waited for its first receiver.
     pub(super) fn refresh(&mut self) -> Result<(), Failure> {
         if !self.is_single_file() && !self.listed.iter().all(Listed::is_unchanged) {
             *self = Self::scan(&self.roots, self.excludes.clone())?;
@@ -188,7 +188,8 @@ impl Tree {
         self.listed.get(index).map(|listed| listed.end - self.entries()[index].bytes()..listed.end)
     }
 
-    /// What the receiver needs to know by now. A directory does not count as changed: any temporary file would change it.
+    /// Returns the notices for the receiver: entries that were renamed, skipped or changed so far. A directory never counts as
+    /// changed, because any temporary file would change it.
     pub(super) fn check(&self) -> Notices {
         let changes = self.entries().iter().zip(&self.listed).filter_map(|(entry, listed)| match &listed.failure {
             Some(why) => Some(Notice::skipped(&entry.path, why)),
@@ -198,7 +199,8 @@ impl Tree {
         self.notices.iter().filter(|notice| !matches!(notice, Notice::Excluded { .. })).cloned().chain(changes).collect()
     }
 
-    /// Returns up to `len_max` bytes from `offset`, across files. They are always as they were at the scan.
+    /// Returns up to `len_max` bytes from `offset`, across files. The bytes are always as they were at the scan: the rest of a
+    /// file that has changed since is skipped.
     pub(super) fn read_at(&mut self, mut offset: u64, len_max: usize) -> Piece {
         let mut chunk = Vec::with_capacity(len_max);
         while chunk.len() < len_max && offset < self.len() {
@@ -222,7 +224,7 @@ impl Tree {
         let listed = &self.listed[index];
         let mut file = match self.open.take() {
             Some((open, file, position)) if (open, position) == (index, offset) => file,
-            // Opening would block if it has become a named pipe.
+            // Check before opening, because opening would block if the file has been replaced by a named pipe.
             _ if !listed.is_unchanged() => return Err(io::Error::other(CHANGED)),
             _ => open_at(&listed.path, listed.stamp.0 - (listed.end - offset))?,
         };

@@ -50,7 +50,7 @@ impl Version {
 /// Why the protocol has stopped.
 #[derive(Debug)]
 pub(super) enum Stopped {
-    /// The connection has ended; its link knows why.
+    /// The connection has ended. `Link::run` reports the reason.
     Disconnected,
     /// A failure at this end, which the peer is informed of.
     Failed(Failure),
@@ -62,7 +62,7 @@ impl From<Failure> for Stopped {
     }
 }
 
-/// The link's ends of the queues.
+/// The ends of the queues that the network connection (`Link`) uses.
 pub(super) struct Queues {
     pub(super) incoming: mpsc::Sender<Bytes>,
     pub(super) outgoing: mpsc::Receiver<Vec<u8>>,
@@ -89,7 +89,7 @@ impl AsyncWrite for IncomingWriter {
     }
 }
 
-/// The protocol's ends of the queues.
+/// The ends of the queues that the protocol thread uses, as a blocking byte stream.
 pub(super) struct Wire {
     incoming: mpsc::Receiver<Bytes>,
     outgoing: mpsc::Sender<Vec<u8>>,

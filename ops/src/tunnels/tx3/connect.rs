@@ -1,4 +1,5 @@
-//! `causeway tx3 connect`.
+//! Implements `causeway tx3 connect`: connects to a service that a tx3 peer (the target) exposes, and forwards standard input and
+//! output or local TCP connections to it.
 
 use std::io;
 use std::time::Duration;
@@ -14,7 +15,10 @@ use crate::tunnels::target::failed;
 use crate::tunnels::tx3::options::ConnectArgs;
 use crate::tunnels::tx3::peer::{checked_name, peer};
 
-/// A target refuses a peer only after the handshake has finished for that peer, and its alert is often lost.
+/// The error for a connection that closes before any data arrives.
+///
+/// A target that does not allow this client rejects it only after the client has finished its TLS handshake, and the TLS alert
+/// that says so is often lost.
 const CLOSED_WITHOUT_DATA: &str = "the target closed the connection without sending data; it may not allow you: its operator must pass your digest to \
      --allow, and `causeway tx3 digest` prints it";
 
@@ -36,13 +40,17 @@ struct Service {
 }
 
 impl Service {
-    /// Offers a checked stream, and a plain one for upstream programs and older releases.
+    /// Connects, offering up to two ALPN names.
+    ///
+    /// `checked` selects a framed stream that acknowledges its end. The plain service name, if there is one, selects a raw
+    /// stream, for the original tx3 tools and older Causeway releases.
     async fn connect(&self, checked: &str) -> Result<Stream, ConnectError> {
         let name = self.name.as_deref();
         let names: Vec<&str> = [checked].into_iter().chain(name).collect();
         match self.peer.connect_offering(&self.address, &names, self.timeout).await {
             Ok(stream) if stream.service().is_none() && name.is_some() => Err(ConnectError::NoService),
-            // A target that has named services refuses a name that it does not know, but accepts none.
+            // A target with named services rejects ALPN names that it does not know, such as `checked`, but accepts a connection
+            // without ALPN. No service was requested, so retry that way.
             Err(ConnectError::NoService) if name.is_none() => self.peer.connect_to(&self.address, None, self.timeout).await,
             connected => connected,
         }

@@ -1,4 +1,4 @@
-//! `causeway tx3 expose`.
+//! Implements `causeway tx3 expose`: registers at a tx3 relay, and forwards incoming connections to local TCP services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Outp
     let services = Arc::new(Services { by_name: services, first: args.services[0].place.clone() });
     let serve = move |stream, from| Arc::clone(&services).serve(stream, from);
     let failure = interrupted.run_until_cancelled(target.serve((&tasks, &cancel), serve)).await;
-    // Resets the connections to the services.
+    // Cancelling the tasks resets their connections to the services.
     cancel.cancel();
     tasks.close();
     tasks.wait().await;
@@ -95,7 +95,7 @@ async fn forward(mut channel: Channel<Stream>, place: &str) -> std::io::Result<(
     channel.forward_socket(&mut service).await
 }
 
-/// Services by name. One may have none, and it comes first.
+/// Indexes the services by name. Only the first service may be unnamed, and gets the empty name.
 fn named(services: &[Service]) -> Result<BTreeMap<String, String>, Failure> {
     let mut by_name = BTreeMap::new();
     for (service, at) in services.iter().zip(0..) {

@@ -11,9 +11,11 @@ use crate::base::output::note;
 use crate::client::connection::Settings;
 use crate::tunnels::target::{configured_trust, failed, options};
 
-/// The local peer. A CA file or a proxy that cannot be used is an error only if `verifies_relay`, for a relay address without a digest.
+/// Creates the local peer. An unusable CA file or proxy is an error only if `verifies_relay` is set, which is the case for a
+/// relay address without a certificate digest.
 ///
-/// Other addresses are pinned, and release 0.1.0 reached them without reading either setting.
+/// Other addresses pin the certificate. Release 0.1.0 connected to them without reading either setting, so they must keep
+/// working.
 pub(super) fn peer(args: &IdentityArgs, verifies_relay: bool, settings: &Settings) -> Result<Peer, Failure> {
     let (trust, options) = (configured_trust(None, settings), options(Framing::Either));
     let options = if verifies_relay {
@@ -30,7 +32,8 @@ pub(super) fn peer(args: &IdentityArgs, verifies_relay: bool, settings: &Setting
     Ok(peer.with_options(options))
 }
 
-/// The ALPN name of a checked stream to the service `name`, which is empty for the first one.
+/// The ALPN name that requests the service `name` over a framed stream that acknowledges its end (`Channel::Checked`). An empty
+/// `name` selects the first service.
 pub(super) fn checked_name(name: &str) -> String {
     format!("{CHECKED_PREFIX}{name}")
 }

@@ -11,7 +11,7 @@ use crate::client::connection::Settings;
 /// Maximum number of nodes in an address. With several, it stays valid while nodes come and go.
 pub(crate) const PLACES_MAX: usize = 3;
 
-/// The name of a node's relay among its listeners.
+/// The key of the tx3 relay in a node's map of listeners.
 const LISTENER: &str = "tx3";
 
 /// The relay address of the connected node, extended with other nodes. Any one of them is enough to connect.
