@@ -55,10 +55,10 @@ pub struct Region {
     /// Degrees; 0 is not written.
     #[serde(rename = "Longitude", skip_serializing_if = "is_zero_float")]
     pub longitude: f64,
-    /// Deprecated: left out of incremental plans unless it is the home.
+    /// Deprecated. A client's incremental latency checks skip the region, unless it is the client's home.
     #[serde(rename = "Avoid", skip_serializing_if = "std::ops::Not::not")]
     pub avoid: bool,
-    /// Never probed, never a home; still used to reach peers.
+    /// Clients never measure the region or choose it as their home, but still use it to reach peers.
     #[serde(rename = "NoMeasureNoHome", skip_serializing_if = "std::ops::Not::not")]
     pub no_measure_no_home: bool,
     /// In order of priority.
@@ -249,7 +249,7 @@ impl DerpMap {
         serde_json::to_vec(self).expect("string and integer keys, strings and numbers are always JSON")
     }
 
-    /// Checks what an upstream client relies on.
+    /// Checks the properties that Tailscale's clients rely on.
     ///
     /// # Errors
     /// [`DerpMapError::Field`] for the first field that is wrong, in the map's order.

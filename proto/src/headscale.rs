@@ -7,7 +7,7 @@ use crate::yaml::{self, Scalar, Yaml};
 /// Where Headscale looks for its configuration, in its own order.
 pub const CONFIG_FILES: [&str; 3] = ["/etc/headscale/config.json", "/etc/headscale/config.yaml", "/etc/headscale/config.yml"];
 
-/// Headscale exits if it cannot bind one of these.
+/// The addresses that Headscale listens on. It exits if it cannot bind one of them.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listeners {
@@ -51,7 +51,7 @@ fn setting<'a>(config: &'a Yaml, path: &str) -> Option<&'a str> {
     }
 }
 
-/// An address in Go's notation. A host name counts as every address.
+/// Parses a listen address in Go's notation. An empty host or a host name is treated as the wildcard address.
 fn address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.rsplit_once(':')?;
     let port = match port {

@@ -16,8 +16,10 @@ use crate::key::{NodePublic, TypedKeyError};
 use crate::text::{self, NotText};
 pub use remarks::Remarks;
 
-/// Whether a list allows or denies keys. Any comment style disables a key in an allow list, but only `#` does in a deny
-/// list: earlier releases deny a key after `//`, and an upgrade must not admit it.
+/// Whether a list allows or denies keys.
+///
+/// Any comment style disables a key in an allow list, but only `#` does in a deny list. Earlier releases still deny a key that
+/// follows `//`, and an upgrade must not admit it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
@@ -68,7 +70,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// A row that is not blank, a comment, a title or the header.
+/// A data row: one that is not blank, a comment, a title or the header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row<'a> {
     /// The number of the row's first line, counted from 1.
@@ -111,7 +113,7 @@ pub fn is_vacant(text: &str) -> bool {
     entries(text, Purpose::Allow).all(|entry| matches!(entry, Entry::Title { .. } | Entry::Header { .. }))
 }
 
-/// The list in a form from which release 0.3.0 reads the same keys: titles and comments start with `#`, and the header is in
+/// Rewrites the list so that release 0.3.0 reads the same keys from it: titles and comments start with `#`, and the header is in
 /// English. Every line keeps its number.
 #[must_use]
 pub fn portable(text: &str, purpose: Purpose) -> String {
@@ -121,7 +123,7 @@ pub fn portable(text: &str, purpose: Purpose) -> String {
         let written = &text[span.clone()];
         let replacement = match entry {
             Entry::Header { portable: Some(header) } => header + &line_breaks(written),
-            // A comment would confirm that the list is meant to be empty.
+            // Blank the title instead of commenting it out, because a comment marks a list as intentionally empty.
             Entry::Title { .. } if is_vacant => line_breaks(written),
             Entry::Doubtful { .. } if !comments::starts_with_hash(written) => {
                 written.split_inclusive(['\r', '\n']).map(mark_doubtful).collect()

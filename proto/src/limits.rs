@@ -22,9 +22,9 @@ pub const DERP_GREETING_LEN_MAX: usize = 1024;
 pub const SEALED_OVERHEAD: usize = 40;
 /// Shortest ClientInfo: key and nonce. A box shorter than its nonce and tag fails to decrypt.
 pub const DERP_CLIENT_INFO_LEN_MIN: usize = KEY_LEN + 24;
-/// Largest ClientInfo that upstream servers accept.
+/// Largest ClientInfo that Tailscale's derper accepts.
 pub const DERP_CLIENT_INFO_LEN_MAX: usize = 262_144;
-/// Largest ClientInfo accepted by default. Upstream clients send under 300 bytes.
+/// Largest ClientInfo accepted by default. Tailscale's clients send under 300 bytes.
 pub const DERP_CLIENT_INFO_LEN_DEFAULT: usize = 16_384;
 /// Largest ServerInfo that a client accepts.
 pub const DERP_SERVER_INFO_LEN_MAX: usize = 24 + (1 << 20);
@@ -41,13 +41,13 @@ pub const PROXY_V1_LEN_MAX: usize = 107;
 /// Largest variable part of a version 2 PROXY header: addresses, and extensions that may hold a certificate's name.
 pub const PROXY_V2_BODY_LEN_MAX: usize = 2048;
 
-/// Header of a link frame: body length and type.
+/// Header of a mesh link frame: body length and type.
 pub const LINK_HEADER_LEN: usize = 5;
-/// Fixed part of a packet's link body: keys, class, flags, redirects, path length, origin, target, rank.
+/// Fixed part of a packet frame on a mesh link: keys, class, flags, redirects, path length, origin node, target node, rank.
 pub const LINK_PACKET_FIXED_LEN: usize = 2 * KEY_LEN + 4 + 4 * 8;
-/// Trace context in a link body.
+/// Trace context in the body of a mesh link frame.
 pub const LINK_TRACE_LEN: usize = 24;
-/// Largest body of a link frame.
+/// Largest body of a mesh link frame.
 pub const LINK_BODY_LEN_MAX: usize = LINK_PACKET_FIXED_LEN + PATH_LEN_MAX * 8 + LINK_TRACE_LEN + PACKET_LEN_MAX;
 
 /// Largest STUN datagram that is parsed.
@@ -55,9 +55,9 @@ pub const STUN_DATAGRAM_LEN_MAX: usize = 1500;
 /// Largest STUN response sent.
 pub const STUN_RESPONSE_LEN_MAX: usize = 44;
 
-/// Largest packet sent on a Turbo Tunnel carrier. Upstream peers read into buffers of this size and lose longer packets.
+/// Largest packet sent on a Turbo Tunnel carrier. Peers built on kcp-go read into buffers of this size and lose longer packets.
 pub const TURBO_PACKET_LEN_MAX: usize = 1472;
-/// Largest packet accepted from a carrier. The oldest upstream peers send packets of this size.
+/// Largest packet accepted from a carrier. The oldest peers built on kcp-go send packets of this size.
 pub const TURBO_PACKET_LEN_TAKEN_MAX: usize = 1500;
 /// Longest text form of a tx3 address.
 pub const TX3_ADDRESS_LEN_MAX: usize = 2048;
@@ -65,7 +65,7 @@ pub const TX3_ADDRESS_LEN_MAX: usize = 2048;
 pub const TX3_PLACES_MAX: usize = 16;
 /// Largest record of a known type on a tx3 control stream. Larger records of unknown types are skipped.
 pub const TX3_RECORD_LEN_MAX: usize = 1024;
-/// Largest configuration file of an upstream tx3 relay.
+/// Largest configuration file of the original `tx3-relay` that can be imported.
 pub const TX3_RELAY_FILE_LEN_MAX: usize = 1 << 20;
 
 /// Largest DERP map accepted as JSON.

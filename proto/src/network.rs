@@ -13,7 +13,7 @@ pub const NAME_LEN_MAX: usize = 255;
 
 const KEY_PREFIX: &str = "nodekey:";
 
-/// Identifies a network on packet links. It is derived from the name, so nodes agree on it without coordination.
+/// Identifies a network on mesh links. It is derived from the name, so nodes agree on it without coordination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NetworkId(pub u32);
 

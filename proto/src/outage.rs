@@ -1,10 +1,11 @@
-//! Decides when a background job has failed for long enough to be reported. Nodes and links follow the same rule.
+//! Decides when a background job has failed for long enough to be reported. Nodes and `causeway link` follow the same rule.
 
 use std::time::{Duration, Instant};
 
-/// For a fault that does not end by itself, such as an unreadable file or a rejected key.
+/// How long a job may fail before it is reported, for a fault that does not clear by itself, such as an unreadable file or a
+/// rejected key.
 pub const LOCAL_GRACE: Duration = Duration::from_secs(30);
-/// For a service that does not answer, and may only be restarting.
+/// How long a job may fail before it is reported, if a remote service does not answer and may only be restarting.
 pub const REMOTE_GRACE: Duration = Duration::from_secs(120);
 
 /// A job's failures since its last success. A single failure is never reported, however long the job waits to retry.

@@ -81,7 +81,7 @@ pub fn rank() -> impl Strategy<Value = Rank> {
     (any::<u64>(), node_id()).prop_map(|(clock_us, node)| Rank { clock_us, node })
 }
 
-/// A path as it is on a link: one node at least, none twice.
+/// A path that is valid on a mesh link: at least one node, and none twice.
 pub fn path() -> impl Strategy<Value = Path> {
     btree_set(any::<u64>(), 1..=PATH_LEN_MAX).prop_map(|nodes| nodes.into_iter().collect::<Vec<_>>()).prop_shuffle().prop_map(
         |nodes| {
@@ -94,7 +94,7 @@ pub fn path() -> impl Strategy<Value = Path> {
     )
 }
 
-/// A route as it is on a link.
+/// A route that is valid on a mesh link.
 pub fn route() -> impl Strategy<Value = Route> {
     let trace = any::<([u8; 16], [u8; 8])>()
         .prop_filter("a trace id is not zero", |(trace_id, _)| *trace_id != [0; 16])
@@ -124,7 +124,7 @@ pub fn packet() -> impl Strategy<Value = Packet> {
     })
 }
 
-/// Any frame of a link.
+/// Any frame of a mesh link.
 pub fn link_frame() -> impl Strategy<Value = LinkFrame> {
     let hello = (node_id(), any::<u64>(), 1..=u8::MAX)
         .prop_flat_map(|(node, epoch, stripes)| (0..stripes).prop_map(move |s| Hello::new(node, Epoch(epoch), s, stripes)));

@@ -27,7 +27,7 @@ pub enum NotText {
 /// [`NotText`].
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     match bytes {
-        // UTF-32 begins as UTF-16 does.
+        // Check for UTF-32 first, because its little-endian byte-order mark starts with that of UTF-16.
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(NotText::Binary),
         [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
@@ -94,7 +94,8 @@ pub fn is_unprintable(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The same JSON, with escapes for the characters that a terminal or a YAML parser would act on. They can occur only inside strings.
+/// Escapes the characters in `json` that a terminal or a YAML parser would act on. They can occur only inside strings, so the
+/// value is unchanged.
 #[doc(hidden)]
 #[must_use]
 pub fn printable_json(json: String) -> String {

@@ -309,7 +309,7 @@ impl Decoder {
             self.state = if len == 0 { State::Header(0) } else { State::Data { left: len, at: 0 } };
             return Ok(());
         }
-        // Checked: no control frame is longer than its buffer.
+        // `check_kind` has already verified that the control frame fits in its buffer.
         self.state = State::Control { opcode, have: 0, len: usize::try_from(len).unwrap_or(CONTROL_LEN_MAX) };
         self.finish_control()
     }

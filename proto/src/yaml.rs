@@ -66,8 +66,8 @@ pub(crate) fn read(text: &str) -> Result<File, String> {
     read_documents(text).map_err(|problem| with_lookalike_hint(text, problem))
 }
 
-/// Adds the first character outside comments that only looks like a quote or a space. YAML takes it for part of a word, so
-/// the resulting problem is often on another line.
+/// Appends a hint to `problem` about the first character outside comments that only looks like a quote or a space. YAML treats it
+/// as part of a word, so the resulting error is often on another line.
 pub(crate) fn with_lookalike_hint(text: &str, problem: String) -> String {
     let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default()).zip(1..);
     match lines.find_map(|(line, number)| crate::text::lookalike_in(number, line)) {

@@ -1,7 +1,8 @@
 //! Build script of `causeway-node` and `causeway-ops`: makes `CAUSEWAY_VERSION`, such as `0.1.0+96b31bc-dirty`, for their `VERSION`.
 //!
-//! A release build names the last commit that changes a file of `inputs`. Debug builds have the fixed suffix `+dev`, so an edit of
-//! one program never rebuilds the other. Each run of this script recompiles the package, so it watches as little as possible.
+//! A release build names the last commit that changes a file listed in `proto/version/inputs`. Debug builds have the fixed suffix
+//! `+dev`, so an edit of one program never rebuilds the other. Each run of this script recompiles the package, so it watches as
+//! little as possible.
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
@@ -60,13 +61,13 @@ fn git_dir(root: &Path) -> Option<PathBuf> {
 fn last_change(root: &Path, git_dir: &Path) -> Option<String> {
     let commit = short(&git_on_inputs(root, &["rev-list", "--max-count=1", "HEAD"])?)?;
     for file in git_on_inputs(root, &["ls-files", "-z"])?.split_terminator('\0') {
-        // Deleted files too, because restoring one makes the tree clean.
+        // Watch deleted files too, because restoring one makes the tree clean.
         println!("cargo::rerun-if-changed={}", root.join(file).display());
     }
     if git_on_inputs(root, &["status", "--porcelain", "--untracked-files=no"])?.is_empty() {
         return Some(commit);
     }
-    // Committing the changes touches no input.
+    // Committing the changes would modify no input file, so watch HEAD as well.
     watch_head(git_dir);
     Some(format!("{commit}-dirty"))
 }

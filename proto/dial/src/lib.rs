@@ -1,5 +1,7 @@
-//! Opens TCP connections as Tailscale's clients do: a silent address family delays the other by [`HEAD_START`], and no longer
-//! (RFC 8305). Internal to Causeway: this crate has no stable API.
+//! Opens TCP connections with Happy Eyeballs (RFC 8305), as Tailscale's clients do: an address family that does not answer delays
+//! the other by at most [`HEAD_START`].
+//!
+//! Internal to Causeway: this crate has no stable API.
 
 pub mod shortcut;
 
@@ -12,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::time::timeout;
 
-/// How long an address is tried alone.
+/// How long a connection attempt runs before the next one starts in parallel.
 pub const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Connects to the address of `host` that answers first. The caller sets the time limit.

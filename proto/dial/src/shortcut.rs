@@ -1,10 +1,12 @@
-//! Direct routes between the containers of one stack, whose public address may not work from the inside.
+//! Overrides the address that is dialled for a host, for containers of one deployment that may be unable to reach each other at
+//! their public address.
 //!
 //! Only the address that is dialled changes. The URL and the name in the certificate stay, and the public address is the fallback.
 
 use std::sync::LazyLock;
 
-/// `HOST:PORT=HOST:PORT`, separated by commas: the public address, and the one to try first.
+/// The environment variable with the overrides: comma-separated `HOST:PORT=HOST:PORT` pairs of a public address and the address
+/// to try first.
 pub const VARIABLE: &str = "CAUSEWAY_CONNECT_TO";
 
 static SHORTCUTS: LazyLock<Result<Vec<[Place; 2]>, String>> =

@@ -18,11 +18,12 @@ impl Availability {
 }
 
 impl NodeSummary {
-    /// The node's availability. A release before 0.5.0 reports neither the cause of a failure, nor that a node is full.
+    /// The node's availability. For releases before 0.5.0 it is derived from other fields, which show neither the cause of a
+    /// failure nor that a node is full.
     #[must_use]
     pub fn availability_in_any_release(&self) -> Availability {
         let reported = self.availability();
-        // A node behind a broken mesh link sends no heartbeats, but has a good verdict.
+        // A node behind a broken mesh link sends no heartbeats, but its health verdict still shows that it is running.
         let is_running = self.heard || self.verdict() >= Verdict::Unverified;
         if reported != Availability::Unspecified {
             reported

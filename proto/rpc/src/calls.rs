@@ -1,4 +1,5 @@
-//! One byte-level path for gRPC calls. `build.rs` makes the generated code of [`wire`](crate::wire) use it.
+//! Routes all gRPC calls through one code path that handles only encoded bytes. `build.rs` makes the generated code of
+//! [`wire`](crate::wire) use it.
 //!
 //! tonic's call machinery is generic over the message types, so each method would compile a copy of it. Here it only sees
 //! encoded messages. A stream that is received stays typed, because it is a [`tonic::Streaming`].
@@ -53,7 +54,7 @@ impl Decoder for BytesCodec {
     }
 }
 
-/// Fails with `INTERNAL`, as gRPC specifies.
+/// Decodes a message. A malformed one fails with `INTERNAL`, as gRPC specifies.
 fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, Status> {
     match M::decode(encoded) {
         Ok(message) => Ok(message),

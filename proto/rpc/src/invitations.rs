@@ -1,4 +1,4 @@
-//! The state of the fleet's invitations, as nodes and the CLI judge it.
+//! Classifies the fleet's tunnel invitations as valid, expiring or orphaned. Nodes and the CLI share these rules.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::wire::tunnels::TunnelStatus;
 /// Operators and users are warned this long before an invitation expires.
 pub const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The expiry of an invitation that has ended with its network. Every release refuses it.
+/// The expiry time given to an invitation whose network was removed. It is in the past, so every release refuses the invitation.
 pub const ENDED_WITH_NETWORK: u64 = 0;
 
 /// The most invitations that one sentence names.
@@ -22,7 +22,7 @@ pub fn invitation_holder(name: &str) -> (&str, &str) {
     name.split_once('/').unwrap_or((DEFAULT_NETWORK, name))
 }
 
-/// The first names, and the number of the others.
+/// Formats a list for a message: the first `NAMED_MAX` names, then the number of the others.
 #[must_use]
 pub fn name_some(names: &[String]) -> String {
     if names.len() <= NAMED_MAX {
@@ -37,7 +37,7 @@ impl TunnelStatus {
         self.terms.get(name)?.expires_at_us
     }
 
-    /// The ID of the network that an invitation counts for, unless the node lacks it.
+    /// The ID of the network that an invitation belongs to, or `None` if the node does not know that network.
     #[must_use]
     pub fn network_of(&self, name: &str) -> Option<&String> {
         let (network, _) = invitation_holder(name);
@@ -67,7 +67,8 @@ impl TunnelStatus {
         self.valid().filter(|name| self.network_of(name).is_none()).cloned().collect()
     }
 
-    /// The invitations that end if only the networks with these IDs remain. An empty list means that they are unknown.
+    /// The valid invitations that would end if only the networks with the IDs in `remaining` were left. An empty `remaining`
+    /// means that the networks are unknown, and yields no invitations.
     #[must_use]
     pub fn ending(&self, remaining: &[String]) -> Vec<String> {
         if remaining.is_empty() {

@@ -1,7 +1,7 @@
-//! The wire forms of earlier releases: metadata and sentences that have since become fields.
+//! Compatibility with earlier releases, which send as gRPC metadata or as message text what is now in typed fields.
 //!
-//! Working code uses only the fields. It sends a message through [`request`] or [`response`], which add the old form, and receives
-//! one through [`from_request`] or [`from_response`], which fill in the fields that an older sender left out.
+//! All other code uses only the fields. It sends a message through [`request`] or [`response`], which add the old form, and
+//! receives one through [`from_request`] or [`from_response`], which fill in the fields that an older sender left out.
 
 mod parameters;
 mod sentences;

@@ -17,6 +17,6 @@ pub const NOT_AUTHORISED: &str = "not authorised";
 #[doc(hidden)]
 #[must_use]
 pub fn is_unauthorised(message: &str) -> bool {
-    // Release 1405f52 has no prefix.
+    // The build of commit 1405f52 sends this text without the prefix.
     message.starts_with(NOT_AUTHORISED) || message.starts_with("this fleet is changed with an operator's signature only")
 }

@@ -17,7 +17,7 @@ pub const EMBEDDED: &str = "fleet:";
 pub const POLICY_ITEM: &str = "policy";
 pub const TUNNELS_ITEM: &str = "tunnels";
 pub const LINKS_ITEM: &str = "link tokens";
-/// Two kinds that belong to a node.
+/// The kinds of backup items that belong to a node.
 pub const CERTIFICATE_ITEM: &str = "certificate";
 pub const SETUP_ITEM: &str = "setup";
 pub const SETUP_VERSION: u32 = 1;

@@ -1,12 +1,13 @@
 //! Why a node is drained or holds a maintenance lease.
 //!
-//! Older releases and the Raft log have only the text `why`, so it always implies the kind. Only this module interprets that text.
+//! Older releases and the Raft log have only the text field `why`, so the kind of a reason must always be derivable from that
+//! text. Only this module interprets it.
 
 use crate::wire::v1::{self, LeaseKind};
 
 pub(crate) const LEAVES: &str = "leaves the fleet";
 pub(crate) const IS_REPLACED: &str = "makes room for its successor";
-/// Followed by the version.
+/// The prefix of a rollout's reason. The version follows it.
 const ROLLOUT: &str = "rollout of ";
 
 /// The kind of a drain or lease.
@@ -41,7 +42,8 @@ impl<'a> Reason<'a> {
     pub fn encode(self) -> String {
         match self {
             Self::Maintenance(text) if Self::decode(text) == self => text.to_owned(),
-            // The reserved texts begin with a lowercase ASCII letter.
+            // The operator's text would decode as another kind. Capitalise it: all reserved texts begin with a lowercase ASCII
+            // letter.
             Self::Maintenance(text) => text[..1].to_ascii_uppercase() + &text[1..],
             Self::Leave => LEAVES.to_owned(),
             Self::Replace => IS_REPLACED.to_owned(),
@@ -77,7 +79,7 @@ macro_rules! has_reason {
                 }
             }
 
-            /// Makes the kind and the text both state [`Self::reason`].
+            /// Rewrites `kind`, `why` and `rollout_version` so that they all agree with [`Self::reason`].
             pub fn normalise_reason(&mut self) {
                 let Self { why, kind, rollout_version, .. } = self.reason().into();
                 (self.why, self.kind, self.rollout_version) = (why, kind, rollout_version);
@@ -101,7 +103,8 @@ macro_rules! has_reason {
 has_reason!(Drain, DrainStatus, Lease);
 
 impl v1::Lease {
-    /// The lease as Raft stores it. Nodes compare checksums of their state, so it has no field that older nodes drop.
+    /// The lease as Raft stores it. It omits the fields that older nodes would drop, because nodes compare checksums of their
+    /// state.
     #[must_use]
     pub fn for_raft(&self) -> Self {
         Self { node_id: self.node_id, since_us: self.since_us, why: self.reason().encode(), ..Self::default() }

@@ -1,4 +1,5 @@
-//! The Rust types of release 0.2.0, as adapters to [`wire`]. Working code never imports this module.
+//! The public Rust types of release 0.2.0, kept for compatibility as adapters to [`wire`]. Causeway's own code never imports
+//! them.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use crate::wire::networks::{NameList, Report};
 /// Entries per message. With the longest names, a message stays below 1 MiB.
 const CHUNK_LEN: usize = 500;
 
-/// The length of the days in which reports count time.
+/// The length of a day, the unit in which reports count time.
 pub const DAY_SECONDS: u64 = 24 * 3600;
 
 /// The number of the UTC day on which `time` falls.

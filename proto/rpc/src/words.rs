@@ -1,4 +1,4 @@
-//! String forms of the schema's enums, as used in their twin string fields and in output for people and scripts.
+//! String forms of the schema's enums. They are used in the string fields that duplicate enum fields, and in CLI output.
 
 use crate::wire::v1;
 

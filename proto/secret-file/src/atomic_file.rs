@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 /// The start of the name of every temporary file.
 const PREFIX: &str = ".causeway-tmp-";
 
-/// How often a writer creates a temporary file. Another writer can remove it between its creation and its locking.
+/// Maximum attempts to create a temporary file. Another writer's cleanup can remove it between its creation and its locking.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The permission bits of a new file. Ignored on Windows.
@@ -84,7 +84,7 @@ pub fn parent(path: &Path) -> &Path {
 /// # Errors
 /// As [`replace`].
 pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
-    // The kernel detects loops, and knows where the links of /proc lead.
+    // Let the kernel resolve the whole path first: it detects symbolic link loops, and resolves the special links in /proc.
     let ends_well = path.metadata().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |target| target.is_file());
     let mut path = path.to_owned();
     let why = loop {
@@ -146,7 +146,8 @@ mod platform {
         Ok(file)
     }
 
-    /// With a link, another user could make this process replace any file.
+    /// Whether a symbolic link belongs to this user or root. Following another user's link would let that user make this process
+    /// replace any file.
     pub(super) fn is_trusted(link: &fs::Metadata) -> bool {
         [0, rustix::process::geteuid().as_raw()].contains(&link.uid())
     }
@@ -156,7 +157,7 @@ mod platform {
         match file.as_file().try_lock() {
             Ok(()) => file.path().exists(),
             Err(TryLockError::WouldBlock) => false,
-            // On a file system without locks, `remove_unless_claimed` fails too.
+            // The file system has no locks. That is safe, because `remove_unless_claimed` cannot lock the file either.
             Err(TryLockError::Error(_)) => true,
         }
     }
@@ -181,12 +182,13 @@ mod platform {
         tempfile::Builder::new().prefix(PREFIX).tempfile_in(dir)
     }
 
-    /// Creating a link takes a privilege.
+    /// Every symbolic link is trusted on Windows, where creating one requires a privilege.
     pub(super) const fn is_trusted(_: &fs::Metadata) -> bool {
         true
     }
 
-    /// The open handle is the claim. A lock would be mandatory, and fail the first readers of the renamed file.
+    /// On Windows the open handle already protects the file from removal. A lock would be mandatory, and would make the first
+    /// readers of the renamed file fail.
     pub(super) const fn claim(_: &NamedTempFile) -> bool {
         true
     }

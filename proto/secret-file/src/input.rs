@@ -16,12 +16,14 @@ pub const BUNDLE: usize = 16 << 20;
 /// The limit for the tables that a node stores.
 pub const STORED: usize = 1 << 30;
 
-/// A longer stream waits in a temporary file until it is known to fit.
+/// The most bytes of a stream that are buffered in memory. The rest goes to a temporary file until it is known to be within the
+/// limit.
 const IN_MEMORY_MAX: usize = 32 << 20;
 
 static REFUSES_PIPES: AtomicBool = AtomicBool::new(false);
 
-/// From now on, no read of a file waits for another process. A node calls this once it has started.
+/// Makes all later reads reject pipes and terminals, so that none waits for another process. A node calls this once it has
+/// started.
 pub fn refuse_pipes() {
     REFUSES_PIPES.store(true, Ordering::Relaxed);
 }
@@ -35,12 +37,13 @@ pub fn read(path: impl AsRef<Path>, limit: usize) -> io::Result<Vec<u8>> {
     let metadata = file.metadata()?;
     if metadata.is_file() {
         let len = usize::try_from(metadata.len()).ok().filter(|len| *len <= limit).ok_or_else(|| too_large(limit))?;
-        // It may grow, and the files of /proc have no length. With the spare byte, no reallocation leaves a copy of a secret.
+        // Enforce the limit while reading too: the file may grow, and files in /proc report no length. The spare byte avoids a
+        // reallocation, which would leave a copy of a secret in memory.
         let mut bytes = Vec::with_capacity(len + 1);
         return if read_part(file, limit as u64 + 1, &mut bytes)? > limit { Err(too_large(limit)) } else { Ok(bytes) };
     }
     if !platform::is_pipe(&metadata) && !file.is_terminal() {
-        // /dev/null is an empty file, and a directory fails with its own error.
+        // Try one read: /dev/null then counts as an empty file, and a directory fails with its own error.
         let device = || invalid(&format!("it is a device: expected a file within the limit of {}", size(limit)));
         return if file.read(&mut [0])? == 0 { Ok(Vec::new()) } else { Err(device()) };
     }
@@ -123,7 +126,7 @@ mod platform {
 
     use super::{File, Path, invalid, io, read_stream};
 
-    /// How long a named pipe may lack a writer. A writer may then take any time.
+    /// How long to wait for a writer to open a named pipe. Once there is one, reading has no time limit.
     const WRITER_SECONDS: i64 = 2;
 
     pub(super) fn open(path: &Path) -> io::Result<File> {

@@ -1,5 +1,5 @@
-//! The permissions that a file with a secret must have, [bounded reads](input) and [atomic writes](atomic_file). Internal to Causeway: this crate
-//! has no stable API.
+//! The permissions that a file with a secret must have, [bounded reads](input) and [atomic writes](atomic_file). Internal to
+//! Causeway: this crate has no stable API.
 //!
 //! Only the file's owner and the groups of the process may have access. Group access is allowed because Kubernetes hands
 //! Secrets and volumes to an unprivileged pod through its `fsGroup`.
@@ -60,7 +60,7 @@ mod platform {
     pub(super) fn restrict(path: &Path) {
         let Ok(file) = fs::symlink_metadata(path) else { return };
         if file.is_file() && file.uid() == geteuid().as_raw() && file.mode() & GROUP != 0 && check(&file).is_ok() {
-            // On a read-only file system the mode stays, which `check` accepts.
+            // Ignore errors: on a read-only file system the mode stays as it is, and `check` accepts it.
             drop(fs::set_permissions(path, Permissions::from_mode(file.mode() & 0o700)));
         }
     }

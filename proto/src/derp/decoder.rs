@@ -106,8 +106,9 @@ impl Decoder {
         Self { rules, skip: 0, skipped: Skipped { unknown: 0, malformed: 0 } }
     }
 
-    /// For a server's connection after login: exact size rules; unknown frames are skipped up to
-    /// [`DERP_UNKNOWN_LEN_MAX`] bytes. Pong, which upstream servers do not know, is surfaced.
+    /// For a server's connection after login: exact size rules; unknown frames are skipped up to [`DERP_UNKNOWN_LEN_MAX`] bytes.
+    ///
+    /// Pong frames are returned, although Tailscale's derper skips them as unknown.
     #[must_use]
     pub const fn server() -> Self {
         Self::with_rules(Rules::Server)
@@ -213,7 +214,7 @@ fn admit_at_server(byte: u8, len: u32) -> Result<Admission, DecodeError> {
         Some(t @ FrameType::WatchConns) => exactly(t, len, n == 0),
         Some(t @ FrameType::ClosePeer) => exactly(t, len, n == KEY_LEN),
         Some(t @ FrameType::Ping) => exactly(t, len, (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n)),
-        // Upstream servers skip Pong as unknown, so an odd length must not close the connection here either.
+        // Tailscale's derper skips Pong as unknown, so an invalid length must not close the connection here either.
         Some(t @ FrameType::Pong) if (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n) => Ok(Admission::Take(t)),
         _ if n > DERP_UNKNOWN_LEN_MAX => Err(DecodeError::TooLong { frame_type: byte, len }),
         _ => Ok(Admission::SkipUnknown),
@@ -252,7 +253,7 @@ fn take(frame_type: FrameType, payload: BytesMut) -> Result<Frame, DecodeError> 
         .ok_or(DecodeError::Magic)
 }
 
-/// `None` if a greeting's magic is wrong.
+/// Parses a frame's payload. Returns `None` if a greeting's magic is wrong.
 fn parse(frame_type: FrameType, mut payload: BytesMut) -> Result<Option<Frame>, UnexpectedEnd> {
     Ok(Some(match frame_type {
         FrameType::SendPacket => Frame::SendPacket { dst: take_key(&mut payload)?, payload: freeze(payload) },
@@ -307,7 +308,7 @@ fn take_key(payload: &mut BytesMut) -> Result<NodePublic, UnexpectedEnd> {
 }
 
 fn freeze(payload: BytesMut) -> Bytes {
-    // An empty slice would still hold the whole read buffer.
+    // Do not keep an empty slice, which would still keep the whole read buffer allocated.
     if payload.is_empty() { Bytes::new() } else { payload.freeze() }
 }
 

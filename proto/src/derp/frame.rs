@@ -111,7 +111,7 @@ pub enum Frame {
     },
     /// A keepalive.
     KeepAlive,
-    /// Whether this connection is the client's home.
+    /// Tells the server whether it is the client's home (preferred) relay.
     NotePreferred {
         /// True if it is.
         preferred: bool,
@@ -155,7 +155,7 @@ pub enum Frame {
     },
     /// Answers a [`Frame::Ping`].
     Pong {
-        /// As in the Ping.
+        /// The data of the Ping that is being answered.
         data: PingData,
     },
     /// A problem to show to the user, or empty once it is resolved.

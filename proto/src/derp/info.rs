@@ -78,7 +78,7 @@ impl ClientInfo {
         })
     }
 
-    /// To JSON, in the order of upstream clients.
+    /// Encodes as JSON, with the fields in the same order as Tailscale's clients.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         let fields = ClientJson {

@@ -33,7 +33,7 @@ impl MetaCert {
     #[must_use]
     pub fn parse(common_name: &str, serial: &[u8]) -> Option<Self> {
         let server_key = NodePublic::from_untyped_hex(common_name.strip_prefix(COMMON_NAME_PREFIX)?).ok()?;
-        // At most 8 bits; above 127 a leading zero keeps it positive.
+        // The serial number is the version, of at most 8 bits. Above 127, DER adds a leading zero to keep it positive.
         let version = match serial {
             [version] if *version < 0x80 => *version,
             [0, version] => *version,

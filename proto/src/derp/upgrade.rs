@@ -135,8 +135,8 @@ impl RequestHead {
         if !value.eq_ignore_ascii_case("websocket") {
             return None;
         }
-        // Upstream servers match a substring too. A subprotocol whose name merely contains `derp` is refused later, in
-        // the WebSocket handshake.
+        // Tailscale's derper matches a substring too. A subprotocol whose name merely contains `derp` is refused later, in the
+        // WebSocket handshake.
         let names_derp = self.header_values("Sec-WebSocket-Protocol").any(|value| value.to_ascii_lowercase().contains("derp"));
         Some(if names_derp { Upgrade::WebSocket } else { Upgrade::Derp })
     }
@@ -293,7 +293,7 @@ pub struct UpgradeRequest<'a> {
 pub struct HeaderValueError(&'static str);
 
 impl UpgradeRequest<'_> {
-    /// The request's bytes, headers in the order of upstream clients.
+    /// Encodes the request, with the headers in the same order as Tailscale's clients.
     ///
     /// # Errors
     /// [`HeaderValueError`] if a value would break out of its header line.

@@ -1,14 +1,15 @@
-//! Lists the nodes of other regions in a region, as substitutes named `NAME@REGION`.
+//! Adds nodes of other regions to a region's node list, so that clients can fail over to them. These substitutes are named
+//! `NAME@REGION`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Node;
 use crate::id::RegionId;
 
-/// The most substitutes in a region. A client gives up after 10 s, which is six silent nodes.
+/// Maximum number of substitutes in a region. A client gives up after 10 s, which is enough to try six nodes that do not answer.
 pub const SUBSTITUTES_MAX: usize = 32;
 
-/// A link may append this and a suffix to an entry's name.
+/// Separates an entry's name from a suffix that `causeway link` may append to it.
 pub const SUFFIX_SEPARATOR: char = '~';
 
 /// The RTT that a relay reports to every region while its egress budget is spent, which makes it each region's last substitute.

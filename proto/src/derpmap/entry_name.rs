@@ -4,16 +4,17 @@ use super::Region;
 use super::cross_listing::SUFFIX_SEPARATOR;
 use crate::id::RegionId;
 
-/// Ends the name of a link's copy of one of Tailscale's public relays.
+/// The name suffix of an entry that `causeway link` has copied from one of Tailscale's public relays.
 pub const PUBLIC_ENDING: &str = "@public";
-/// Ends the name of an entry that has no address, and only takes up a position.
+/// The name suffix of an entry that has no address, and only occupies a position in a region's node list.
 pub const PLACEHOLDER_ENDING: &str = "@placeholder";
-/// The code of a link's region that has the ID of a public one, and lists relays of the fleet.
+/// The code of a region that `causeway link` publishes under the ID of one of Tailscale's public regions, but with the fleet's
+/// relays.
 pub const ALIAS_CODE: &str = "former";
-/// The name of such a region.
+/// The display name of a region with the code `ALIAS_CODE`.
 pub const ALIAS_NAME: &str = "Former public region";
 
-/// Whether a link has added `region` in place of one of Tailscale's.
+/// Whether `causeway link` has added `region` in place of one of Tailscale's public regions.
 #[must_use]
 pub fn replaces_public_region(region: &Region) -> bool {
     let is_public = |name: &str| name.split(SUFFIX_SEPARATOR).next().is_some_and(|name| name.ends_with(PUBLIC_ENDING));
@@ -21,10 +22,10 @@ pub fn replaces_public_region(region: &Region) -> bool {
         || region.nodes.iter().any(|node| is_public(&node.name))
 }
 
-/// Ends the name of a proxy that is listed beside its relay's own port.
+/// The name suffix of an entry for a relay's proxy, which is listed in addition to the entry for the relay's own port.
 pub const PROXY_ENDING: &str = "@proxy";
 
-/// The parts of an entry's name, without a link's [suffix](super::cross_listing::SUFFIX_SEPARATOR).
+/// The parts of an entry's name, without the [suffix](super::cross_listing::SUFFIX_SEPARATOR) that `causeway link` may append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryName<'a> {
     /// The name by which the fleet knows the relay.

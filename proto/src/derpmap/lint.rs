@@ -1,5 +1,7 @@
-//! Finds problems in a DERP map that affect upstream clients, upstream probers and Headscale. Unlike [`DerpMap::validate`], it
-//! reports all problems at once, accepts third-party maps, and also flags settings that are valid but harmful.
+//! Finds problems in a DERP map that affect Tailscale's clients and prober, and Headscale.
+//!
+//! Unlike [`DerpMap::validate`], it reports all problems at once, accepts third-party maps, and also flags settings that are
+//! valid but harmful.
 
 mod pasted;
 mod reach;
@@ -145,7 +147,8 @@ fn check_map(map: &DerpMap, findings: &mut Findings) {
     }
     let mut names = Names::default();
     let mut codes: BTreeMap<&str, RegionId> = BTreeMap::new();
-    // A link breaks the rules for these on purpose, and the operator cannot edit them.
+    // Skip the regions that `causeway link` adds in place of Tailscale's. They break these rules on purpose, and the operator
+    // cannot edit them.
     for (key, region) in map.regions.iter().filter(|(_, region)| !super::entry_name::replaces_public_region(region)) {
         check_region(*key, region, map.omit_default_regions, findings);
         if let Some(other) = codes.insert(&region.region_code, *key).filter(|_| !region.region_code.is_empty()) {
@@ -396,7 +399,7 @@ fn check_endpoints(map: &DerpMap, findings: &mut Findings) {
             let path = format!("Regions[{key}].Nodes[{index}]");
             let Some((other_region, other)) = seen.insert(endpoint(node), (*key, path.clone())) else { continue };
             if other_region == *key {
-                // A STUN-only copy gives the server another of a client's three STUN requests.
+                // A STUN-only duplicate is useful: it directs another of a client's three STUN requests to the same server.
                 if !node.stun_only {
                     findings.warning(path, format!("is the same server as {other}"), "list each server once in a region");
                 }

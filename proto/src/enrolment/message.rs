@@ -14,9 +14,9 @@ pub const LEN_MAX: usize = 256;
 pub enum Message {
     /// From the operator: proofs that it knows the nonce and the mesh key.
     Offer {
-        /// [`Prover::operator`](super::Prover::operator), for a machine that waits.
+        /// The proof from [`Prover::operator`](super::Prover::operator), for a machine that is waiting to be enrolled.
         nonce: Proof,
-        /// [`Prover::holder`](super::Prover::holder), for one that has the key already.
+        /// The proof from [`Prover::holder`](super::Prover::holder), for a machine that already has the mesh key.
         key: Proof,
     },
     /// From the machine: proof that it knows the nonce, and a request for the mesh key.
@@ -87,7 +87,7 @@ impl Message {
     /// The bytes to send, length included.
     #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
-        // Long enough for any message, so that no copy of a key is left behind.
+        // Allocate enough for any message, so that no reallocation leaves a copy of a key in memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(2 + LEN_MAX));
         bytes.extend([0, 0]);
         match self {

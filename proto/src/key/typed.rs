@@ -34,7 +34,7 @@ impl NodePublic {
             return Err(TypedKeyError::OtherKind(other));
         }
         let key = only_key(text, PUBLIC_PREFIX).or_else(|| {
-            // Digits in groups, or broken over two lines.
+            // Try again without separators, for digits that are written in groups or broken over two lines.
             let joined: String = text.split(is_beside).collect();
             only_key(&joined, PUBLIC_PREFIX)
         });
@@ -88,7 +88,7 @@ fn is_beside(c: char) -> bool {
         || matches!(c, '\u{ab}' | '\u{bb}' | '\u{2018}'..='\u{201f}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}')
 }
 
-/// `prefix` ends with a colon.
+/// Whether `text` contains `prefix`, ignoring case. `prefix` must end with a colon.
 fn contains(text: &str, prefix: &str) -> bool {
     let mut candidates = text.match_indices(':').filter_map(|(at, _)| text.get((at + 1).checked_sub(prefix.len())?..=at));
     candidates.any(|candidate| candidate.eq_ignore_ascii_case(prefix))

@@ -39,7 +39,7 @@ pub(super) fn unquoted(text: &str) -> impl Iterator<Item = (usize, u8)> {
     })
 }
 
-/// A tab if there is one between the cells, or else the first separator.
+/// Guesses a row's separator: a tab if there is one between the cells, or else the first separator found, or else a comma.
 pub(super) fn separator_of(text: &str) -> u8 {
     let found = unquoted(text.trim()).map(|(_, byte)| byte).filter(|byte| SEPARATORS.contains(byte));
     found.min_by_key(|byte| *byte != b'\t').unwrap_or(b',')
@@ -70,7 +70,7 @@ impl Splitter {
         record.iter().map(str::to_owned).collect()
     }
 
-    /// The cells of `text`. One that cannot be a name is empty.
+    /// Splits `text` into cells, and replaces each cell that cannot be a name with an empty string.
     pub(super) fn names(&mut self, text: &str) -> Vec<String> {
         let cells = if text.is_empty() { Vec::new() } else { self.cells(text.trim(), separator_of(text)) };
         cells.iter().map(|cell| as_name(cell).unwrap_or_default().to_owned()).collect()

@@ -1,7 +1,8 @@
-//! Recognises comments, and lines that only resemble one.
+//! Recognises comments in a key list, and lines that only resemble one.
 //!
-//! The comment styles are `#`, `//`, `;`, `/* */` and `<!-- -->`. Release 0.4.0 has more, and release 0.3.0 only `#`. A key behind
-//! one of the others is therefore reported, and is admitted only if the mark can be a machine's name.
+//! The comment styles are `#`, `//`, `;`, `/* */` and `<!-- -->`. Release 0.4.0 accepted more styles, and release 0.3.0 only `#`.
+//! A key after one of those extra marks is therefore ambiguous: it is reported, and is admitted only if the mark could be part of
+//! a machine's name.
 
 use std::ops::Range;
 
@@ -13,20 +14,21 @@ const FORMULA_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#NUM!"
 const BLOCKS: [(&str, &str); 2] = [("/*", "*/"), ("<!--", "-->")];
 const DOUBTFUL_BLOCKS: [(&str, &str); 3] = [("<#", "#>"), ("(*", "*)"), ("{#", "#}")];
 const DOUBTFUL_MARKS: [&str; 6] = ["\\\\ ", "＃", "~~", ":: ", "' ", "REM "];
-/// Alone in a cell, these are a value.
+/// Characters that may start a comment, unless they are alone in a cell, where they are an ordinary value.
 const DOUBTFUL_SIGNS: [&str; 3] = ["--", "%", "!"];
-/// Starts a doubtful line in a stored list: every release ignores its key, and this one still reports it.
+/// The prefix that a stored list gives to a line that may be a comment. Every release ignores the line's key because of the `#`,
+/// and this release still reports it.
 pub(super) const STORED_DOUBT: &str = "#? ";
-/// As in `(***)`.
+/// Maximum length of a footnote mark such as `(***)`.
 const FOOTNOTE_LEN_MAX: usize = 6;
 
 /// Whether a line is commented out, other than by `#`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Commented {
     No,
-    /// The key counts, and is reported.
+    /// The line only resembles a comment. Its key counts, and the line is reported.
     Perhaps,
-    /// The key is not admitted, and is reported.
+    /// The line is probably a comment. Its key is not admitted, and the line is reported.
     Probably,
     Yes,
 }
@@ -44,7 +46,7 @@ pub(super) fn starts_with_hash(line: &str) -> bool {
     text.starts_with('#') && !FORMULA_ERRORS.iter().any(|error| text.starts_with(error))
 }
 
-/// Judges the start of `text`, which must end before any key.
+/// Classifies the comment mark, if any, at the start of `text`. `text` must end before any key.
 fn leading_mark(text: &str) -> Commented {
     let text = text.trim_start_matches(is_padding);
     let has_sign = DOUBTFUL_SIGNS.iter().any(|sign| text.starts_with(sign))
@@ -67,7 +69,7 @@ pub(super) fn starts_with_mark(text: &str) -> bool {
     leading_mark(text) != Commented::No
 }
 
-/// Judges the start of the line, and what precedes the key in its cell.
+/// Classifies a line by the comment marks at its start and at the start of the key's cell.
 pub(super) fn mark_of(line: &str) -> Commented {
     let [before, _] = beside_key(line);
     let cell = before.rsplit(is_separator).next().unwrap_or_default();
@@ -77,7 +79,7 @@ pub(super) fn mark_of(line: &str) -> Commented {
     leading_mark(if before.is_empty() { line } else { before }).max(leading_mark(cell))
 }
 
-/// This is either a comment or an empty first cell.
+/// Whether the line starts with `;`, which is either a comment mark or the end of an empty first cell.
 pub(super) fn starts_with_semicolon(line: &str) -> bool {
     line.trim_start_matches(|c| is_padding(c) && c != '"').starts_with(';')
 }
@@ -114,9 +116,9 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    /// Only a block that opens at the start of a line extends to further lines.
+    /// Finds the block comments in `text`. Only a block that opens at the start of a line extends to further lines.
     pub(super) fn of(text: &str) -> Self {
-        // The search for one character is much faster.
+        // Search for the mark's first character before the whole mark, because that is much faster.
         let used = BLOCKS.into_iter().chain(DOUBTFUL_BLOCKS).filter(|(open, _)| text.contains(&open[..1]) && text.contains(open));
         let used: Vec<_> = used.map(|(open, close)| (open, close, text.rfind(close))).collect();
         let mut found = Self::default();
@@ -149,16 +151,18 @@ impl Blocks {
         found
     }
 
-    /// `text` has `open` at `at`, and its last `close` at `last_close`.
+    /// Records the block that starts with the mark `open` at offset `at`. `last_close` is the offset of the last `close` in
+    /// `text`.
     fn add(&mut self, text: &str, at: usize, (open, close, last_close): (&str, &str, Option<usize>), starts_line: bool) {
         let is_doubtful = DOUBTFUL_BLOCKS.contains(&(open, close));
         if is_doubtful && let Some(len) = footnote_len(&text[at..], close) {
-            // It covers no key, but a line that explains the footnote is a comment.
+            // A footnote mark hides no key, but a line that starts with one explains the footnote, and so is a comment.
             self.blocks.push((at..at + len, Commented::Probably));
             return;
         }
         let inside = at + open.len();
-        // A later `*)` can make it the first line of a block, unless that is a footnote too.
+        // A remark such as `(* on loan)` is not a block. It does open one if a `*)` follows later, unless that `*)` is the end of
+        // a footnote mark.
         let ends_footnote =
             |last: usize| text.as_bytes()[..last].iter().rev().take(FOOTNOTE_LEN_MAX).find(|byte| **byte != b'*') == Some(&b'(');
         if let Some(len) = legend_len(&text[at..])

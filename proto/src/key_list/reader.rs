@@ -13,7 +13,8 @@ use super::{Entry, Purpose, Row, row};
 use crate::key::KEY_LEN;
 use crate::network::hex_run;
 
-/// The most titles above the first key, and the longest. A file with more is something else.
+/// Maximum number and length of the title rows above the first key. In a file that exceeds either, they are not treated as
+/// titles.
 const HEAD_ROWS_MAX: usize = 32;
 const HEAD_ROW_LEN_MAX: usize = 1 << 20;
 
@@ -52,7 +53,7 @@ fn has_key(text: &str) -> bool {
     hex_run(text, 2 * KEY_LEN).is_some()
 }
 
-/// Whether `text` has a key, the remains of one, or names an app.
+/// Whether `text` contains a key or a fragment of one, or is an `app:` entry.
 fn is_entry(text: &str) -> bool {
     text.contains("key:")
         || text == "nodekey"
@@ -77,7 +78,8 @@ fn head_of<'a>(text: &'a str, blocks: &Blocks) -> (Vec<Record<'a>>, bool) {
             head.push(record);
         }
     }
-    // Release 0.3.0 takes the first row for a header, also behind a comment mark.
+    // Drop rows that look like comments, except the first row. Release 0.3.0 accepts that one as the header even after a comment
+    // mark other than `#`, so it remains a candidate here too.
     let first = head.iter().find(|record| !starts_with_hash(&record.text)).map(|record| record.line);
     head.retain(|Record { line, span, text, .. }| {
         if starts_with_hash(text) {
@@ -98,9 +100,9 @@ struct Reader {
     header_line: usize,
     head_end: usize,
     has_semicolon_header: bool,
-    /// Where the first row has its key, counted in semicolons. `None`: every row starts with one.
+    /// The key's column in the first data row, counted in semicolons. `None` if every row starts with a semicolon.
     usual_column: Option<usize>,
-    /// A space follows the semicolons of the header or the first row.
+    /// Whether the header or the first data row has a space after a semicolon.
     is_spaced: bool,
 }
 
@@ -198,11 +200,12 @@ impl Reader {
         by_block.max(mark_of(text)).max(by_semicolon)
     }
 
-    /// A leading semicolon ends an empty cell if that puts the key into the same column as the others.
+    /// Classifies a line that starts with `;`. The semicolon ends an empty first cell, rather than starting a comment, if that
+    /// puts the key in the same column as in the other rows.
     fn after_semicolon(&mut self, text: &str) -> Commented {
         let table = self.header.as_ref().filter(|_| self.has_semicolon_header);
         let has_cells = without_empty_cells(text).contains(';');
-        // Where semicolons separate cells, a row may only be misaligned.
+        // In a semicolon-separated table, such a line may be a misaligned row, so it is only probably a comment.
         let is_tabular = table.is_some() || has_cells || self.usual_column.is_some_and(|column| column > 0);
         let comment = if is_tabular { Commented::Probably } else { Commented::Yes };
         if text.trim_start().trim_start_matches(';').starts_with(' ') && !self.is_spaced {

@@ -29,7 +29,7 @@ impl Lines {
     }
 }
 
-/// Collects line numbers only, because a line may hold a misplaced secret.
+/// The suspicious lines of a list, by kind. Only line numbers are kept, because a line may hold a misplaced secret.
 #[derive(Debug, Default)]
 pub struct Remarks {
     commented: Lines,

@@ -20,7 +20,7 @@ fn parse_key(text: &str) -> Result<NodePublic, TypedKeyError> {
     text.trim().parse().or_else(|_| NodePublic::from_typed(text))
 }
 
-/// Reads a line that has no header to go by.
+/// Parses a line without the help of a header.
 fn read_line(line: &str, splitter: &mut Splitter) -> Parsed {
     // A fast path, since a list may have a million such lines.
     if let Ok(key) = line.parse() {
@@ -35,7 +35,8 @@ fn read_line(line: &str, splitter: &mut Splitter) -> Parsed {
     let mut names = splitter.names(before);
     names.retain(|name| !name.is_empty());
     let following = splitter.names(after);
-    // The first cell is the rest of the key's, except in `KEY , USER`.
+    // The first cell after the key is normally the empty remainder of the key's own cell, and is skipped. In `KEY , USER` it is
+    // an empty machine name instead.
     let lacks_name = names.is_empty() && following.len() == 2 && after.starts_with(" ,");
     let skipped = usize::from(following.first().is_some_and(String::is_empty) && !lacks_name);
     names.extend(following.into_iter().skip(skipped));
@@ -46,7 +47,7 @@ fn read_line(line: &str, splitter: &mut Splitter) -> Parsed {
     (key, [(); 2].map(|()| names.next().unwrap_or_default()))
 }
 
-/// `None` for a line that was added to the table by hand, in another form.
+/// Parses a row by the header's columns. Returns `None` if the line does not fit them, as when it was added by hand.
 fn read_cells(line: &str, header: &Header, splitter: &mut Splitter) -> Option<Parsed> {
     let cells = splitter.cells(line, header.separator);
     let column = header.key.or_else(|| cells.iter().position(|cell| parse_key(cell).is_ok()))?;
@@ -55,7 +56,8 @@ fn read_cells(line: &str, header: &Header, splitter: &mut Splitter) -> Option<Pa
     if key.is_err() && parse_key(&cells[0]).is_ok() || beside_key(cell).into_iter().any(|text| as_name(text).is_some()) {
         return None;
     }
-    // To release 0.3.0 such a header is a comment, so it read these rows as lines.
+    // Release 0.3.0 treats a header that starts with `#` as a comment, and parses each row as a plain line. Do the same where the
+    // results could differ, so that an upgrade admits the same keys.
     if header.is_numbered && (key.is_err() || cells[..column].iter().any(|cell| starts_with_hash(cell))) {
         return None;
     }

@@ -1,5 +1,5 @@
-//! Encodes and decodes the frames of `causeway-link/1`: a `u32` body length, a `u8` type and the body. The API mirrors
-//! DERP's decoder and encoder.
+//! Encodes and decodes the frames of a mesh link (`causeway-link/1`): a `u32` body length, a `u8` type and the body. The API
+//! mirrors DERP's decoder and encoder.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -52,7 +52,7 @@ impl Hello {
     }
 }
 
-/// Notifies a packet's origin that the target does not hold the key.
+/// Tells the node where a packet entered the fleet that the destination client is not at the node it was forwarded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale {
     /// The packet's destination.
@@ -77,7 +77,7 @@ pub enum ControlFrame {
     Pong([u8; 8]),
     /// A keepalive.
     KeepAlive,
-    /// Asks the origin of a packet to notify its sender that the destination is not connected.
+    /// Asks the node where a packet entered the fleet to tell the sending client that the destination is not connected.
     NotHere {
         /// The sender.
         src: NodePublic,
@@ -86,7 +86,7 @@ pub enum ControlFrame {
     },
 }
 
-/// A frame received on a link.
+/// A frame received on a mesh link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
     /// A packet.
@@ -310,7 +310,7 @@ impl LinkDecoder {
     }
 }
 
-/// `None` if the frame is incomplete.
+/// Consumes a `NotHere` frame from `buf`. Returns `None` if the frame is incomplete.
 fn take_not_here(buf: &mut BytesMut) -> Option<ControlFrame> {
     let mut reader = Reader::new(buf.get(LINK_HEADER_LEN..)?);
     let frame = ControlFrame::NotHere { src: reader.key().ok()?, dst: reader.key().ok()? };
@@ -386,7 +386,8 @@ impl PacketHead {
         })
     }
 
-    /// A NetworkPacket has the network where a Packet repeats its target as the node of the rank.
+    /// Extracts the network ID of a `NETWORK_PACKET` frame. The ID is sent in place of the rank's node, which always equals
+    /// `target` and is restored from it.
     fn take_network(&mut self) -> NetworkId {
         let NodeId(field) = std::mem::replace(&mut self.rank_used.node, self.target);
         NetworkId(field as u32)
@@ -437,7 +438,7 @@ fn parse_packet(mut body: BytesMut, has_network: bool) -> Result<RoutedPacket, L
     }
     let PacketHead { src, dst, redirects, origin, target, rank_used, flags, .. } = head;
     body.advance(body.len() - payload_len);
-    // An empty slice would still hold the whole read buffer.
+    // Do not keep an empty slice, which would still keep the whole read buffer allocated.
     let payload = if body.is_empty() { Bytes::new() } else { body.freeze() };
     let from_derper = flags & FLAG_FROM_DERPER != 0;
     let route = Route { origin, target, rank_used, redirects, path, from_derper, trace };

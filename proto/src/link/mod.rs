@@ -1,4 +1,4 @@
-//! `causeway-link/1`: packets between nodes of a fleet. Layout in `docs/protocols/link.md`.
+//! `causeway-link/1`: the protocol of mesh links, which carry packets between the nodes of a fleet (`docs/protocols/link.md`).
 
 pub mod frame;
 

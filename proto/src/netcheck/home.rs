@@ -20,7 +20,7 @@ const HEARD_LATELY: Duration = Duration::from_secs(120);
 
 /// Inputs to the choice of a home, other than the reports.
 pub struct HomeInputs<'a> {
-    /// Factors from the DERP map.
+    /// The DERP map's `RegionScore` factors, by which latencies are multiplied.
     pub scores: &'a BTreeMap<RegionId, f64>,
     /// When a DERP frame last came from a region.
     pub last_frame: &'a dyn Fn(RegionId) -> Option<Instant>,

@@ -10,7 +10,7 @@ use crate::id::RegionId;
 /// Tries per region and family in a full plan, and their spacing.
 const FULL_TRIES: u32 = 3;
 const FULL_SPACING: Duration = Duration::from_millis(100);
-/// Regions of an incremental plan, beside the home.
+/// Number of regions that an incremental plan probes, in addition to the home region.
 const INCREMENTAL_REGIONS: usize = 3;
 /// Number of fastest regions that get a second attempt.
 const FASTEST: usize = 2;
@@ -18,7 +18,7 @@ const FASTEST_TRIES: u32 = 2;
 const HOME_TRIES: u32 = 4;
 /// Spacing of tries if the last latency is unknown.
 const SPACING_DEFAULT: Duration = Duration::from_millis(200);
-/// Added per try from the third on.
+/// Extra delay, multiplied by the attempt's index, for the third and later attempts.
 const LATE_TRY_EXTRA: Duration = Duration::from_millis(50);
 
 /// The families the host has an address in.

@@ -1,4 +1,5 @@
-//! Operations on keys without a key space. They are equivalent to [`LogOp`] for DERP clients only.
+//! Presence operations (claims and releases) whose keys have no key space. They are equivalent to [`LogOp`] for DERP clients
+//! only.
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ impl fmt::Debug for PresenceKey {
     }
 }
 
-/// An entry of an owner log. A release always refers to a DERP client.
+/// An entry of an owner log, the sequence of one node's claims and releases. A release always refers to a DERP client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// The owner holds `key`.
@@ -150,7 +151,7 @@ mod tests {
     fn of_a_later_release_unknown_tags_alone_are_left_out() {
         let known = Op::Release { key: PresenceKey([2; 32]), clock_us: 8, clean: true };
         let mut packed = pack_ops(&[known; 3]).to_vec();
-        // A claim of a kind to come, and a release of another space.
+        // Unknown tags: a claim of a future kind, and a release in another key space.
         (packed[0], packed[2 * PACKED_OP_LEN]) = (0x05, 0x81);
         assert_eq!(unpack_known_ops(&packed), Ok(vec![None, Some(known), None]));
         assert_eq!(unpack_known_ops(&packed[1..]), Err(UnpackError::Length(3 * PACKED_OP_LEN - 1)));

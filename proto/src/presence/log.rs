@@ -1,4 +1,5 @@
-//! Operations of an owner log, and their packed form in the watch stream, the Raft log and snapshots.
+//! Operations of an owner log, the sequence of one node's claims and releases, and their packed form in the watch stream, the
+//! Raft log and snapshots.
 //!
 //! A tag has its upper bit set for a release. The next bit is `home` or `clean`; the others are a
 //! claim's [`ClaimKind`] or a release's [`KeySpace`].
@@ -27,7 +28,7 @@ pub enum LogOp {
         clock_us: u64,
         /// The client marked this connection as its home (DERP NotePreferred).
         home: bool,
-        /// The key is a DERP client connected to an upstream derper, not to the owner.
+        /// The key is a DERP client that is connected to a Tailscale derper, not to the owner.
         behind_derper: bool,
     },
     /// The owner no longer holds the claim of exactly this rank.

@@ -26,7 +26,7 @@ const ADDRESS_LEN: usize = 18;
 const NONCE_LEN: usize = 8;
 const PROOF_LEN: usize = 16;
 
-/// Peers do not use lower ports, but many services that respond to any sender do.
+/// The lowest port that may be probed. Peers do not use lower ports, but many services that respond to any sender do.
 const PORT_MIN: u16 = 1024;
 
 /// How to reach a peer directly. The peer sends this to the other end over their connection.
@@ -153,7 +153,7 @@ impl ProbeKey {
     }
 
     fn proof(&self, said: &[u8]) -> [u8; PROOF_LEN] {
-        // The hash takes keys of this length.
+        // Cannot fail: BLAKE2b accepts keys of this length.
         let Ok(mut hash) = Blake2bMac::<U16>::new_from_slice(&self.0) else { unreachable!("a key of {KEY_LEN} bytes") };
         hash.update(said);
         hash.finalize_fixed().into()

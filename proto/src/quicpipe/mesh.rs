@@ -10,7 +10,7 @@ const HEADER_LEN: usize = 3;
 /// Length of the prefix of a batch of datagrams: hop count, datagram length and sender.
 const SENDER_LEN: usize = 3 + 2 * REGISTRATION_ID_LEN;
 
-/// A subject or a tenant: half of the hash of its name.
+/// Identifies a token's subject or tenant: the first half of the SHA-256 of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NameId([u8; REGISTRATION_ID_LEN]);
 

@@ -114,7 +114,7 @@ impl Registration {
         })
     }
 
-    /// Encodes the request exactly as upstream peers do, including the trailing newline.
+    /// Encodes the request exactly as the original Go quicpipe does, including the trailing newline.
     #[must_use]
     pub fn to_json(&self) -> String {
         let body = Body {

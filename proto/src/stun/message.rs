@@ -13,7 +13,7 @@ const HEADER_LEN: usize = 20;
 
 const ATTRIBUTE_MAPPED_ADDRESS: u16 = 0x0001;
 const ATTRIBUTE_XOR_MAPPED_ADDRESS: u16 = 0x0020;
-/// Same content, used by very old servers.
+/// An alternative type code for XOR-MAPPED-ADDRESS, which very old servers use.
 const ATTRIBUTE_XOR_MAPPED_ADDRESS_ALT: u16 = 0x8020;
 const ATTRIBUTE_SOFTWARE: u16 = 0x8022;
 const ATTRIBUTE_FINGERPRINT: u16 = 0x8028;
@@ -184,7 +184,7 @@ pub fn parse_binding_response(datagram: &[u8]) -> Result<(TransactionId, SocketA
 fn parse_header(datagram: &[u8]) -> Result<(u16, TransactionId, Reader<'_>), StunError> {
     let mut reader = Reader::new(datagram);
     let mut header = || Ok::<_, UnexpectedEnd>((reader.u16()?, reader.u16()?, reader.u32()?, reader.array()?));
-    // The length is not checked against the datagram's, as upstream does not.
+    // Like Tailscale's implementation, do not check the header's length field against the datagram's length.
     let Ok((message_type, _length, cookie, transaction)) = header() else {
         return Err(StunError::NotStun);
     };

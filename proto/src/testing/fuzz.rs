@@ -127,7 +127,7 @@ fn derp_frames(data: &[u8], new: fn() -> Decoder) {
     assert_reads_back(&frames, &again, |buf| decoder.decode(buf));
 }
 
-/// Frames of a link: as [`derp_server_frames`].
+/// Frames of a mesh link: any split decodes the same, and decoded frames survive a round trip.
 pub fn link_frames(data: &[u8]) {
     let (bytes, cuts) = cuts(data);
     let (mut whole, mut split) = (LinkDecoder::new(), LinkDecoder::new());
@@ -389,7 +389,7 @@ pub fn kcp_input(data: &[u8]) {
         if packet.len() % 2 == 0 {
             drop(kcp.recv());
         }
-        // Long packets let much time pass.
+        // Derive the time step from the packet's length, so that the fuzzer can trigger timeouts.
         now += Duration::from_millis(packet.len().pow(2) as u64);
     }
     let state = kcp.save(now);
@@ -501,7 +501,7 @@ pub fn tx3_address(data: &[u8]) {
     }
 }
 
-/// The configuration of an upstream tx3 relay: it is parsed, or rejected with a reason.
+/// The configuration of the original `tx3-relay`: it is parsed, or rejected with a reason.
 pub fn tx3_relay_file(data: &[u8]) {
     if let Err(error) = RelayFile::parse(data) {
         assert!(!error.to_string().is_empty());
@@ -606,7 +606,7 @@ pub fn tunnel_ticket(data: &[u8]) {
     }
 }
 
-/// A frame header of a checked stream has one encoding.
+/// A tunnel stream's frame header has only one encoding.
 pub fn tunnel_frame(data: &[u8]) {
     if let Some((bytes, header)) = data.first_chunk().and_then(|bytes| Some((bytes, Header::decode(*bytes)?))) {
         assert_eq!(&header.encode(), bytes);

@@ -25,7 +25,7 @@ const SECRET_LEN: usize = 16;
 /// Length of the checksum after the secret, which detects a mistyped code.
 const CHECK_LEN: usize = 2;
 
-/// A node whose quicpipe relay and whose DERP both ends use: `HOST[:PORT][+DERP PORT]`.
+/// A node that both ends of a transfer use, for quicpipe and for DERP. Text form: `HOST[:PORT][+DERP PORT]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relay {
     /// Name or address.

@@ -161,7 +161,10 @@ fn is_windows_name(name: &str) -> bool {
     !is_device && !name.ends_with(['.', ' ']) && !name.contains(|c| c < ' ' || "\\:*?\"<>|".contains(c))
 }
 
-/// `..` is allowed only at the start of a target, where it climbs real directories. Later it could climb out of another link's target.
+/// Whether the symbolic link at `path` stays inside its tree.
+///
+/// `..` is allowed only at the start of `target`, where it climbs real directories. Later in the target it could climb out of
+/// another link's target.
 fn stays_inside(path: &str, target: &str) -> bool {
     let parts = || target.split('/').filter(|part| !matches!(*part, "" | "."));
     let levels_up = parts().take_while(|part| *part == "..").count();

@@ -1,4 +1,5 @@
-//! The frames of a checked stream, which distinguishes a complete stream from one that was cut (`tunnels.md` section 2).
+//! Framing for tunnel streams (`Channel::Checked`). The end of the stream is marked and acknowledged, so that a complete stream
+//! can be told from one that was cut (`tunnels.md` section 2).
 
 /// The length of a [`Header`]: type 1, big-endian payload length 2.
 pub const HEADER_LEN: usize = 3;

@@ -21,5 +21,6 @@ pub const CREDENTIAL_ALPN: &[u8] = b"causeway-tx3/2";
 /// The longest credential.
 pub const CREDENTIAL_LEN_MAX: usize = 4096;
 
-/// Precedes the service name in a Turbo Tunnel request for a checked stream. No service name contains it.
+/// Prefixed to a service name, in a Turbo Tunnel request or a tx3 ALPN name, to ask for the framing of the `frame` module. No
+/// service name contains this character.
 pub const CHECKED_PREFIX: char = '+';

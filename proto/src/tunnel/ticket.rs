@@ -29,7 +29,7 @@ pub enum Kind {
     Address,
     /// Lets its holder add a node to a fleet. The digest is that of the fleet's ID.
     Join,
-    /// Lets its holder read the DERP map, and push one network's names. The digest is as in `Join`.
+    /// Lets `causeway link` read the DERP map, and upload one network's machine names. The digest is that of the fleet's ID.
     Link,
 }
 

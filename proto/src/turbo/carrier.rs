@@ -102,7 +102,7 @@ pub fn peek(buf: &[u8]) -> Result<Option<&[u8]>, TooLong> {
     if len > TURBO_PACKET_LEN_TAKEN_MAX { Err(TooLong(len)) } else { Ok(rest.get(..len)) }
 }
 
-/// Turns what follows the identifier into packets. Owns no buffer.
+/// Splits the bytes after the session ID into packets. The caller owns the buffer.
 #[derive(Debug, Default)]
 pub struct Decoder {
     /// Bytes of an oversized packet that are still to be skipped.

@@ -1,4 +1,4 @@
-//! Causeway's extensions to the upstream protocol: client authentication, and service selection for each stream.
+//! Causeway's extensions to plain Turbo Tunnel (kcp-go and smux): client authentication, and service selection for each stream.
 //!
 //! On each carrier, the client's key follows the session ID, so that the ID alone cannot hijack a session. The key is a bearer
 //! secret, like a password over HTTPS, so carriers of this dialect use TLS to a verified server. A client certificate would not

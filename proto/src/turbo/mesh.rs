@@ -1,4 +1,4 @@
-//! Messages that nodes exchange about sessions (`turbo.md` section 6).
+//! Messages with which nodes forward and migrate Turbo Tunnel sessions (`turbo.md` section 6).
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ const PREFIX: &str = "session:";
 pub struct SessionName([u8; SESSION_NAME_LEN]);
 
 impl SessionName {
-    /// Derives a session's name. Sessions of the upstream dialect have no client ID.
+    /// Derives a session's name. Sessions of plain kcp-go and smux clients have no client ID.
     #[must_use]
     pub fn new(session: &SessionId, client: Option<&ClientId>) -> Self {
         let client = client.map_or(&[][..], |client| client.as_bytes());
@@ -90,7 +90,7 @@ impl FromStr for SessionName {
 pub struct Hello {
     /// The session that it carries.
     pub session: SessionName,
-    /// `None` in the upstream dialect.
+    /// The client's ID. `None` for a plain kcp-go and smux client, which has no key.
     pub client: Option<ClientId>,
     /// The client's address.
     pub remote: SocketAddr,
@@ -148,7 +148,7 @@ impl Offer {
     }
 }
 
-/// A stream whose service is still reached from the node that had the session before.
+/// Identifies a stream of a migrated session whose connection to its service remains on the session's previous node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Left {
     /// The session that has moved.

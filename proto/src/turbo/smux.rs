@@ -22,9 +22,8 @@ pub struct StreamId(pub u32);
 pub struct Config {
     /// The version that a client uses. A server adopts its client's version.
     pub version: Version,
-    /// Whether the peer still sends after it has received our FIN. Causeway does, and upstream peers do from release 1.5.55 on;
-    /// older ones drop
-    /// the stream.
+    /// Whether the peer still sends after it has received our FIN. Causeway does, and so does the original Go smux from release
+    /// 1.5.55 on. Its older releases drop the stream.
     pub half_close: bool,
     /// Maximum number of concurrent streams, opened by either side.
     pub streams_max: usize,

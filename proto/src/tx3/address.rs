@@ -220,7 +220,7 @@ pub enum AddressError {
 impl FromStr for Address {
     type Err = AddressError;
 
-    /// Rejects any address whose digest or endpoint is unusable. Upstream programs ignore such parts or panic.
+    /// Rejects any address whose digest or endpoint is unusable. The original tx3 tools ignore such parts or panic.
     fn from_str(text: &str) -> Result<Self, AddressError> {
         if text.len() > TX3_ADDRESS_LEN_MAX {
             return Err(AddressError::TooLong);

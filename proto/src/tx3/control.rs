@@ -13,14 +13,14 @@ use super::status::Status;
 use crate::codec::{ADDRESS_LEN, Reader, UnexpectedEnd, address_bytes};
 use crate::limits::TX3_RECORD_LEN_MAX;
 
-/// The byte that a relay sends once a target is registered. Upstream targets accept any byte.
+/// The byte that a relay sends once a target is registered. The original tx3 tools accept any byte.
 pub const ALL_CLEAR: u8 = 0;
 
 /// The byte that a relay sends to refuse a dialect C target, followed by a [`Record::Refused`]. Connections of other targets are
 /// closed without a response.
 pub const REFUSED: u8 = 1;
 
-/// The ALPN name of dialect C. Upstream programs do not use ALPN.
+/// The ALPN name of dialect C. The original tx3 tools do not use ALPN.
 pub const ALPN: &[u8] = b"causeway-tx3/1";
 
 /// Type and length of a record of dialect C.
@@ -58,13 +58,14 @@ impl RefusalCode {
     pub const ENDING: Self = Self(4);
     /// A newer registration with the same certificate has replaced this one. Sent to a target that was registered.
     pub const REPLACED: Self = Self(5);
-    /// Its invitation or token is invalid, expired or revoked. Release 0.2.0 also sends this while tunnels are disabled.
+    /// The target's invitation or token is invalid, expired or revoked. Release 0.2.0 also sends this while tunnels are disabled.
     pub const CREDENTIAL_REJECTED: Self = Self(6);
     /// The relay requires an invitation or token.
     pub const CREDENTIAL_REQUIRED: Self = Self(7);
     /// Tunnels are disabled. The invitation may work again later.
     pub const DISABLED: Self = Self(8);
-    /// Its network has reached its `connections` limit. On the wire this follows [`Self::FULL`], which earlier releases know.
+    /// The target's network has reached its `connections` limit. On the wire this code is preceded by [`Self::FULL`], so that
+    /// earlier releases see a code that they know.
     #[doc(hidden)]
     pub const NETWORK_FULL: Self = Self(9);
     /// As [`Self::CREDENTIAL_REJECTED`], from a relay whose list of invitations may be outdated. A retry may succeed.
@@ -97,9 +98,9 @@ impl std::fmt::Display for RefusalCode {
 pub enum Record {
     /// To the target: an initiator is waiting.
     Notice(Notice),
-    /// To be answered with the same bytes.
+    /// A request for a `Pong` with the same bytes.
     Ping([u8; 8]),
-    /// The answer.
+    /// The answer to a `Ping`.
     Pong([u8; 8]),
     /// To the target: the relay is shutting down. Register elsewhere, or retry later.
     GoAway {
@@ -128,13 +129,14 @@ impl Dialect {
     }
 }
 
-/// Appends the dialect C record that lists the fleet's relays. [`Record`] is released and exhaustive, so it has no variant for it.
+/// Appends the dialect C record that lists the fleet's relays. [`Record`] has no variant for it, because adding one to that
+/// exhaustive public enum would break the API.
 #[doc(hidden)]
 pub fn encode_relays(relays: &[Place], out: &mut BytesMut) {
     put_record(RELAYS, relay_list::encode(relays).as_bytes(), out);
 }
 
-/// Appends the dialect C record that precedes that list.
+/// Appends the dialect C status record, which precedes the list of relays.
 #[doc(hidden)]
 pub fn encode_status(status: &Status, out: &mut BytesMut) {
     put_record(STATUS, &status.encode(), out);
@@ -203,13 +205,13 @@ impl ControlDecoder {
         Self { dialect, skip: 0, relays: None, status: None }
     }
 
-    /// Returns the newest list of relays that [`Self::decode`] has passed since the last call.
+    /// Returns the newest list of relays that [`Self::decode`] has read since the last call.
     #[doc(hidden)]
     pub const fn take_relays(&mut self) -> Option<Vec<Place>> {
         self.relays.take()
     }
 
-    /// Returns the newest status that [`Self::decode`] has passed. Relays before 0.4.0 send none.
+    /// Returns the newest status that [`Self::decode`] has read. Relays before 0.4.0 send none.
     #[doc(hidden)]
     #[must_use]
     pub const fn status(&self) -> Option<&Status> {
@@ -267,7 +269,7 @@ impl ControlDecoder {
     }
 }
 
-/// Ignores any trailing fields that a later release adds.
+/// Parses the payload of a dialect C record, ignoring any trailing fields that a later release adds.
 fn read_framed(kind: u8, payload: &[u8]) -> Result<Record, ControlError> {
     let mut reader = Reader::new(payload);
     let mut read = || {

@@ -44,7 +44,7 @@ impl fmt::Display for CertDigest {
 }
 
 impl fmt::Debug for CertDigest {
-    /// Shows the start and end of the text form, as upstream programs do.
+    /// Shows the start and end of the text form, as the original tx3 tools do.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.to_string();
         write!(f, "{}..{}", &text[..8], &text[text.len() - 8..])

@@ -17,8 +17,9 @@ pub enum Opening {
 }
 
 impl Opening {
-    /// Looks up the bytes in the same order as upstream relays: the relay itself, targets, then tokens. Returns `None` if they
-    /// are unknown, in which case the connection is closed without a response.
+    /// Looks up the bytes in the same order as the original `tx3-relay`: the relay itself, targets, then tokens.
+    ///
+    /// Returns `None` if they are unknown, in which case the connection is closed without a response.
     #[must_use]
     pub fn of(
         first: [u8; OPENING_LEN],

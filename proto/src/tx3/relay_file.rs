@@ -1,4 +1,4 @@
-//! `tx3-relay.yml`, the configuration of an upstream relay (`tx3.md` section 4).
+//! Parses `tx3-relay.yml`, the configuration of the original `tx3-relay` program (`tx3.md` section 4).
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::limits::TX3_RELAY_FILE_LEN_MAX;
 use crate::text;
 use crate::yaml::{self, Scalar, Yaml};
 
-/// The contents of the file. Missing keys take the upstream relay's defaults.
+/// The contents of the file. Missing keys take the defaults of `tx3-relay`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RelayFile {
     /// The relay's listen addresses, all of [`Stack::Relay`].
@@ -59,7 +59,7 @@ impl RelayFileError {
 }
 
 impl RelayFile {
-    /// Reads a file as it was saved.
+    /// Parses the file's bytes, which may be UTF-8 or UTF-16.
     ///
     /// # Errors
     /// [`RelayFileError`].

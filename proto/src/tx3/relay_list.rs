@@ -1,4 +1,4 @@
-//! The list of a fleet's DERP ports that tunnels learn, pass on and store: one `HOST:PORT` per line.
+//! The list of a fleet's DERP ports that tunnel endpoints receive, forward and cache: one `HOST:PORT` per line.
 
 use super::address::{Place, Stack};
 use crate::limits::TX3_RECORD_LEN_MAX;
@@ -18,7 +18,7 @@ pub fn encode(relays: &[Place]) -> String {
     text
 }
 
-/// Ignores invalid lines, so that a later release can add other kinds.
+/// Decodes a list. Invalid lines are ignored, so that a later release can add other kinds of line.
 #[must_use]
 pub fn decode(list: &[u8]) -> Vec<Place> {
     String::from_utf8_lossy(list).lines().filter_map(|line| Place::parse(Stack::Relay, line).ok()).take(RELAYS_MAX).collect()

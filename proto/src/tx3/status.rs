@@ -8,13 +8,13 @@ use crate::codec::{Reader, UnexpectedEnd};
 /// What keeps a relay from serving well. The fields are ordered by severity, so the lesser of two conditions is the better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Condition {
-    /// Its DERP port takes no new connections.
+    /// The relay's DERP port accepts no new connections.
     pub is_closed: bool,
-    /// The fleet has other relays, and none can connect to it.
+    /// The fleet has other relays, and none of them can connect to this one.
     pub is_cut_off: bool,
-    /// Its egress budget is spent.
+    /// The relay's egress budget is spent.
     pub is_throttled: bool,
-    /// Some relays can connect to it, but a running one or most of the fleet cannot.
+    /// Some relays can connect to this one, but a relay that is running cannot, or most of the fleet cannot.
     pub lacks_links: bool,
 }
 
@@ -34,7 +34,7 @@ impl Condition {
             | u8::from(self.lacks_links)
     }
 
-    /// Ignores unknown bits.
+    /// Parses the wire form, ignoring unknown bits.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Self {
         Self { is_closed: byte & 8 != 0, is_cut_off: byte & 4 != 0, is_throttled: byte & 2 != 0, lacks_links: byte & 1 != 0 }
@@ -42,7 +42,7 @@ impl Condition {
 }
 
 impl fmt::Display for Condition {
-    /// The end of a sentence that begins with the relay.
+    /// Writes the predicate of a sentence whose subject is the relay, such as "is in full service".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let faults = [
             (self.is_closed, "is draining or withdrawn from service"),

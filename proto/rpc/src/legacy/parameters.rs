@@ -30,7 +30,7 @@ fn get_number<T: FromStr>(metadata: &MetadataMap, key: &str) -> Result<Option<T>
     metadata.get(key).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(invalid)).transpose()
 }
 
-/// Adds to a `NOT_FOUND` that no member, present or evicted, has had the name or ID.
+/// Marks a `NOT_FOUND` status to say that no member of the fleet, present or evicted, has ever had the name or ID.
 pub fn set_never_member(status: &mut Status) {
     put_maintenance(status.metadata_mut(), Some(&v1::MaintenanceDetails { never_member: true, ..Default::default() }));
 }

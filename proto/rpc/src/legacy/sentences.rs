@@ -1,4 +1,4 @@
-//! Facts that older releases state, and expect, only as sentences.
+//! Compatibility with older releases, which send and expect some facts only as English text instead of typed fields.
 
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
@@ -9,7 +9,7 @@ use super::Legacy;
 use crate::wire::v1;
 use crate::wire::v1::join_response::Outcome;
 
-/// Must begin the warning that a mesh key rotation can be completed.
+/// The required prefix of the warning that a mesh key rotation can be completed. Older releases match on this text.
 pub const NEXT_MESH_KEY_IN_USE: &str = "every node uses the next mesh key";
 
 /// Findings as the text fields of a heartbeat carry them.
@@ -24,13 +24,14 @@ pub fn findings_of_texts(node: NodeId, texts: &[String], fallback: Code) -> Vec<
     texts.iter().map(|text| Code::untag(text, fallback)).map(|(code, message)| code.of_node(node, message.to_owned())).collect()
 }
 
-/// The network of a node's report about an admission source, which release 0.3.0 names only in the sentence.
+/// Extracts the network's name from a finding about an admission source. Release 0.3.0 gives it only in the message text.
 #[must_use]
 pub fn network_of(finding: &Finding) -> Option<&str> {
     Some(finding.message.strip_prefix("network ")?.split_once(": ")?.0)
 }
 
-/// `monitor::Health::state` for a status without `health`. Problems that all concern holders of a lease count as maintenance.
+/// Derives `monitor::Health::state` for a status from an older node, which lacks `health`. If all problems concern nodes that
+/// hold a maintenance lease, the state is `maintenance`.
 #[must_use]
 pub fn state_of(status: &v1::ClusterStatus) -> &'static str {
     let records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
@@ -57,7 +58,8 @@ impl Legacy for v1::ClusterStatus {
 }
 
 impl Legacy for v1::JoinResponse {
-    /// An older leader refuses a node while it is still forming the fleet, instead of asking it to retry.
+    /// Turns one refusal into a retry: an older leader refuses a node while it is still forming the fleet, instead of asking it
+    /// to retry.
     fn read_legacy(&mut self, _: &MetadataMap) -> Result<(), Status> {
         self.outcome.take_if(|outcome| matches!(outcome, Outcome::Refused(reason) if reason == "the fleet is not formed yet"));
         Ok(())

@@ -30,7 +30,7 @@ pub enum LoginError {
     /// The client's key is of low order, so its box proves nothing.
     #[error("the client's key is a low-order point")]
     LowOrderKey,
-    /// The client's key has its unused top bit set: a second name for another key, with which its login could be replayed.
+    /// The client's key has its unused top bit set. It is then an alias of another key, whose login could be replayed under it.
     #[error("the client's key is not in canonical form")]
     NonCanonicalKey,
     /// The box was not sealed by that key for this server.
@@ -86,7 +86,7 @@ pub struct ServerIdentity {
 }
 
 impl ServerIdentity {
-    /// With the default limit of [`DERP_CLIENT_INFO_LEN_DEFAULT`] bytes on a ClientInfo frame.
+    /// Creates the identity, with the default limit of [`DERP_CLIENT_INFO_LEN_DEFAULT`] bytes on a ClientInfo frame.
     #[must_use]
     pub fn new(private: NodePrivate, mesh_keys: MeshKeys) -> Self {
         Self { public: private.public(), private, mesh_keys, login_len_max: DERP_CLIENT_INFO_LEN_DEFAULT }

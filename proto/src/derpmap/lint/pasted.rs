@@ -54,7 +54,7 @@ pub fn read_file(file: &[u8]) -> Reading {
             } else {
                 read_overrides(map)
             };
-            // Policy files spell it this way.
+            // Drop the note about this field's letter case, because policy files spell it this way.
             reading.findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
             reading
         }
@@ -130,7 +130,8 @@ fn tokens(text: &str) -> impl Iterator<Item = (Token<'_>, Range<usize>)> {
     })
 }
 
-/// Names and values of an object, as written. The text is valid JSON. A syntax tree would take many times its size.
+/// Returns the names and raw values of an object in valid JSON. It scans tokens, because a syntax tree would take many times the
+/// size of the text.
 fn members(json: &str) -> Vec<(&str, &str)> {
     let mut members = Vec::new();
     let mut depth = 0_usize;

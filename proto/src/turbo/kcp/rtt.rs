@@ -8,7 +8,7 @@ const TIMEOUT_INITIAL_MS: u64 = 200;
 const TIMEOUT_MIN_MS: u64 = 100;
 /// The maximum timeout, however many timeouts came before.
 pub(super) const TIMEOUT_MAX_MS: u64 = 60_000;
-/// Upstream peers delay acknowledgements for at least this long.
+/// The minimum allowance for RTT variation, because kcp-go delays acknowledgements for at least this long.
 const VARIATION_MIN_US: u64 = 10_000;
 
 /// Smoothed round-trip time and its mean deviation in microseconds, as in RFC 6298.

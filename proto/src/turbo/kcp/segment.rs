@@ -95,9 +95,9 @@ pub(super) const fn is_before(number: u32, other: u32) -> bool {
 
 /// Returns the conversation number if the packet may open a session.
 ///
-/// KCP has no handshake, and upstream servers start a session for any packet. A server that has lost the session, or never had
-/// it, then acknowledges data that it cannot deliver, which the client never retransmits. A session therefore starts only with
-/// its first segment, from a peer that has received nothing. Any other packet of an unknown session must get no response.
+/// KCP has no handshake, and kcp-go servers start a session for any packet. A server that has lost the session, or never had it,
+/// then acknowledges data that it cannot deliver, which the client never retransmits. A session therefore starts only with its
+/// first segment, from a peer that has received nothing. Any other packet of an unknown session must get no response.
 #[must_use]
 pub fn opens_session(mut packet: &[u8]) -> Option<u32> {
     let first = Segment::take(&mut packet).ok()?;

@@ -1,9 +1,9 @@
 //! The sending half of KCP: numbers segments, keeps them until they are acknowledged, and retransmits lost ones.
 //!
-//! Loss detection follows QUIC. Upstream KCP instead scans all segments for each acknowledgement, and retransmits each
-//! on its own timer. Carriers preserve the order of packets, so a segment counts as lost as soon as later transmissions
-//! are acknowledged. A timeout retransmits only the oldest segment, whose acknowledgement reveals which others were
-//! lost. The peer cannot tell the difference.
+//! Loss detection follows QUIC. The original KCP instead scans all segments for each acknowledgement, and retransmits each on its
+//! own timer. Carriers preserve the order of packets, so a segment counts as lost as soon as later transmissions are
+//! acknowledged. A timeout retransmits only the oldest segment, whose acknowledgement reveals which others were lost. The peer
+//! cannot tell the difference.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ use crate::codec::Reader;
 /// A segment counts as lost when the one sent this many transmissions later is acknowledged. Less reordering causes no
 /// retransmission.
 const REORDERING: u64 = 2;
-/// The window assumed for a peer until it advertises one, as in upstream KCP.
+/// The window assumed for a peer until it advertises one, as in the original KCP.
 const REMOTE_WINDOW_INITIAL: u16 = 32;
 /// The delay before the first probe of a closed window, and the maximum delay between probes.
 const ASK_AFTER_MS: u64 = 500;

@@ -1,4 +1,4 @@
-//! One end of a session: stream operations and timers.
+//! One end of an smux session, which multiplexes byte streams over one connection: stream operations and timers.
 
 mod saved;
 mod wire;
@@ -12,8 +12,8 @@ use super::frame::Decoder;
 use super::stream::{End, Finished, Stream};
 use super::{Config, FrameError, StreamId, Version};
 
-/// How long a client waits for the first frame after its own. A server that speaks the other version never answers, and keeps the
-/// connection below open.
+/// How long a client waits for the server's first frame after sending its own. A server that speaks the other smux version never
+/// answers, but keeps the underlying connection open.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a server waits for its client's first frame.
@@ -24,7 +24,7 @@ pub(super) const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Event {
     /// The peer opened a stream.
     Opened(StreamId),
-    /// Data or the end arrived.
+    /// Data or the end of the stream has arrived.
     Readable(StreamId),
     /// The stream can accept data again after a partial write.
     Writable(StreamId),
@@ -105,9 +105,11 @@ pub struct Session {
     data: (StreamId, usize),
     /// Unread bytes in all streams.
     received_len: usize,
-    /// The sum of the advertised windows. They may fill half of the session's buffer, and the other half is for streams
-    /// that have no window yet. A full session reads no input, including the window updates that its own writers need,
-    /// and could deadlock.
+    /// The sum of the receive windows advertised to the peer, in bytes.
+    ///
+    /// Windows are sized to use half of the session's buffer, which leaves the other half for streams that have not advertised
+    /// one yet. The buffer must not fill up: a full session reads no input, including the window updates that its own writers
+    /// need, and could deadlock.
     promised: usize,
     /// Whether the last input was only partly consumed.
     is_full: bool,
@@ -178,7 +180,7 @@ impl Session {
         self.config.half_close
     }
 
-    /// The streams that the caller knows and has not closed.
+    /// The streams that the caller has opened or been notified of, and has not closed.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.streams.values().filter(|stream| stream.is_held && !stream.is_new).map(|stream| stream.id)
     }
@@ -234,8 +236,8 @@ impl Session {
     /// Queues data and returns the number of bytes accepted, which is less than all if the peer is not keeping up.
     /// [`Event::Writable`] signals that there is room again.
     ///
-    /// An upstream peer that has closed a stream silently stops accepting data. A caller that has read a stream to its end should
-    /// therefore not wait for room indefinitely.
+    /// After the original Go smux has closed a stream, it stops accepting data on it without any notice. A caller that has read a
+    /// stream to its end should therefore not wait for room indefinitely.
     ///
     /// # Errors
     /// [`Finished`].
@@ -273,19 +275,19 @@ impl Session {
         while let Some(event) = self.events.pop_front() {
             let (Event::Opened(id) | Event::Readable(id) | Event::Writable(id)) = event;
             let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_held) else { continue };
-            let is_told = match event {
+            let is_pending = match event {
                 Event::Opened(_) => &mut stream.is_new,
                 Event::Readable(_) => &mut stream.is_readable,
                 Event::Writable(_) => &mut stream.is_writable,
             };
-            if mem::take(is_told) {
+            if mem::take(is_pending) {
                 return Some(event);
             }
         }
         None
     }
 
-    /// When to call [`Self::handle_timeout`], and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of the timer that expires then.
     #[must_use]
     pub fn poll_timeout(&self) -> (Instant, &'static str) {
         let next = if self.nop_at < self.silence_at { (self.nop_at, "sign of life") } else { (self.silence_at, "silence") };
@@ -318,8 +320,10 @@ impl Session {
         Ok(())
     }
 
-    /// Discards the unsent data of locally closed streams that made no progress since the last check. An upstream peer
-    /// that has also closed such a stream silently stops reading it.
+    /// Discards the unsent data of locally closed streams that made no progress since the last check.
+    ///
+    /// If the peer is the original Go smux and has also closed the stream, it stops reading without any notice, so the data would
+    /// stay queued forever.
     fn give_up_stalled(&mut self) {
         for stream in self.streams.values_mut().filter(|stream| !stream.is_held) {
             if !mem::take(&mut stream.has_moved) {

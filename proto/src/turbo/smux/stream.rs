@@ -58,7 +58,7 @@ pub(super) struct Stream {
     pub(super) peer_read: u32,
     pub(super) peer_window: u32,
 
-    /// SYN and UPD wait to be sent.
+    /// Whether a SYN or a window update (UPD) is waiting to be sent.
     pub(super) is_syn_due: bool,
     pub(super) is_upd_due: bool,
     /// Whether the stream is in the session's send queue.

@@ -11,7 +11,7 @@ use crate::turbo::smux::frame::{CONTROL_LEN_MAX, Frame, HEADER_LEN};
 use crate::turbo::smux::stream::{End, Stream};
 use crate::turbo::smux::{StreamId, Version};
 
-/// Maximum data in one frame, so that streams take turns. Upstream peers use the same value.
+/// Maximum data in one frame, so that streams take turns. The original Go smux uses the same value.
 const DATA_LEN_MAX: usize = 32_768;
 
 /// The smallest window advertised for a stream, unless the configured one is smaller.
