@@ -68,7 +68,7 @@ const REPLY_TIME: Duration = Duration::from_millis(500);
 pub struct Options {
     /// `--ready-file`.
     pub ready_file: Option<PathBuf>,
-    /// `--leash`.
+    /// `--leash`: the node exits when no process holds a lock on this file.
     pub leash: Option<PathBuf>,
     /// The effective configuration as text, for the log.
     pub effective: String,
@@ -152,7 +152,7 @@ async fn live<H: Host>(
     let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, hurry: hurry.clone(), metrics }
         .run(listeners, reload, read_config)
         .await?;
-    // Only now does this process own the data directory.
+    // Startup has locked the data directory, so it is now safe to write there.
     if let Some(bound) = metrics_bound {
         metrics_address::remember(&config, bound);
     }
@@ -187,7 +187,7 @@ async fn live<H: Host>(
                     break None;
                 }
             },
-            // An operator who does not wait for the answer finds it in the log.
+            // The send fails if the operator has stopped waiting. The result of the reload is also logged.
             Some(asked) = reloads.recv() => drop(asked.send(reloader.reload())),
             () = node.listing.changed() => {
                 node.serving.ready.listeners = node.listing.now();

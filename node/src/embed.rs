@@ -217,7 +217,7 @@ impl Host for Program {
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()> {
         let ready = self.ready.insert(watch::Sender::new(node.ready.clone())).subscribe();
         if let Some(on_start) = self.on_start.take() {
-            // A caller that gave up has also cancelled `stop`.
+            // The send fails if the caller gave up waiting, and that has also cancelled `stop`.
             drop(on_start.send((node.clone(), ready)));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Schedules the exchanges for state of which every node keeps a copy outside Raft.
+//! Schedules the peer-to-peer exchanges that replicate state outside Raft. Every node keeps a full copy of such state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::admin::fanout::{LOOKUP, OtherNodes};
 
 /// The interval between checks for peers that have come up, and between retries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between exchanges with a single peer in turn, which pick up the changes of nodes that have no link to this
-/// one.
+/// The interval between repair exchanges, each with the next peer in turn. They pick up the changes of nodes that have no mesh
+/// link to this one.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// A new node receives the whole state over a slow link within this time.
+/// The timeout of one exchange. It is long enough for a new node to receive the whole state over a slow connection.
 const EXCHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// The most concurrent exchanges, and so the most copies of the state that a new node may receive.
 const EXCHANGES_AT_ONCE: usize = 8;
@@ -36,8 +36,8 @@ enum Exchange {
     },
 }
 
-/// Calls `exchange` for every peer when `own_sequence` has changed, for each peer that comes up, and for the others in turn.
-/// A peer that hangs delays no other.
+/// Calls `exchange` for every peer when `own_sequence` has changed, for each peer that comes up, and periodically for one peer at
+/// a time. A peer that hangs does not delay the others.
 pub(super) async fn run<T, F>(
     others: &OtherNodes,
     mut changes: watch::Receiver<T>,
@@ -75,7 +75,7 @@ pub(super) async fn run<T, F>(
             running.push(async move {
                 let call = async { call.map_err(|error| Status::unavailable(error.to_string()))?.await };
                 let outcome = timeout(EXCHANGE_DEADLINE, call).await;
-                // An older release keeps no copy.
+                // An older release lacks this RPC and keeps no copy, so `Unimplemented` counts as success.
                 let is_done = outcome.is_ok_and(|done| done.err().is_none_or(|status| status.code() == Code::Unimplemented));
                 let at = Instant::now();
                 (peer, if is_done { Exchange::Done { sequence, at } } else { Exchange::Failed { at } })

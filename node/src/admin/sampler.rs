@@ -1,4 +1,4 @@
-//! Samples the packet links and the admission sources for the node's health report.
+//! Samples the mesh links and the admission sources for the node's health report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +14,20 @@ use crate::server::protocol::context::NodeContext;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Finds a link that stays down, or keeps failing, although the peer's control messages arrive, as on a path that drops large packets.
-/// It is dead from the sample at which its penalty reaches the limit until the penalty is zero again.
+/// Flap damping for a mesh link that stays down or keeps failing although the peer's control messages arrive, as on a path that
+/// drops large packets.
+///
+/// The link counts as dead from the sample at which its penalty reaches the limit until the penalty is zero again.
 #[derive(Debug, Default)]
 struct Damping {
     penalty: u8,
     is_dead: bool,
-    /// Kept while the link is up between two failures.
+    /// The link's latest error. It is kept while the link is up between two failures.
     error: String,
 }
 
 impl Damping {
-    /// The penalty of six seconds of downtime, which is longer than a redial takes.
+    /// The penalty at which a link counts as dead. It equals six seconds of downtime, which is longer than a redial takes.
     const LIMIT: u8 = 6 * Self::DOWN;
     const DOWN: u8 = 3;
     const UP: u8 = 2;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// Exit code of a clean end.
+/// Exit code of a clean shutdown.
 pub const EXIT_OK: u8 = 0;
 /// Exit code when the node failed at start or while running.
 pub const EXIT_FAILED: u8 = 1;

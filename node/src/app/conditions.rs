@@ -26,8 +26,8 @@ pub(super) fn drain_gate(health: &Health) -> Arc<Gate> {
     gate
 }
 
-/// Makes a node that missed a key rotation withdraw. If the node is its clients' last resort, it only reports the fault, and
-/// keeps relaying between them.
+/// Withdraws a node from service if it missed a rotation of the mesh key. If its clients have no other node, it only reports the
+/// fault, and keeps relaying between them.
 pub(super) fn add_mesh_key(health: &Health, status: &Status) {
     let condition = |as_last_resort: bool| {
         let status = status.clone();
@@ -54,8 +54,10 @@ pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertifica
     }
 }
 
-/// Warns if clients reject the certificate, unless they are known to have its pin. Their requests for bootstrap DNS ignore
-/// pins, and they send such requests whenever Headscale restarts.
+/// Warns if clients reject the certificate, unless their DERP map is known to have its pin.
+///
+/// Clients with the pin still reject it in requests for bootstrap DNS, which ignore pins and are sent whenever Headscale
+/// restarts.
 pub(super) fn add_rejections(node: &NodeContext, links: Links) {
     let certificate = Arc::clone(&node.certificate);
     let name = node.site.node_name.clone();

@@ -62,7 +62,7 @@ pub(super) fn stun(config: &Config) -> Option<StunSettings> {
     config.stun.map(|section| StunSettings { section, answers_per_second })
 }
 
-/// The relay always runs, because the fleet can enable tunnels at any time.
+/// The tx3 settings. The tx3 relay runs even without a listener of its own, because the fleet can enable tunnels at any time.
 fn tx3(config: &Config, file: &FileConfig) -> Tx3Settings {
     let section = config.tx3.clone().unwrap_or_else(|| file.tx3.served_at(config.derp.listen, &mut file.check_for(config)));
     let access = AccessSettings {
@@ -129,7 +129,7 @@ impl OpenDoors {
         join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
-    /// As [`Self::drain`] for a shutdown, but the clients of DERP stay connected.
+    /// Disconnects the clients of every protocol except DERP, for a shutdown.
     pub(super) async fn drain_all_but_derp(&self) {
         join_all(self.doors.iter().filter(|door| !door.is_derp()).map(|door| door.let_go(DrainPlan::default()))).await;
     }
@@ -149,13 +149,13 @@ struct Listed<D: Door, State> {
     part: Part<D>,
 }
 
-/// A [`Listed`] protocol of any type that is bound.
+/// A bound [`Listed`] protocol, with its type erased.
 trait Bound {
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)>;
     fn open(self: Box<Self>, node: &mut NodeContext) -> anyhow::Result<Box<dyn Open>>;
 }
 
-/// A [`Listed`] protocol of any type that is serving.
+/// A serving [`Listed`] protocol, with its type erased.
 trait Open: Send + Sync {
     fn is_derp(&self) -> bool;
     fn reload(&self, config: &Config, file: &FileConfig);

@@ -8,7 +8,8 @@ use socket2::Type;
 use super::settings::{Config, FileConfig, Source};
 use crate::server::listener::socket::try_bind;
 
-/// Narrows the default listeners that cannot have both address families. A configured address stays, and fails when it is bound.
+/// Restricts a default dual-stack listener to IPv4 if its port is taken on IPv6. An explicitly configured address is left
+/// unchanged, and fails when it is bound.
 pub(super) fn narrow_defaults(config: &mut Config, source: &Source) {
     let explicit = source.explicit_listeners();
     let FileConfig { derp, stun, mesh, .. } = FileConfig::default();

@@ -1,4 +1,5 @@
-//! Keeps serving the node's previous entries of the DERP map until clients hold the current one (`addresses.md`).
+//! After the node's address, port or certificate has changed, keeps serving its previous DERP map entries until clients have the
+//! current one (`addresses.md`).
 
 mod expiry;
 pub(super) mod file;
@@ -57,14 +58,16 @@ pub(super) struct Entries {
     current: Served,
     /// The previous entries, newest first.
     previous: Vec<Previous>,
-    /// `current` has had no certificate, or an untested proxy, since the start.
+    /// Whether `current` cannot be published yet: since startup, it has been waiting for its certificate or for the test of its
+    /// proxy.
     is_pending: bool,
-    /// The previous entry that is published meanwhile.
+    /// The previous entry that is published while `current` is pending.
     interim: Option<Served>,
     /// Whether a restored backup has replaced the keys of `current` with those that clients know.
     is_provisional: bool,
     ports: Ports,
-    /// The previous ports that stay open even if no link reports them.
+    /// The old ports from a change by `causeway init` or `causeway join`. They stay open even if no `causeway link` reports that
+    /// clients need them.
     confirmed: Kept,
     verifier: Verifier,
     certificate: Arc<ServerCertificate>,
@@ -72,10 +75,12 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    /// Binds the previous ports that `init` or `join` has changed, or that a link reports. If the entry in `record` has no
-    /// certificate yet, substitutes a previous entry. Writes nothing.
+    /// Loads the previous entries and binds their ports. Writes nothing.
     ///
-    /// `None` if the node has no lasting entry of its own.
+    /// An old port is bound only if `causeway init` or `causeway join` changed it, or if `causeway link` reports that clients
+    /// need it. If the entry in `record` has no certificate yet, a previous entry is substituted.
+    ///
+    /// Returns `None` if the node has no stable DERP map entry of its own.
     pub(super) fn load(
         config: &Config,
         bound: &Bound,
@@ -100,7 +105,7 @@ impl Entries {
             current.own_addresses.extend(&served.own_addresses & &current.addresses());
         }
         if previous.is_empty() {
-            // An earlier release may have served it.
+            // An earlier release may have served this entry without recording it, so assume that clients have it.
             current.stage = Stage::Established;
         } else if let Some(index) = previous.iter().position(|served| current.covers(&served.entry)) {
             current.stage = if previous[index].stage == Stage::Established { Stage::Established } else { Stage::New };
@@ -144,8 +149,8 @@ impl Entries {
         health.add_findings(move || findings.borrow().clone());
     }
 
-    /// Reports the node's direct port. This must precede the first health report, because a link removes that port from
-    /// the map if the node reports none.
+    /// Reports the port at which clients can bypass the node's proxy. This must precede the first health report, because
+    /// `causeway link` removes that port from the map if the node reports none.
     pub(super) fn announce_own_port(&self, status: &Status) {
         // Until the proxy has passed its test, the record holds a previous entry.
         let own = self.current.own_port.as_ref().filter(|_| self.interim.is_none());
@@ -179,7 +184,7 @@ impl Entries {
             }
             let was_postponed = self.interim.is_some();
             if !was_postponed && let Some(relay) = &record.relay {
-                // The pin follows the certificate's file.
+                // The pin changes whenever the certificate's file does, so take it from the node's record.
                 self.current.entry.cert_name.clone_from(&relay.cert_name);
             }
             if let (Some(own), Some(pin)) = (&mut self.current.own_port, self.certificate.pin()) {
@@ -213,7 +218,7 @@ impl Entries {
                 Ok(()) = nodes.changed(), if is_idle => {}
                 () = keys_restored.cancelled(), if !self.is_provisional => self.is_provisional = true,
             }
-            // A longer step means that the process was suspended.
+            // Cap the elapsed time: a longer wait means that the process was suspended.
             self.verify_own_port(has_login, waiting_since.elapsed().min(IDLE_TICK), &status);
         }
     }
@@ -221,7 +226,7 @@ impl Entries {
     fn verify_own_port(&mut self, has_login: bool, step: Duration, status: &Status) {
         let Some(own) = &mut self.current.own_port else { return };
         let observation = if self.interim.is_some() {
-            // The node probes its published entry itself, and that may have the same port.
+            // The node probes its own published entry, which may have the same port, so a login proves nothing here.
             Observation::Untested
         } else if has_login {
             Observation::Login
@@ -288,7 +293,8 @@ impl Entries {
         self.file.save(current, previous, self.confirmed.clone());
     }
 
-    /// The working entries, other than the one in the node's record, on which the map guard may rely.
+    /// The working entries other than the one in the node's record. The checks of whether a client's map leads to this node
+    /// accept these too.
     fn working_entries(&self) -> Vec<Node> {
         let works = |previous: &&Previous| previous.obstacle.is_none() && !previous.depends_on_forwarding(&self.current);
         let previous = self.previous.iter().filter(works).map(|previous| previous.served.entry.clone());
@@ -319,9 +325,10 @@ impl Entries {
     }
 }
 
-/// The previous ports that `init` or `join` has changed, now or earlier.
+/// The old ports from a change by `causeway init` or `causeway join`, at this start or an earlier one.
 fn confirmed_ports(stored: &Content, current: &Served, file: &File) -> Kept {
-    // Release 0.4.0 does not record who changed a port, and clients may depend on those that it already keeps.
+    // Release 0.4.0 did not record who changed a port. After an upgrade, treat the old ports that it kept open as confirmed,
+    // because clients may depend on them.
     let unrecorded = || Kept::of(&stored.previous, current).difference(&Kept::of(&stored.current, current));
     let earlier = stored.confirmed.clone().unwrap_or_else(unrecorded);
     let last_run = stored.current.as_ref().or(stored.previous.first()).filter(|_| file.is_port_change_confirmed());

@@ -1,6 +1,6 @@
 //! The fuzz targets of the node, its control plane and the client (`proto/fuzz/README.md`).
 
-// This module is private to the client, which is also built without coverage.
+// Included by path, because this module is private to the client crate, and that crate is built without coverage instrumentation.
 #[path = "../../client/src/probe/bridge/route.rs"]
 mod route;
 

@@ -33,7 +33,7 @@ pub(super) struct ClosedMeshPort {
 }
 
 impl ClosedMeshPort {
-    /// Opens the port when the handle asks for it.
+    /// Spawns a task that opens the port on request, and returns the handle for such requests.
     pub(super) fn spawn(self) -> OpenMeshPort {
         let (handle, mut requests) = mpsc::channel::<oneshot::Sender<_>>(1);
         let (tasks, runtime) = (self.tasks.clone(), self.runtime.clone());

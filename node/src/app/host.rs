@@ -34,7 +34,7 @@ pub(crate) struct Serving {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DerpListener {
     Node,
-    /// The host passes upgraded connections to the node.
+    /// The program that embeds the node owns the listener, and passes upgraded connections to the node.
     Host,
 }
 
@@ -78,7 +78,7 @@ pub(crate) trait Host {
 /// A process dedicated to one node: signals, `--leash`, `--ready-file`, systemd and Kubernetes.
 pub(super) struct Process {
     signals: Signals,
-    /// Never cancelled without `--leash`.
+    /// Cancelled when the lock on the `--leash` file is released, and never without that option.
     leash_released: CancellationToken,
     ready_path: Option<PathBuf>,
     ready_file: Option<ReadyFile>,

@@ -23,7 +23,7 @@ use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 
-// As named in release 96b31bc.
+// Aliases for code that was written against the names in release 96b31bc.
 pub use {MeshPort as MeshDoor, MeshPortParts as MeshDoorParts};
 
 /// The most concurrent handshakes. Peers are few, and unknown connections must not crowd them out.
@@ -43,7 +43,7 @@ pub const LABEL: &str = crate::server::listener::MESH;
 
 /// The dependencies of a [`MeshPort`].
 pub struct MeshPortParts {
-    /// Mutual TLS.
+    /// The configuration for mutual TLS.
     pub tls: Arc<MeshTls>,
     /// The gRPC services of the control plane and of the node.
     pub routes: Routes,
@@ -55,7 +55,7 @@ pub struct MeshPortParts {
     pub control: Handle,
     /// The runtime whose reactor owns the sockets of the other protocols.
     pub packet: Handle,
-    /// Root of the tasks.
+    /// Tracks and cancels the tasks that the port spawns.
     pub tasks: Tasks,
     /// The listeners' metrics.
     pub metrics: IngressMetrics,
@@ -158,7 +158,7 @@ impl MeshPort {
 
     fn refuse(&self, remote: SocketAddr, error: &MeshTlsError) {
         self.parts.metrics.refused(LABEL, reason(error));
-        // These need an operator. Any port scanner can cause the others.
+        // These errors are misconfigurations that an operator must fix. Any port scanner can cause the other errors.
         let is_mistake =
             matches!(error, MeshTlsError::WrongMeshKey { .. } | MeshTlsError::NotAllowed(_) | MeshTlsError::CertificateTime);
         if is_mistake && self.warnings.lock().allow(remote.ip(), error, Instant::now()) {

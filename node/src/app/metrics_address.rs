@@ -1,4 +1,5 @@
-//! Chooses the metrics port. Headscale and Prometheus have the same default, and exit if the node binds it before them.
+//! Chooses the metrics port. Headscale and Prometheus have the same default port as the node, and exit if the node binds it
+//! first.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -29,7 +29,7 @@ pub(super) use task::Parts;
 /// The additional logins per second that moving clients may cause on other nodes.
 const LOGINS_PER_SECOND: u64 = 200;
 
-/// The time in which other nodes can accept this many clients.
+/// The time that moving this many clients takes at `LOGINS_PER_SECOND`.
 const fn time_to_move(clients: usize) -> Duration {
     Duration::from_millis(clients as u64 * 1000 / LOGINS_PER_SECOND)
 }

@@ -1,4 +1,4 @@
-//! The packet path: clients, links and the router between them.
+//! The packet path: clients, mesh links and the router between them.
 
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ impl PacketPath {
         registry.register_collector(Box::new(PacketCollector(Arc::clone(&self.pump.accounting))));
     }
 
-    /// Dials the configured upstream derpers.
+    /// Dials the configured `derper` servers (Tailscale's own DERP relay) to mesh with them.
     pub(super) fn dial_derpers(&self, config: &Config, server_key: &NodePrivate, control: &Handles, tasks: &Tasks) {
         let Some(mesh) = &config.derp_mesh else { return };
         let parts = DerpMeshParts {

@@ -88,7 +88,7 @@ impl Findings {
     fn directories(&mut self, config: &Config) {
         let data_dir = &config.node.data_dir;
         let without_raft = check_raft_files(data_dir);
-        // A node that has run before starts on such a disk, and creates its other files later.
+        // A node that has run before can start on a full or read-only disk, and creates its other files later.
         let is_disk_faulty = without_raft.is_some() && disk::refuses_writes(data_dir);
         if is_disk_faulty || self.directory("data_dir", data_dir) {
             self.wrong("data_dir", check_data_dir(data_dir, &config.node.name));
@@ -158,7 +158,7 @@ impl Findings {
             let Err(error) = socket::try_bind(address, kind) else { continue };
             let kind = error.kind();
             if kind == io::ErrorKind::AddrInUse && address == METRICS_LISTEN {
-                // The node then serves metrics elsewhere.
+                // This is no problem, because the node falls back to another port for metrics.
                 continue;
             }
             let problem = Problem::new("", BindError::new(field, address, error).to_string());

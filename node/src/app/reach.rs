@@ -27,7 +27,7 @@ impl Reach {
     pub(super) fn new(config: &Config, bound: &Bound) -> Self {
         let mut reach =
             Self { listed: config.advertise.clone(), lists_stun: bound.get(stun::NAME).is_some(), warnings: Vec::new() };
-        // Another port belongs to a proxy, which may accept IPv6 although the node does not.
+        // If the advertised port is not the listener's, it belongs to a proxy, which may accept IPv6 although the node does not.
         let is_dialled = config.advertise.derp_port.is_none_or(|port| port == bound.derp.port());
         if is_dialled && !has_proxies(config) {
             reach.check_ipv6(bound.derp);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn only_a_free_port_of_an_own_address_counts_as_nobody() {
-        // Without IPv6 nothing is certain.
+        // On a host without IPv6, the check must not claim that the port is unused.
         let Ok(taken) = TcpListener::bind("[::1]:0") else { return assert!(!is_local_port_unused(Ipv6Addr::LOCALHOST, 443)) };
         let port = taken.local_addr().expect("bound").port();
         assert!(!is_local_port_unused(Ipv6Addr::LOCALHOST, port), "another program");

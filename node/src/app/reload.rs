@@ -28,7 +28,7 @@ pub(super) struct Reloader {
     pub(super) was_open: bool,
     pub(super) networks: NetworksService,
     pub(super) certificate: Arc<ServerCertificate>,
-    /// `None` in an embedded node, whose program owns the subscriber.
+    /// `None` in an embedded node, where the embedding program owns the `tracing` subscriber.
     pub(super) log_filter: Option<LogFilter>,
     pub(super) admin: Admin,
     pub(super) mesh_keys: MeshKeys,

@@ -12,7 +12,7 @@ const REGION_ID_MAX: u64 = (1 << 53) - 1;
 /// Longest region code.
 const CODE_LEN_MAX: usize = 63;
 
-/// Longest region name that a fleet of any release stores.
+/// The longest region name, in bytes, that every release can store.
 const NAME_LEN_MAX: usize = 300;
 
 section! {

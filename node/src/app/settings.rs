@@ -146,7 +146,7 @@ impl FileConfig {
         }
     }
 
-    /// Whether the node has stored a policy of the fleet.
+    /// Whether the data directory holds a stored copy of the fleet's policy.
     pub(super) fn has_policy(&self, files: Files) -> bool {
         files.exists(&policy_file(Path::new(&self.data_dir)))
     }
@@ -275,7 +275,8 @@ fn check_challenge(config: &Config, check: &mut Check) {
     }
 }
 
-/// Checks the settings of the own port: clients must reach `derp.listen` directly and with a pin, and the proxy at another port.
+/// Checks `[own_port]`, which lets clients bypass the reverse proxy: they must reach `derp.listen` directly with a pinned
+/// certificate, and the proxy at another port.
 fn check_own_port(config: &Config, check: &mut Check) {
     if !config.own_port {
         return;

@@ -67,7 +67,7 @@ pub(super) struct Startup<'a> {
     pub(super) file: &'a FileConfig,
     pub(super) runtimes: &'a Runtimes,
     pub(super) tasks: &'a Tasks,
-    /// Fires if clients wait for the next process, so that this one must not wait for the network.
+    /// Cancelled at shutdown if clients are waiting for the next process, so that this one exits without waiting for the network.
     pub(super) hurry: CancellationToken,
     pub(super) metrics: IngressMetrics,
 }
@@ -82,7 +82,7 @@ impl Startup<'_> {
         let client_listeners = moves::Listeners::new(&core.control, &context);
         let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());
 
-        // The operator socket can fail to bind, so it comes before the first client.
+        // Binding the operator socket can fail, so do it before the first client is accepted.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
         let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
         context.handles.register(probes.clone());

@@ -41,12 +41,12 @@ const POOLED_USER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How a request reaches its server.
 #[derive(Clone)]
 pub(crate) enum Transport {
-    /// To the host of the URL.
+    /// Over TCP, to the host of the URL.
     Tcp {
-        /// For `https`.
+        /// The TLS configuration for `https` URLs.
         tls: Arc<ClientConfig>,
     },
-    /// To a local daemon.
+    /// Over this Unix socket, to a local daemon.
     Unix(PathBuf),
 }
 

@@ -131,7 +131,8 @@ impl Config {
             file.tls.self_signed = true;
             sets.push("tls.self_signed=true".to_owned());
         }
-        // A member of a larger fleet must keep its identity and Raft log across restarts.
+        // Only a standalone node gets a temporary directory. A member of a larger fleet must keep its identity and Raft log
+        // across restarts.
         let temporary_dir = (is_value && file.standalone && file.data_dir.is_empty()).then(temporary_dir).transpose()?;
         if let Some(dir) = &temporary_dir {
             dir.path()

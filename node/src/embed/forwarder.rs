@@ -34,7 +34,8 @@ impl ForwarderGuard {
     pub(super) fn register(node: &Serving, key: NodePublic, forwarder: Arc<Forwarder>) -> Result<Self, Error> {
         let link: Arc<dyn ExternalLink> =
             Arc::new(CountingLink { forwarder: Arc::downgrade(&forwarder), accounting: Arc::clone(&node.accounting) });
-        // `derp_mesh.keys_max` guards against remote derpers. The owner log's limit still applies.
+        // `derp_mesh.keys_max` only guards against remote derpers, so it is not applied. The node's overall limit on claimed keys
+        // still is.
         node.derpers.add(key, &link, usize::MAX).map_err(|_| Error::TooManyKeys)?;
         Ok(Self { key, table: Arc::downgrade(&node.derpers), link, _forwarder: forwarder })
     }

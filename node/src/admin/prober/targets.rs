@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use causeway_control::status::ProbeTarget;
 use causeway_proto::id::{NodeId, RegionId};
 
-/// This node, and up to three others that are running. A drain does not change the choice.
+/// Returns this node and up to three other running nodes. A drain does not change the choice.
 pub(super) fn choose(all: &[ProbeTarget], own: NodeId) -> Vec<NodeId> {
     let mut ring: Vec<_> = all.iter().filter(|target| target.is_running).map(|target| (target.region, target.node)).collect();
     ring.sort_unstable();
@@ -14,12 +14,13 @@ pub(super) fn choose(all: &[ProbeTarget], own: NodeId) -> Vec<NodeId> {
     opposite(&regions, own).chain([own]).map(|index| nodes[index]).collect()
 }
 
-/// Whether every node at which a login for `target` may arrive recognises probers. Behind a balancer there are several.
+/// Whether every node at which a login for `target` may arrive recognises probers. Behind a load balancer, that is several nodes.
 pub(super) fn may_log_in(all: &[ProbeTarget], target: &ProbeTarget) -> bool {
     all.iter().all(|server| server.entry.name != target.entry.name || server.recognises_probers)
 }
 
-/// Whether only `target` can answer at its entry. Nodes behind a balancer share one, and a rebuilt machine inherits it.
+/// Whether only `target` can answer at its DERP map entry. Nodes behind a load balancer share an entry, and a rebuilt machine
+/// inherits its predecessor's.
 pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool {
     let ours = &target.entry;
     let is_same_ip = |one: &str, other: &str| one == other && one.parse::<IpAddr>().is_ok();
@@ -33,8 +34,9 @@ pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool 
 
 /// The positions that the node at `own` probes, in a ring of nodes that is sorted by their `regions`.
 ///
-/// All nodes take the same three steps, so each is probed by three. A step in either direction leaves any region that has no
-/// more nodes than the step is long. Within that limit the steps are spread, to reach several regions.
+/// All nodes use the same three offsets, so each node is probed by three others. An offset leads out of a region if it is at
+/// least the region's size in both directions around the ring. Within that limit the offsets are spread, to reach several
+/// regions.
 fn opposite(regions: &[RegionId], own: usize) -> impl Iterator<Item = usize> + use<> {
     let (nodes, half) = (regions.len(), regions.len() / 2);
     let largest_region = regions.chunk_by(PartialEq::eq).map(<[_]>::len).max().unwrap_or(0);

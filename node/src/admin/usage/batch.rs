@@ -8,10 +8,10 @@ use sha2::{Digest, Sha256};
 
 use crate::dataplane::networks::{Client, Machine, Meter, Reading};
 
-/// The most entries kept while the database cannot be written. Further clients are added up as one for each network.
+/// The most entries kept while the database cannot be written. Further clients are aggregated into one entry per network.
 const ENTRIES_MAX: usize = 500_000;
 
-/// A hash of the client, and the ID of its network. Stored, so it must never change.
+/// A hash of the client, and the ID of its network. This is stored on disk, so its derivation must never change.
 pub(super) type ClientId = (u64, u32);
 
 /// The hash of the entry that aggregates the clients for which there is no room.
@@ -51,15 +51,15 @@ type EntryKey = (ClientId, u32, Box<str>);
 /// What one client did on one day.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// Any of the client's meters, which identifies it.
+    /// One of the client's meters, used only to identify the client.
     pub(super) meter: Arc<Meter>,
-    /// Its names at the time.
+    /// The client's machine and user names at the time.
     pub(super) machine: Option<Machine>,
     /// The bytes sent and received.
     pub(super) bytes: [u64; 2],
-    /// DERP connections that it opened, less those that it closed.
+    /// The number of DERP connections that the client opened, minus those that it closed.
     pub(super) connections: i64,
-    /// Its last disconnect.
+    /// The time and reason of the client's last disconnect.
     pub(super) closed: Option<(u64, &'static str)>,
 }
 

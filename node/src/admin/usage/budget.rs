@@ -36,7 +36,7 @@ const CLIENT_NOTICE: &str =
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Settings {
-    /// 0: no budget.
+    /// The bytes allowed per billing period, or 0 for no budget.
     limit: u64,
     billing_day: u8,
     throttle_bytes_per_second: u64,
@@ -69,7 +69,7 @@ struct State {
     /// The egress of the nodes that this one has replaced.
     inherited: BTreeMap<u32, u64>,
     is_throttle_deferred: bool,
-    /// The process's total when it was last counted.
+    /// The process's total egress at the last call of `count`.
     counted: u64,
     since: SystemTime,
     /// The current throttle in bytes per second, or 0 for none.
@@ -115,7 +115,7 @@ impl Budget {
         });
     }
 
-    /// Sets the egress of the node's predecessors to what its ledger has.
+    /// Reads from the node's own ledger the egress of the nodes that it has replaced, which counts against its budget.
     pub(super) fn inherit(&self, own: &networks::Ledger, now: SystemTime) {
         self.update(now, |state| {
             state.inherited.clear();
@@ -135,7 +135,7 @@ impl Budget {
         *self.is_spent.borrow()
     }
 
-    /// Waits until the budget is spent, or until it is not.
+    /// Waits until `is_spent` equals `wanted`.
     pub(crate) async fn until_spent(&self, wanted: bool) {
         // `self` owns the sender, so this cannot fail.
         drop(self.is_spent.subscribe().wait_for(|is_spent| *is_spent == wanted).await);

@@ -1,4 +1,4 @@
-//! Keeps copies of each ledger on other nodes, so that usage and budgets outlast the node that counted them.
+//! Copies each node's ledger (its usage records) to other nodes, so that usage and budgets outlast the node that counted them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,16 +25,17 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 /// How many other nodes get each ledger.
 const COPIES: usize = 2;
 
-/// The longest time between two rounds, which bounds the usage that is lost with a node.
+/// The longest time between two rounds of copying, which bounds the usage that is lost with a node.
 const ROUND_PERIOD: Duration = Duration::from_secs(300);
 
 /// How often the node checks whether a round is due earlier.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// A round that a report asks for waits this many times the duration of the previous one.
+/// Limits the rate of rounds on request: one starts no sooner than this many times the previous round's duration after that round
+/// began.
 const PAUSE_FACTOR: u32 = 10;
 
-/// Enough for the largest ledger.
+/// The timeout for copying one ledger, which is enough for the largest.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(300);
 
 /// How long a handover may delay a drain, and a shutdown.
@@ -88,7 +89,7 @@ impl Handover {
         self.close(DRAIN_DEADLINE).await;
     }
 
-    /// As [`Self::after_drain`], in the time that a shutdown can spare.
+    /// Hands over the final figures before the process exits, within the shorter deadline of a shutdown.
     pub(crate) async fn before_exit(&self) {
         self.close(SHUTDOWN_DEADLINE).await;
     }
@@ -137,7 +138,7 @@ impl Handover {
             usage.flush(wall_clock())
         };
         let Ok(Ok(store)) = spawn_blocking(flush).await else { return false };
-        // A node outside the fleet is in no report.
+        // Usage reports do not query nodes outside the fleet, so copy ledgers only between admitted nodes.
         let is_admitted = |id| nodes.get(id).is_some_and(|node| node.admitted);
         others.retain(|held| is_admitted(NodeId(held.node_id)) && is_admitted(nodes.own()));
 
@@ -186,7 +187,8 @@ impl Handover {
     }
 }
 
-/// The nodes that should hold `ledger`, the best first: those of other regions, by rendezvous hashing.
+/// The candidates for holding a copy of `ledger`, best first. Nodes of other regions come first, and rendezvous hashing breaks
+/// ties.
 fn keepers<'a>(ledger: &Ledger, others: &'a [Holdings]) -> Vec<&'a Holdings> {
     let mut keepers = Vec::from_iter(others);
     keepers.sort_by_cached_key(|keeper| {

@@ -1,4 +1,4 @@
-//! Maintains the description of the node's own ledger, and its copies of others.
+//! Maintains the node's holdings: the metadata of its own ledger (its usage records), and its copies of other nodes' ledgers.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::ledgers::{Catalogue, day_of_us, note_member};
 use super::store::{Store, StoreError};
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 
-/// Keeps [`Holdings`] within one gRPC message.
+/// The most copies of other nodes' ledgers, which keeps [`Holdings`] within one gRPC message.
 const COPIES_MAX: usize = 2_000;
 
 /// The node that writes the ledger.
@@ -23,7 +23,7 @@ pub(crate) struct Owner {
     pub(crate) region_id: u64,
 }
 
-/// Whether more traffic may follow, as in [`Ledger`].
+/// Whether the node has stopped relaying, and when it was drained for a successor. Each write copies these to its [`Ledger`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Standing {
     pub(super) closed: bool,
@@ -71,9 +71,10 @@ impl Usage {
     pub(super) fn learn(&self, all: &[Holdings], running: Vec<(u64, String)>, older: &[u64]) {
         let (_database, catalogue, today) = (self.database.lock(), Catalogue::new(all), day_of(wall_clock()));
         let Holdings { own: Some(own), members, copies, .. } = &mut *self.holdings.lock() else { return };
-        // A node that was rolled back keeps counting, but no longer updates its copies.
+        // A node that was rolled back to an older release keeps counting, but no longer updates the copies of its ledger, so they
+        // are not final.
         copies.values_mut().for_each(|copy| copy.closed &= !copy.node_ids.iter().any(|id| older.contains(id)));
-        // The nodes that exist when an older database gets its first members are probably as old as it is.
+        // When a database first learns of other members, assume that they have been running since it was created.
         let first_day = if members.len() <= 1 { day_of_us(own.created_us) } else { today };
         for (id, name) in running {
             note_member(members, id, &Member { name, first_day, last_day: today });
@@ -128,7 +129,7 @@ impl Usage {
         })
     }
 
-    /// The records of this node and of those that have left, each with the node's name.
+    /// The usage records of this node and of the nodes that have left the fleet, each with the node's name.
     pub(super) fn histories(&self, store: &Arc<Store>) -> Vec<(String, Arc<Store>)> {
         let left = self.holdings().copies.into_values().filter(|ledger| ledger.version > 0 && !self.is_of_member(ledger));
         let left = left.map(|ledger| (ledger.node, Arc::new(store.copy(ledger.id))));

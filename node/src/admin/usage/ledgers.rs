@@ -1,5 +1,5 @@
-//! Derives from the ledgers that the nodes hold which copies a report needs, what it lacks, and which node inherits a
-//! budget.
+//! Works out from the nodes' ledgers (usage records) which copies a usage report must read, which records are missing, and which
+//! node inherits a budget.
 //!
 //! Ledgers are never merged. A report reads each from one node, so that nothing counts twice however often it was copied.
 
@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use causeway_rpc::report::{DAY_SECONDS, day_of};
 use causeway_rpc::wire::networks::{Holdings, Ledger, Member, Unanswered};
 
-/// A node that is created later than this after a drain for a successor is not that successor.
+/// How long a node that was drained for replacement waits for its successor. A node that is created later is not its successor.
 const VACANCY_US: u64 = DAY_SECONDS * 1_000_000;
 
 pub(super) fn day_of_us(at_us: u64) -> u32 {
@@ -77,7 +77,7 @@ impl<'a> Catalogue<'a> {
         self.holdings.iter().any(|held| held.own.as_ref().is_some_and(|own| own.id == id))
     }
 
-    /// The other ledgers of the same node, which has lost a database if there are any.
+    /// The other ledgers of the same node. They exist only if the node has lost a database.
     fn siblings(&self, of: &Ledger) -> impl Iterator<Item = &'a Ledger> {
         self.ledgers().filter(|other| other.id != of.id && other.node_ids.iter().any(|id| of.node_ids.contains(id)))
     }
@@ -96,7 +96,8 @@ impl<'a> Catalogue<'a> {
                 let why = format!("its records before {} were lost with its database", time_text(ledger.created_us));
                 gap(&ledger.node, 0, day_of_us(ledger.created_us), why);
             }
-            // A node that was rolled back reports its ledger without naming it.
+            // A node that was rolled back to an older release still reports its usage, but not its ledger's ID. Reading a copy
+            // too would count that usage twice.
             let owner = ledger.node_ids.last().and_then(|id| current.get(id)).filter(|_| later.is_empty());
             if self.is_live(ledger.id) || owner == Some(&Response::Answered) {
                 continue;

@@ -15,7 +15,7 @@ pub(crate) struct Totals {
     names: HashMap<(String, String), (u64, String)>,
 }
 
-/// Groups rows. Those that are grouped already can be grouped again with those of other nodes.
+/// Groups rows and adds them up. The result can be grouped again with the results of other nodes.
 pub(crate) fn group(rows: impl IntoIterator<Item = UsageRow>, by: Grouping) -> Vec<UsageRow> {
     let mut totals = Totals::new(by);
     rows.into_iter().for_each(|row| totals.add(row));

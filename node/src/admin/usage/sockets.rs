@@ -17,14 +17,18 @@ use crate::dataplane::pump::tcp_info::TcpSent;
 use crate::server::listener::round_trips::cookie_of;
 use crate::server::listener::sock_diag::{self, Socket};
 
-/// The cookies of outgoing connections that have not been counted yet. A closed socket no longer names its process.
+/// The kernel's cookies (unique socket IDs) of outgoing connections that have not been counted yet. They are recorded when
+/// dialling, because a closed socket can no longer be traced to its process.
 static DIALLED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
 const DIALLED_MAX: usize = 100_000;
 
-/// A connection whose closing was missed is forgotten after this long. One that was reset is in no dump, but may still be open.
+/// A connection whose closing was missed is forgotten after this long.
+///
+/// Absence from one dump is not enough, because a connection that was reset appears in no dump although its socket may still be
+/// open.
 const UNSEEN_MAX: Duration = Duration::from_secs(3600);
 
-/// The options that a SYN has beyond those of other segments.
+/// The bytes of TCP options that a SYN has beyond those of other segments.
 const SYN_OPTIONS_LEN: u64 = 8;
 
 #[derive(Debug)]
@@ -94,7 +98,8 @@ impl Sockets {
         let candidates: HashSet<u32> = candidates.map(|socket| socket.inode).collect();
         let own = if candidates.is_subset(foreign) { HashSet::new() } else { own_inodes()? };
         *foreign = &candidates - &own;
-        // A dump has the listeners before their connections.
+        // A dump lists listeners before their connections, so `count` knows a listener by the time it sees what that has
+        // accepted.
         for socket in &unknown {
             self.count(&mut self.state.lock(), socket, own.contains(&socket.inode));
         }
@@ -108,7 +113,8 @@ impl Sockets {
             state.listeners.extend(is_own.then_some(local));
             return state.listeners.contains(&local);
         }
-        // Other loopback traffic counts, because a proxy on this host may forward it.
+        // Skip traffic from the host to itself. Loopback traffic other than metrics does count, because a proxy on this host may
+        // forward it.
         let stays_on_host =
             local.ip() == remote.ip() && (!local.ip().to_canonical().is_loopback() || Some(local.port()) == self.metrics_port);
         let is_stale = state.closed.as_ref().is_some_and(|closed| closed.contains(&cookie));
@@ -123,7 +129,7 @@ impl Sockets {
             if !is_accepted && !is_own {
                 return false;
             }
-            // The SYN-ACK precedes the socket.
+            // The SYN-ACK is sent before an accepted socket exists, so the socket's counters omit it.
             state.total += SYN_OPTIONS_LEN + if is_accepted { header_len } else { 0 };
             TcpSent::default()
         };

@@ -57,7 +57,7 @@ struct Record {
     /// A DERP client's key as text, or the ID of another protocol's client.
     #[prost(string, tag = "3")]
     client: String,
-    /// The last names that its network had for it.
+    /// The last machine ID and name that the client's network reported for it.
     #[prost(string, tag = "4")]
     machine_id: String,
     #[prost(string, tag = "5")]
@@ -65,13 +65,13 @@ struct Record {
     /// The user whose traffic this is. It never changes once it is set; a later user gets another record.
     #[prost(string, tag = "6")]
     user: String,
-    /// The last day on which it was active.
+    /// The last day on which the client was active.
     #[prost(uint32, tag = "7")]
     last_day: u32,
-    /// Its open DERP connections.
+    /// The number of the client's open DERP connections.
     #[prost(uint64, tag = "8")]
     connections: u64,
-    /// Its last disconnect.
+    /// The time and reason of the client's last disconnect.
     #[prost(uint64, tag = "9")]
     closed_us: u64,
     #[prost(string, tag = "10")]
@@ -79,7 +79,8 @@ struct Record {
     /// The user that the machine last belonged to, if that is not `user`.
     #[prost(string, optional, tag = "11")]
     later_user: Option<String>,
-    /// When `machine` was set, and when anything was. Release 0.2.0 resets them to 0.
+    /// When `machine` was last set, and when any field last changed. Release 0.2.0 does not know these two fields, and resets
+    /// them to 0 when it rewrites a record.
     #[prost(uint64, tag = "12")]
     named_us: u64,
     #[prost(uint64, tag = "13")]
@@ -97,7 +98,8 @@ impl Record {
         let mut record = Self { network, protocol, client, user, ..Self::default() };
         if hash != OTHERS {
             record.name(machine.clone(), now_us);
-            // A name that no roster has any more must not be mistaken for the machine's latest.
+            // Timestamp the name only if the network still lists the machine. An outdated name must not be mistaken for the
+            // machine's latest.
             record.named_us = 0;
             record.name(meter.machine(), now_us);
         }
@@ -157,7 +159,7 @@ impl Names {
 #[derive(Debug, Default)]
 pub(super) struct EgressHistory {
     pub(super) days: BTreeMap<u32, u64>,
-    /// Since when the node has counted.
+    /// When the node began counting.
     pub(super) since_us: u64,
 }
 
@@ -266,7 +268,7 @@ impl Store {
     pub(super) fn write(&self, batch: &Batch, holdings: &Holdings, now_us: u64) -> Result<()> {
         self.change(|transaction| {
             let (mut clients, mut traffic) = (transaction.open_table(self.clients())?, transaction.open_table(self.traffic())?);
-            // A connection may have opened under one user and closed under another.
+            // Apply opens before closes, because a connection may have opened under one user and closed under another.
             let (closing, others): (Vec<_>, Vec<_>) = batch.entries.iter().partition(|(_, entry)| entry.connections < 0);
             for (&(id, day, _), entry) in others.into_iter().chain(closing) {
                 let (hash, network) = self.record(&mut clients, id, day, entry, now_us)?;
@@ -332,7 +334,7 @@ impl Store {
         })
     }
 
-    /// Ends the connections that are recorded as open, at the time of the last write.
+    /// Marks the connections that are recorded as open as closed at the time of the last write.
     pub(super) fn close_connections(&self, reason: &str) -> Result<()> {
         let written_us = self.meta("written_us")?.unwrap_or(0);
         self.edit_records(written_us, |_, record| {
@@ -360,7 +362,8 @@ impl Store {
         })
     }
 
-    /// Deletes what is older than `first_day`, and further days while there are too many rows. Egress is tiny, and only ages out.
+    /// Deletes what is older than `first_day`, and further days while there are too many rows. The egress table is tiny, so it is
+    /// pruned only by age.
     pub(super) fn prune(&self, mut first_day: u32) -> Result<()> {
         self.change(|transaction| {
             transaction.open_table(EGRESS)?.retain_in(..first_day, |_, _| false)?;

@@ -1,5 +1,5 @@
-//! Decides when a previous entry is no longer needed. Only the node's running time counts, so neither an outage nor a wrong clock
-//! expires it.
+//! Decides when the node can stop serving a previous DERP map entry. Only the node's running time counts, so neither an outage
+//! nor a wrong clock expires an entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,15 @@ use causeway_proto::derpmap::{DerpMap, Node};
 use super::served::Served;
 use crate::admin::links::{Link, relays};
 
-/// Covers a map that a link had fetched before a change was reverted, and clients that reconnect to their control server.
+/// How long an entry is still served after it was replaced. This covers a map that `causeway link` fetched before a change was
+/// reverted, and clients that are reconnecting to their control server.
 pub(super) const MARGIN: Duration = Duration::from_secs(120);
-/// How long to keep an entry that no link reports. Headscale rereads its map every three hours, but a handwritten map needs an
-/// operator's edit.
+/// How long to keep an entry about which no `causeway link` reports. Headscale rereads its map every three hours, but a
+/// handwritten map needs an operator's edit.
 pub(super) const IDLE_HOURS_MAX: u8 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Whether clients hold a previous entry.
+/// Whether clients still have a previous entry in their DERP map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Demand {
     Held,
@@ -72,7 +73,7 @@ impl Expiry {
 mod tests {
     use super::*;
 
-    /// The minute in which the entry ends, within a week.
+    /// The minute in which the entry expires, if it does within a week.
     fn end(mut idle_hours: u8, demand: impl Fn(u32) -> Demand) -> Option<u32> {
         let mut expiry = Expiry::default();
         (1..7 * 24 * 60).find(|minute| !expiry.advance(demand(*minute), Duration::from_secs(60), &mut idle_hours))

@@ -16,17 +16,18 @@ use crate::base::lifecycle::job::Job;
 
 const NAME: &str = "entries.json";
 const VERSION: u32 = 1;
-/// Beyond this, the oldest entry is dropped.
+/// The most previous entries. Beyond this, the oldest is dropped.
 pub(super) const PREVIOUS_MAX: usize = 8;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Content {
     version: u32,
-    /// `None` if the configured entry has no lasting certificate.
+    /// The configured entry. `None` while it cannot be published yet, or after a restored backup has replaced its keys.
     pub(super) current: Option<Served>,
-    /// The newest first.
+    /// The previous entries, newest first.
     pub(super) previous: Vec<Served>,
-    /// The previous ports that `init` or `join` has changed. Release 0.4.0 ignores this field, and does not write it.
+    /// The old ports from a change by `causeway init` or `causeway join`. `None` in a file from release 0.4.0, which neither
+    /// reads nor writes this field.
     pub(super) confirmed: Option<Kept>,
 }
 
@@ -49,12 +50,12 @@ impl File {
         (Self { saving: Job::saving(&path), path, saved: saved.clone() }, saved.unwrap_or_default())
     }
 
-    /// Whether `init` or `join` is testing the proxy of the configured entry.
+    /// Whether `causeway init` or `causeway join` is testing the proxy of the configured entry.
     pub(super) fn is_proxy_on_trial(&self) -> bool {
         self.is_locked(reverse_proxy::LOCK_FILE)
     }
 
-    /// Whether `init` or `join` is changing the ports.
+    /// Whether `causeway init` or `causeway join` is changing the ports.
     pub(super) fn is_port_change_confirmed(&self) -> bool {
         self.is_locked(PORT_CHANGE_LOCK_FILE)
     }

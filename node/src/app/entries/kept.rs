@@ -1,4 +1,5 @@
-//! Which previous ports the node may keep, although its configuration no longer names them.
+//! Old DERP and STUN listeners that stay open after a configuration change, because clients may still hold a DERP map entry that
+//! names them.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,7 +16,7 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// The listeners that the `previous` entries need.
+    /// The listeners that the `previous` DERP map entries need and the `current` one does not have.
     pub(super) fn of<'a>(previous: impl IntoIterator<Item = &'a Served>, current: &Served) -> Self {
         let mut kept = Self::default();
         for served in previous {
@@ -37,12 +38,13 @@ impl Kept {
         Self { derp: &self.derp - &other.derp, stun: &self.stun - &other.stun }
     }
 
-    /// Whether a previous entry needs a DERP listener that is not among these.
+    /// Whether the old entry `served` needs an additional DERP listener that is not in this set.
     pub(super) fn lacks_derp_of(&self, served: &Served, current: &Served) -> bool {
         !Self::of([served], current).derp.is_subset(&self.derp)
     }
 
-    /// Makes a previous entry give up every other listener permanently, because another program may take its port.
+    /// Removes from the old entry `served` each additional listener that is not in this set. The node never binds it again,
+    /// because another program may take the port.
     pub(super) fn release_others(&self, served: &mut Served, current: &Served) {
         let others = Self::of([&*served], current).difference(self);
         for (name, addresses, listener) in [("derp", others.derp, &mut served.derp), ("stun", others.stun, &mut served.stun)] {

@@ -13,8 +13,8 @@ use super::served::Served;
 
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Reports the lost address, unless it still accepts a connection, as it does if a NAT has taken it over. The verdict
-/// separately uses the probes of other nodes.
+/// Reports the lost address, unless it still accepts a connection, as it does if a NAT has taken it over. Probes from other nodes
+/// are evaluated separately, in the node's health verdict.
 pub(super) async fn finding(current: &Served) -> Option<Finding> {
     let lost = current.lost_address()?;
     let dialled = timeout(DIAL_TIMEOUT, TcpStream::connect((lost, current.entry.derp_port()?))).await;

@@ -1,7 +1,8 @@
 //! The node's "own port", at which clients reach it directly and bypass its reverse proxy (`behind-a-proxy.md`).
 //!
-//! The node's record keeps the proxy's entry, so `/derpmap`, tokens and older links are unaffected. Links learn of the port from the
-//! node's relay facts, and list it only while it is verified: a client that cannot reach it would end up in another region.
+//! The node's record keeps the proxy's entry, so `/derpmap`, tokens and older releases of `causeway link` are unaffected.
+//! `causeway link` learns of the port from the node's `RelayFacts`, and lists it in the DERP map only while it is verified: a
+//! client that cannot reach it would end up in another region.
 
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ impl OwnPort {
     }
 }
 
-/// What happened at the port during one step.
+/// What happened at the port since the previous check.
 #[derive(Clone, Copy)]
 pub(super) enum Observation {
     Login,
@@ -58,7 +59,7 @@ impl Observation {
     pub(super) fn without_login(status: &Status) -> Self {
         let targets = status.probe_targets();
         let is_open = targets.iter().any(|target| target.node == status.own() && target.is_open);
-        // Releases that report no facts do not dial own ports.
+        // A peer that reports no `RelayFacts` runs an older release, which does not probe own ports.
         let has_prober = targets
             .iter()
             .any(|other| other.node != status.own() && other.is_connected && status.relay_facts_of(other.node).is_some());

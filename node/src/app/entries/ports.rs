@@ -1,4 +1,4 @@
-//! The listeners that only previous entries need.
+//! Binds, serves and closes the old DERP and STUN listeners that only the node's previous DERP map entries need.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -69,7 +69,7 @@ impl Ports {
 pub(super) struct Sockets<S> {
     configured: Option<SocketAddr>,
     open: BTreeMap<SocketAddr, DropGuard>,
-    /// Bound, but not served yet.
+    /// The listeners that are bound, but not served yet.
     waiting: Vec<(S, CancellationToken)>,
     cancel: CancellationToken,
 }

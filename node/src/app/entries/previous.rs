@@ -1,4 +1,4 @@
-//! Checks whether a previous entry still works, and reports it to the operator.
+//! Checks whether a DERP map entry from before a configuration change still works, and reports its state to the operator.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether the obstacle also stops a link, which does not verify the certificate.
+    /// Whether the obstacle also keeps `causeway link` from connecting. Unlike clients, it does not verify this certificate.
     const fn stops_links(&self) -> bool {
         !matches!(self, Self::NoCertificate | Self::ProxyAdded)
     }
@@ -45,7 +45,7 @@ impl Obstacle {
 pub(super) struct Previous {
     pub(super) served: Served,
     expiry: Expiry,
-    /// The time since a link last reported that clients hold this entry, or since the node started.
+    /// The time since `causeway link` last reported that clients hold this entry, or since the node started.
     unreported_for: Duration,
     is_dialled: Arc<AtomicBool>,
     pub(super) obstacle: Option<Obstacle>,
@@ -68,7 +68,7 @@ impl Previous {
         self.expiry.advance(demand, step, &mut self.served.idle_hours)
     }
 
-    /// Whether a link has reported this entry recently enough to keep its ports open.
+    /// Whether `causeway link` has reported that clients hold this entry recently enough to keep its ports open.
     pub(super) fn is_reported(&self) -> bool {
         self.unreported_for < MARGIN
     }
@@ -81,7 +81,7 @@ impl Previous {
         certificate: &ServerCertificate,
     ) -> Result<Option<Offer>, Obstacle> {
         let served = &self.served;
-        // IPv4 sorts first, and nearly every client has it.
+        // Only losing the first address breaks the entry: IPv4 sorts first, and nearly every client has IPv4.
         if let Some(lost) = served.lost_address()
             && served.addresses().first() == Some(&lost)
         {
@@ -125,7 +125,7 @@ impl Previous {
             || served.addresses().difference(&current.addresses()).any(|address| !served.own_addresses.contains(address))
     }
 
-    /// The finding about this entry. The links' own findings explain how to deliver the new map.
+    /// The health finding about this entry. If a `causeway link` exists, its own findings explain how to deliver the new map.
     pub(super) fn finding(
         &self,
         current: &Served,

@@ -15,8 +15,8 @@ use crate::server::certificates::previous::{Origin, is_pinned};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Served {
     pub(super) entry: Node,
-    /// The listeners. One that was released, or that another program has taken, stays `None`, so that the node does not bind it
-    /// again after a reboot.
+    /// The addresses of the DERP and STUN listeners. One that was released, or that another program has taken, stays `None`, so
+    /// that the node does not bind it again after a reboot.
     pub(super) derp: Option<SocketAddr>,
     pub(super) stun: Option<SocketAddr>,
     /// Whether a proxy that terminates TLS is configured.
@@ -24,7 +24,7 @@ pub(super) struct Served {
     pub(super) certificate: Origin,
     /// Those of the entry's addresses that this machine has ever had. Behind a NAT there are none.
     pub(super) own_addresses: BTreeSet<IpAddr>,
-    /// For how many hours this has been a previous entry that no link reports.
+    /// For how many hours this entry has been outdated without `causeway link` reporting that clients hold it.
     pub(super) idle_hours: u8,
     pub(super) stage: Stage,
     /// Set only for the current entry. Release 0.4.0 ignores this field.
@@ -32,7 +32,7 @@ pub(super) struct Served {
     pub(super) own_port: Option<OwnPort>,
 }
 
-/// How likely it is that an entry has reached clients without a link.
+/// How likely it is that an entry has reached clients by other means than `causeway link`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
@@ -65,7 +65,7 @@ impl Served {
         std::iter::once(self).chain(direct).collect()
     }
 
-    /// A restart keeps the own port verified, unless clients now dial something else.
+    /// Keeps the own port verified across a restart, unless the host name, the addresses or the port have changed.
     pub(super) fn keep_verification(&mut self, last_run: &Self) {
         let is_same_host = self.entry.host_name == last_run.entry.host_name && self.addresses() == last_run.addresses();
         if let (Some(own), Some(before)) = (&mut self.own_port, &last_run.own_port) {
@@ -111,7 +111,7 @@ impl Served {
         }
     }
 
-    /// The same for STUN. `None` if either entry has none.
+    /// Where the STUN requests for this previous entry arrive now. `None` if it or `current` has no STUN listener.
     pub(super) fn stun_listener(&self, current: &Self) -> Option<SocketAddr> {
         Some(listener_beside(self.stun?, current.stun?))
     }

@@ -11,13 +11,14 @@ use causeway_rpc::wire::v1::Availability;
 
 use crate::dataplane::clients::ReturnPlan;
 
-/// The minimum age of a connection before its first return, because whatever kept the client from its node may persist.
+/// The minimum age of a connection before the guest is first sent back, because whatever kept it from its node may persist.
 pub(super) const FIRST_WAIT: Duration = Duration::from_secs(3);
-/// The wait after the first failure, and the longest.
+/// The wait after the first failed return, and the limit up to which it doubles.
 const WAIT_MIN: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// A client dials for at most this long, so one that is back later has been elsewhere.
+/// The longest time that a client spends dialling. A guest that reconnects later than this was connected elsewhere in between, so
+/// its return succeeded.
 const DIAL_TIME: Duration = Duration::from_secs(10);
 
 /// How long the failures of a guest are remembered after it has left. Clients close idle connections to their peers' regions.
@@ -28,11 +29,11 @@ const MEMORY: Duration = Duration::from_secs(3600);
 pub(super) struct Guest {
     pub(super) key: NodePublic,
     pub(super) address: IpAddr,
-    /// The first entry of the region that the client dialled.
+    /// The name of the node that the client prefers: the first DERP map entry of the region that it dialled.
     pub(super) ideal_node: Box<str>,
 }
 
-/// A guest has been disconnected, so that it dials `to`.
+/// One attempt to send a guest back: it was disconnected so that it would dial `to`.
 #[derive(Clone, Copy)]
 pub(super) struct Return {
     pub(super) at: Instant,
@@ -59,7 +60,7 @@ enum State {
 pub(super) struct Backoff(HashMap<Guest, Record>);
 
 impl Backoff {
-    /// The plan for a connection of `guest` that is open now.
+    /// Updates the backoff of `guest` from its open connection, and returns when it may be sent back.
     pub(super) fn observe(&mut self, guest: &Guest, connected_at: Instant, now: Instant) -> ReturnPlan {
         let earliest = connected_at + FIRST_WAIT;
         let Some(record) = self.0.get_mut(guest) else { return ReturnPlan { failures: 0, not_before: Some(earliest) } };
@@ -89,8 +90,8 @@ impl Backoff {
         self.0.insert(guest, Record { failures, state: State::Returned(attempt) });
     }
 
-    /// Forgets the guests whose node has changed its condition since their return. If they come back, that does not count as a
-    /// failure.
+    /// Forgets the guests whose preferred node has changed its `Condition` since they were sent back. If they reconnect here,
+    /// that does not count as a failure.
     pub(super) fn excuse(&mut self, condition_of: impl Fn(NodeId) -> Condition) {
         self.0.retain(|_, record| match record.state {
             State::Returned(attempt) => condition_of(attempt.to) == attempt.condition,

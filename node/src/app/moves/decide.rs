@@ -51,15 +51,15 @@ pub(super) enum Obstacle {
     Shortage(Shortage),
 }
 
-/// The peers that matter for `intent`, which are then asked for their offers.
+/// The peers that could take clients for `intent`. The caller then asks each for its `Offer`.
 pub(super) fn candidates(intent: Intent, mut peers: Vec<Peer>, has_links: bool) -> Vec<Peer> {
     if intent == Intent::WrongMeshKey {
-        // With the wrong mesh key, no peer can be asked.
+        // With the wrong mesh key, this node is connected to no peer, so do not filter by connection.
         return peers;
     }
     peers.retain(|peer| peer.is_connected || peer.is_proven);
     match intent {
-        // Another region has its own bill, and is further from the clients.
+        // Consider only this region: another region has its own bill, and is further from the clients.
         Intent::SaveBudget => {
             peers.retain(|peer| peer.is_neighbour && peer.is_connected && peer.availability == Availability::Open);
             peers
@@ -73,7 +73,8 @@ pub(super) fn candidates(intent: Intent, mut peers: Vec<Peer>, has_links: bool) 
 
 pub(super) fn decide(intent: Intent, facts: &Facts) -> Decision {
     match intent {
-        // The operator is warned of all other obstacles, or has asked for a trial.
+        // Only a shortage refuses a drain. Other obstacles become warnings, or are tested by a trial if the operator asked for
+        // one.
         Intent::Drain { even_if_crowded, on_trial } => match room::shortage(facts) {
             Some(shortage) if !even_if_crowded => Decision::Serve(Obstacle::Shortage(shortage)),
             _ if on_trial && facts.clients_at_risk().next().is_some() => Decision::Try,
@@ -123,12 +124,12 @@ fn slow_move(facts: &Facts) -> Option<Obstacle> {
     Some(Obstacle::NoEntry(format!("clients of network {} know no other relay in this region", stuck.name)))
 }
 
-/// What was found out about a node that precedes this one in a guest's region.
+/// The result of checking a node that precedes this one in the DERP map region of a guest (a client that prefers another node).
 #[derive(Clone, Debug)]
 pub(super) enum Earlier {
     /// The node is open and connected, so it was queried and probed.
     Asked(Offer),
-    /// Any other node was dialled, as a client would dial it.
+    /// The node was dialled as a client would dial it, instead of being queried.
     Dialled(Peer, Dialled),
 }
 

@@ -35,16 +35,16 @@ pub(super) struct Drainer {
     /// The part of the current request that waits for other nodes.
     request: Slot<Result<Step, AdminError>>,
     reply: Option<oneshot::Sender<Result<(), AdminError>>>,
-    /// The running trial or drain, or the wait for a restart.
+    /// The running trial (see `Trial`) or drain, or the wait for a restart.
     work: Slot<Outcome>,
     /// The drain that follows the running trial.
     pending: Option<DrainPlan>,
 }
 
-/// What is left to do once the fleet has agreed to a request.
+/// What is left to do once a request has passed its checks and has its maintenance lease.
 enum Step {
     Nothing,
-    /// Keep the lease, which lasts for as long as this value, until the rollout ends.
+    /// Keep the maintenance lease until the rollout ends. The lease is held for as long as this value lives.
     HoldLease(Box<dyn Send>),
     Begin {
         drain: v1::Drain,
@@ -52,7 +52,7 @@ enum Step {
         /// The networks whose clients take part in a trial first.
         to_try: Vec<NetworkFacts>,
     },
-    /// The request concerns a drain that has begun.
+    /// The request applies to a drain that is already under way.
     Continue(v1::Drain),
 }
 
@@ -87,7 +87,7 @@ impl Drainer {
 
     /// Returns when something has changed. Cancel safe.
     pub(super) async fn advance(&mut self) {
-        // The stage does not change while a request that was based on it is under way.
+        // Finish the current request first, so that the drain stage on which it was based does not change under it.
         if !self.request.is_idle() {
             let result = self.request.finished().await.map(|step| self.take(step));
             // If the operator has stopped waiting, the request can be repeated.
@@ -149,7 +149,7 @@ impl Drainer {
         }
     }
 
-    /// Starts to move all clients, unless that has begun.
+    /// Starts to move all clients, unless they are already being moved.
     fn commit(&mut self) {
         let Some(plan) = self.pending.take() else { return };
         let (doors, admin, handover) = (Arc::clone(&self.doors), self.admin.clone(), self.handover.clone());
@@ -197,7 +197,7 @@ impl Drainer {
     }
 }
 
-/// Decides on a new drain, and takes its lease.
+/// Decides whether a new drain may begin, and takes its maintenance lease.
 async fn check(admin: Admin, surveyor: Surveyor, drain: v1::Drain) -> Result<Step, AdminError> {
     let intent = Intent::Drain { even_if_crowded: drain.even_if_crowded, on_trial: drain.on_trial };
     let facts = surveyor.facts(intent).await;

@@ -31,11 +31,12 @@ pub(super) struct Peer {
     pub(super) shares_address: bool,
     /// Whether this node can reach it over the mesh.
     pub(super) is_connected: bool,
-    /// Probes have logged in there, and its admission works. That stands in for an answer while the mesh link is down.
+    /// Whether probes have logged in at the peer and its admission works. This substitutes for querying the peer while the mesh
+    /// link is down.
     pub(super) is_proven: bool,
 }
 
-/// What a peer can do for this node's clients, by its answer and by a probe made just now.
+/// What a peer can do for this node's clients, according to its reply to a query and to a fresh probe.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offer {
     pub(super) peer: Peer,
@@ -60,13 +61,13 @@ impl Offer {
     }
 }
 
-/// Whether clients hold another entry of the DERP map that works. The worst comes first.
+/// Whether the clients' DERP map has a working entry for another node. The variants are ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Held {
     #[default]
     No,
     Unknown,
-    /// Clients get there only by changing their home, which takes about ten seconds.
+    /// Clients get there only by changing their home region, which takes about ten seconds.
     InOtherRegion,
     InSameRegion,
 }
@@ -86,25 +87,25 @@ pub(super) struct NetworkFacts {
     /// Whether this node admits no new client of the network.
     pub(super) is_closed: bool,
     pub(super) held: Held,
-    /// The network's link with the worst map. `None` if the network has no link.
+    /// The state of the network's `causeway link` whose map is worst. `None` if the network has no `causeway link`.
     pub(super) link: Option<LinkFacts>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LinkFacts {
-    /// The step that gets clients a newer map.
+    /// What the operator must do to get clients a newer map.
     pub(super) next_step: String,
     /// Clients will get an entry for another node without the operator's help.
     pub(super) is_delivering: bool,
-    /// Whether the link is running, and could not reach the fleet without this node.
+    /// Whether `causeway link` is running, and could not reach the fleet without this node.
     pub(super) needs_this_node: bool,
     /// Some other node would serve the network.
     pub(super) has_candidate: bool,
 }
 
 impl NetworkFacts {
-    /// Whether the network's clients might be stranded if they were sent away. Without a link, the map's delivery is up
-    /// to the operator.
+    /// Whether the network's clients might be stranded if they were sent away. Always false without `causeway link`, because
+    /// delivering the map is then up to the operator.
     pub(super) fn is_at_risk(&self) -> bool {
         self.link.is_some() && !self.held.is_yes()
     }
@@ -114,7 +115,7 @@ impl NetworkFacts {
         self.describe(&self.remedy())
     }
 
-    /// The same for a node that is drained regardless. Its link may then reach no node.
+    /// Describes the risk for a node that is drained despite it. The network's `causeway link` may then reach no node.
     pub(super) fn warning(&self, is_leaving: bool) -> String {
         if !self.link.as_ref().is_some_and(|link| link.needs_this_node) {
             self.problem()

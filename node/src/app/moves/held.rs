@@ -1,4 +1,4 @@
-//! Which other nodes the clients of a network know, judged by the maps that its links report.
+//! Determines which other nodes the clients of a network know, from the DERP maps that its `causeway link` processes report.
 
 use causeway_proto::derpmap::{DerpMap, Region};
 use causeway_proto::network::NetworkId;
@@ -8,7 +8,8 @@ use super::facts::{Held, LinkFacts, Offer};
 use super::snapshot::{Relay, Snapshot};
 use crate::admin::links::Link;
 
-/// Whether the clients of `network` hold an entry for a node that accepts them, and the facts about its link with the worst map.
+/// Whether the clients of `network` hold an entry for a node that accepts them, and the state of the `causeway link` whose map is
+/// worst.
 pub(super) fn judge(network: NetworkId, links: &[Link], fleet: &Snapshot, offers: &[Offer]) -> (Held, Option<LinkFacts>) {
     let accepting = || offers.iter().filter(|offer| offer.accepts(network));
     let by_logins = accepting().map(|offer| held_by_logins(network, offer)).max().unwrap_or(Held::No);
@@ -17,7 +18,7 @@ pub(super) fn judge(network: NetworkId, links: &[Link], fleet: &Snapshot, offers
 
     let has_written_no_other = |link: &Link| link.written.as_deref().is_some_and(|map| held_in(map, fleet, &working) == Held::No);
     let by_link = |link: &Link| match link.served.as_deref().map(|served| held_in(served, fleet, &working)) {
-        // Clients may have received a newer map since the link died.
+        // Clients may have received a newer map since this `causeway link` stopped.
         Some(Held::No) if !link.is_alive && (by_logins.is_yes() || !has_written_no_other(link)) => by_logins,
         Some(held) => held,
         None => by_logins,
@@ -34,7 +35,7 @@ pub(super) fn judge(network: NetworkId, links: &[Link], fleet: &Snapshot, offers
     (held, Some(link))
 }
 
-/// A client that has logged in at a node has an entry for it.
+/// Infers the map from logins: if clients of `network` are connected to the peer, their map has an entry for it.
 fn held_by_logins(network: NetworkId, offer: &Offer) -> Held {
     if !offer.in_use.contains(&network) {
         Held::Unknown

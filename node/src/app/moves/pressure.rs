@@ -23,7 +23,8 @@ use crate::server::protocol::context::NodeContext;
 /// The longest time between two reviews. A change of another node's availability starts one at once.
 const REVIEW_PERIOD: Duration = Duration::from_secs(10);
 
-/// A new policy can spend all budgets at once. The other nodes have reported that within this time.
+/// The delay before reviewing a newly spent budget. A new policy can exhaust all nodes' budgets at once, and the other nodes
+/// report that within this time.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 const STANDBY: Stance = Stance::Standby("it has spent its monthly egress budget, so clients use the other nodes of its region");
@@ -46,7 +47,7 @@ pub(super) struct Pressure {
 
 impl Pressure {
     pub(super) fn new(node: &NodeContext, surveyor: Surveyor, usage: Arc<Usage>) -> Self {
-        // Clients that can move are never throttled.
+        // Defer the throttle, so that clients that can move to another node are never throttled.
         usage.budget.defer_throttle(true);
         Self {
             gate: Arc::clone(&node.gate),

@@ -139,18 +139,19 @@ fn guest_of(connection: &ClientConnection) -> Option<Guest> {
 struct Due {
     network: NetworkId,
     ideal_node: Box<str>,
-    /// Whether the backoff is waived for a return to their preferred node, because no packet passes between it and this one.
+    /// Whether the backoff is waived, because the mesh has no path between this node and the one that the guests prefer.
     is_early: bool,
-    /// The unspecified address of the family in which they are connected.
+    /// The address family over which the guests are connected, as its unspecified address.
     family: IpAddr,
-    /// Whether they were sent back before, without success.
+    /// Whether the guests were sent back before, without success.
     has_come_back: bool,
 }
 
-/// Removes the entries that a guest which is connected in `family` may be unable to dial.
+/// Removes the entries that have no address in `family`, over which the guest is connected, because it may be unable to dial
+/// them.
 ///
-/// A dual-stack client prefers IPv6, so the family alone proves nothing. But the guest has already skipped the substitutes
-/// before this node. Its first entry was down then, so that gets one attempt.
+/// A dual-stack client prefers IPv6, so the family alone proves nothing. However, the guest has already skipped the fallback
+/// entries before this node's. Only the first entry gets one attempt regardless, because it was down at that time.
 fn dialable(entries: Vec<Entry>, family: IpAddr, has_come_back: bool) -> Vec<Entry> {
     let is_worth_trying =
         |(index, entry): &(usize, Entry)| !lacks_family_of(&entry.entry, family) || (*index == 0 && !has_come_back);
@@ -167,8 +168,9 @@ struct Group {
 /// The entries that a guest would dial before this node's.
 struct Route {
     entries: Vec<Entry>,
-    /// The guest's entry may have an outdated pin, with which it would be cut off: after a failed TLS handshake it tries no
-    /// other entry. A login of another client of its network shows that the entry works.
+    /// Whether to wait until a client of the same network has logged in at the target, which shows that its entry works.
+    ///
+    /// The guest's entry may have an outdated pin, which would cut it off: after a failed TLS handshake it tries no other entry.
     needs_login: bool,
 }
 
@@ -180,7 +182,7 @@ struct Entry {
     entry: Node,
 }
 
-/// The route of a guest that prefers `ideal_node`. `served` are the maps that the links of its network report.
+/// The route of a guest that prefers `ideal_node`. `served` are the DERP maps that `causeway link` reports for its network.
 fn route(ideal_node: &str, served: &[Arc<DerpMap>], first_entries: &HashMap<String, Node>, fleet: &Snapshot) -> Option<Route> {
     let is_dialled = |region: &&Region| region.nodes.first().is_some_and(|entry| entry.name == ideal_node);
     let mut regions = served.iter().flat_map(|map| map.regions.values()).filter(is_dialled);
@@ -313,7 +315,7 @@ mod tests {
             ("a@7", "a@7 c@7 b@7", Some(("a", false))),
             ("a", "a x b c", Some(("a", false))),
             ("a", "a b! d c", Some(("a", false))),
-            // The guest holds another order.
+            // The guest's map has the entries in another order than the served map.
             ("b", "a b c", Some(("b", false))),
             ("a", "a! b c", Some(("a", true))),
             ("c", "c a", None),

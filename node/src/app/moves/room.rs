@@ -11,7 +11,7 @@ pub(super) enum Shortage {
     Capacity { clients: u64, room: u64, failing: Option<String> },
     #[error("the node has {clients} clients of network {network}, whose admission fails at {refusing}")]
     Admission { network: String, clients: u64, refusing: String },
-    /// The network has no clients here now.
+    /// Only this node admits new clients of the network. This applies even if none is connected now.
     #[error(
         "while this node is out of service, new clients of network {network} are refused, because its admission fails at \
          {refusing} (see `causeway status`)"
@@ -82,7 +82,7 @@ pub(super) fn stranded(facts: &Facts) -> Vec<Shortage> {
 }
 
 fn failing_and_working(facts: &Facts) -> (Vec<&Offer>, Vec<&Offer>) {
-    // An outage of admission that this node shares leaves new clients no worse off.
+    // If admission is failing on this node too, the peer's failure leaves new clients no worse off.
     let is_failing = |offer: &&Offer| offer.is_listener_failing || (offer.is_admission_failing && facts.admits_new);
     nearest(&facts.offers, |offer| &offer.peer).into_iter().partition(is_failing)
 }

@@ -1,4 +1,4 @@
-//! A slot for a slow step, which the task polls alongside its other work.
+//! Holds a slow operation as a future, so that a task can poll it alongside its other work.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -22,7 +22,7 @@ pub(super) struct Relay {
     pub(super) region: RegionId,
     /// The relay's entry in the fleet's map.
     pub(super) entry: Node,
-    /// Its own port beside a proxy, and earlier entries that it still serves.
+    /// The relay's other working entries: its direct port that bypasses a proxy, and older entries that it still serves.
     pub(super) other_entries: Vec<Node>,
     pub(super) summary: NodeSummary,
 }

@@ -23,7 +23,8 @@ use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::dataplane::networks::Network;
 use crate::server::admission::Policy;
 
-/// A node that refuses this many clients of a network is taken to refuse them all.
+/// How many clients of each network another node is asked about. If it refuses all of them, it is assumed to refuse the whole
+/// network.
 const SAMPLE_PER_NETWORK: u64 = 3;
 
 #[derive(Clone)]
@@ -38,10 +39,10 @@ pub(in crate::app) struct Surveyor {
     pub(in crate::app) view: Arc<PresenceView>,
 }
 
-/// How thoroughly another node is checked. Each step includes those before it, and can take several seconds.
+/// How thoroughly another node is checked. Each level includes those before it, and can take several seconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Depth {
-    /// One call for its state.
+    /// One RPC that queries the node's state.
     State,
     Probe,
     /// The node also queries its admission services about some of the clients.
@@ -85,7 +86,7 @@ impl Moving {
     fn refused_by(&self, answer: &v1::DrainStatus) -> Vec<NetworkId> {
         let mut is_admitted: BTreeMap<NetworkId, bool> = BTreeMap::new();
         for (index, (network, _)) in self.sample.iter().enumerate() {
-            // Releases before 0.4.0 give one answer for all.
+            // Releases before 0.4.0 send no per-client results, so fall back to their single result for all clients.
             *is_admitted.entry(*network).or_default() |= answer.admitted.get(index).copied().unwrap_or(!answer.admission_failed);
         }
         is_admitted.into_iter().filter(|(_, is_admitted)| !is_admitted).map(|(network, _)| network).collect()
@@ -134,12 +135,12 @@ impl Surveyor {
     ) -> Earlier {
         let peer = &relay.peer;
         let is_open = peer.is_connected && peer.availability == Availability::Open;
-        // An offer includes a probe, but only of the entry in the fleet's map.
+        // `offer` probes only the entry in the fleet's map, so any other entry is dialled here.
         let dialled = if is_open && *entry == relay.entry { None } else { self.probes.dial(entry).await };
         if is_open && dialled.is_none_or(|dialled| dialled == Dialled::LoggedIn) {
             return Earlier::Asked(self.offer(relay, &Moving::of(guests), fleet, Depth::Admission).await);
         }
-        // Without the prober, the node's reports must suffice.
+        // If the prober is off, infer the result from the availability that the node reports.
         let dialled = dialled.unwrap_or(match peer.availability {
             Availability::Down | Availability::Closed | Availability::Full => Dialled::Unreachable,
             _ => Dialled::Failed,
@@ -160,8 +161,8 @@ impl Surveyor {
             return Offer { peer, ..Offer::default() };
         }
         let closed = self.admission.closed_networks();
-        // Release 0.3.0 fails this check for any network's outage. Its verdict shows whether that outage is the same as this
-        // node's.
+        // A peer on release 0.3.0 reports `admission_failed` if admission is down for any one network. Use its health verdict to
+        // tell whether that is the outage that this node has too.
         let has_known_outage =
             peer.availability.works() && !closed.is_empty() && !summary.proofs().any(|proof| proof == v1::Proof::Admission);
         let (is_admission_failing, refused) = if answer.admission_failed && !answer.by_network && has_known_outage {
@@ -208,8 +209,8 @@ impl Surveyor {
     }
 }
 
-/// Whether a client seems unable to reach other nodes. It has come back after a return, or it has missed this node's own port and
-/// arrived through its proxy.
+/// Whether a client seems unable to reach other nodes: it reconnected here after being sent back to its preferred node, or it
+/// failed to reach this node's direct port and arrived through the proxy.
 fn is_confined(connection: &ClientConnection, own: &Relay) -> bool {
     connection.return_plan().failures > 0 || connection.software.ideal_node.as_deref().is_some_and(|ideal| own.is_named(ideal))
 }

@@ -75,7 +75,8 @@ struct Task {
 }
 
 impl Task {
-    /// Never returns. After `close`, it closes the listeners, drops `closed`, and only reports.
+    /// Serves until `close` is cancelled. Then closes the listeners, drops `closed`, and keeps reporting the node's health. Never
+    /// returns.
     async fn run(mut self, close: CancellationToken, closed: DropGuard) {
         close.run_until_cancelled(self.serve()).await;
         self.listeners.operate(true, self.pressure.stance());
@@ -86,7 +87,8 @@ impl Task {
         }
     }
 
-    /// A step that is started here first runs in the `select!`, after the listeners have been opened or closed.
+    /// The main loop. Futures that an iteration starts are first polled in the `select!`, and so only after the listeners have
+    /// been opened or closed.
     async fn serve(&mut self) {
         loop {
             self.pressure.review_if_due();

@@ -14,7 +14,7 @@ use crate::server::listener::gate::Gate;
 use crate::server::protocol::claims::Fleet;
 use crate::server::protocol::context::NodeContext;
 
-/// With the time to reopen the listener, clients are refused for at most 20 s.
+/// How long a trial waits for clients to move. Including the time to reopen the listener, clients are refused for at most 20 s.
 const DURATION: Duration = Duration::from_secs(19);
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
@@ -60,7 +60,7 @@ impl Trial {
     fn disconnect_sample(&self, network: NetworkId) -> Vec<NodePublic> {
         let mut sample = self.clients.real_connections();
         sample.retain(|connection| connection.network == network);
-        // A client replaces only its home connection at once.
+        // Prefer home connections, because a client reconnects immediately only to its home region.
         sample.sort_by_key(|connection| !connection.is_preferred());
         sample.truncate(SAMPLE_LEN);
         for connection in &sample {

@@ -19,13 +19,13 @@ use crate::app::settings::Config;
 use crate::server::certificates::ServerCertificate;
 use crate::server::certificates::config::Tls;
 
-/// Exists in the data directory while a proxy passes TLS through, so that a restart does not drop the pin.
+/// A file in the data directory that exists while a proxy passes TLS through, so that a restart does not drop the pin.
 const MARKER: &str = "passthrough";
 const MARKER_CONTENT: &[u8] = b"version = 1\n";
 
 /// How often the certificate is compared with the published pin.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Behind a proxy each check is a connection, so the interval doubles up to this.
+/// The longest interval between checks behind a proxy. Each check there opens a connection, so the interval doubles up to this.
 const PROXY_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// Logs the entry for a handwritten DERP map, with which clients accept the self-signed certificate.
@@ -58,7 +58,8 @@ impl MapPin {
                     && config.proxy_protocol.derp.is_empty()
                     && bound.derp.ip().is_loopback()
             }
-            // A DNS name may lead clients to a CDN, which neither the configuration nor this machine's resolver need show.
+            // Pin a certificate file only if the host name is an IP address. A DNS name may lead clients to a CDN, which may be
+            // invisible both in the configuration and to this machine's resolver.
             Tls::Files { .. } if advertise.host_name.parse::<IpAddr>().is_ok() && !advertise.insecure_for_tests => {
                 has_other_port || has_terminating_proxy(config)
             }

@@ -67,7 +67,8 @@ fn field_paths(section: &Declaration) -> Box<dyn Iterator<Item = String>> {
     Box::new(own.chain(nested))
 }
 
-/// Kubernetes sets these in every pod of a namespace that has a Service named `causewayd`, or `causewayd-something`.
+/// Whether `name` looks like a service link: a variable that Kubernetes sets in every pod of a namespace that has a Service named
+/// `causewayd` or `causewayd-something`.
 fn is_service_link(name: &str) -> bool {
     name.ends_with("_PORT") || name.contains("_PORT_") || name.contains("_SERVICE_")
 }

@@ -18,8 +18,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// The sections that set `listen`. Only the text tells a default from the same address written out, and an embedded
-    /// node may have no text.
+    /// The sections that set `listen` explicitly. This rereads the file, because the parsed configuration cannot distinguish a
+    /// default from the same address written out. An embedded node may have no file.
     pub(in crate::app) fn explicit_listeners(&self) -> BTreeSet<String> {
         let written: toml::Table = config::load(&self.path, &self.sets).unwrap_or_default();
         written.into_iter().filter(|(_, section)| section.get("listen").is_some()).map(|(name, _)| name).collect()
@@ -28,16 +28,16 @@ impl Source {
     /// The file as it is now, if it parses. Overrides are merged into it, which drops its comments.
     pub(in crate::app) fn text(&self) -> Option<String> {
         let text = config::read(&self.path).ok()?;
-        // These belong to whatever has started the node, such as `causeway init` in the foreground.
+        // Omit the `log.*` overrides. They belong to whatever started the node, such as `causeway init` in the foreground.
         let sets: Vec<String> = self.sets.iter().filter(|set| !set.starts_with("log.")).cloned().collect();
         let (table, _) = config::parse_with_table::<FileConfig>(&self.path, &text, &sets).ok()?;
         Some(if sets.is_empty() { text } else { table.to_string() })
     }
 
-    /// Reads everything again. Returns the new configuration and the changed fields, and makes it the current one.
+    /// Rereads the configuration and makes it the current one. Returns it with the names of the changed fields.
     ///
     /// # Errors
-    /// [`ConfigError`]: it is not valid, or fields have changed that need a restart. What is in force stays as it is.
+    /// [`ConfigError`]: it is invalid, or a changed field needs a restart. The current configuration is kept.
     pub fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
         let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { self.read_file()? };
         let config = Config::validate(&self.path, &file)?;

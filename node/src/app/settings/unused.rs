@@ -1,4 +1,4 @@
-//! Finds settings that have no effect, because they need another one.
+//! Finds settings that have no effect, because they depend on another setting that is not set.
 
 use super::FileConfig;
 use crate::base::config::Problem;
@@ -6,7 +6,7 @@ use crate::base::config::Problem;
 impl FileConfig {
     /// A warning for each such setting that differs from its default.
     pub(crate) fn without_effect(&self) -> Vec<Problem> {
-        // Keys or whole sections, and the keys of which they need one.
+        // Each pair holds keys (or whole sections), and the keys of which at least one must be set for them to take effect.
         const NEEDS: [(&[&str], &[&str]); 12] = [
             (&["otlp.endpoint"], &["otlp.sample_ratio"]),
             (&["otlp.sample_ratio"], &["otlp.endpoint"]),

@@ -155,7 +155,7 @@ impl Startup<'_> {
         Ok(control)
     }
 
-    /// The key that stands in for the mesh key, if the node has none.
+    /// The file with the key that a standalone node uses in place of a mesh key. `None` if the node has a mesh key.
     fn standalone_key_file(&self) -> Option<PathBuf> {
         self.file.mesh_key_path(Files::Here).is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
     }

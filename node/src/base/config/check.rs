@@ -34,7 +34,7 @@ pub struct Check {
     pub(crate) files: Files,
     /// The policy that is being checked. Only its own files are read.
     pub(crate) policy: Option<Content>,
-    /// If set, collects the problems with files that disable a network but not the node.
+    /// If set, collects problems with files that disable only one network, and so need not stop the node from starting.
     pub(crate) tolerated: Option<Vec<Problem>>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) listeners: Vec<Listening>,

@@ -1,7 +1,7 @@
-//! The tools by which a node's configuration is declared, read and checked. What can be configured stands beside its owner, in a
-//! `config.rs`; the sum of it is `app/settings.rs`.
+//! Tools to declare, read and validate a node's configuration.
 //!
-//! `section!` declares a section, [`load`] reads the text, a [`Check`] collects everything that is wrong with it.
+//! Each section is declared in a `config.rs` beside the code that uses it, and `app/settings.rs` combines them all. `section!`
+//! declares a section, [`load`] reads the file, and a [`Check`] collects all of its problems.
 
 mod check;
 mod error;

@@ -122,7 +122,7 @@ pub struct Field {
 }
 
 impl Field {
-    /// An option that accepts any value, and is shown with its default.
+    /// The default properties: the option accepts any value, needs a restart to change, and is shown with its default.
     pub const PLAIN: Self = Self { name: "", text: &[], range: 0..=u64::MAX, live: false, example: "" };
 }
 

@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors kept for everything other than clients: logs, Raft, links, listeners, operators.
+/// Descriptors reserved for everything other than clients: logs, Raft, mesh links, listeners, operators.
 const RESERVED: u64 = 256;
 
-/// The limit belongs to the process, so nodes that are embedded in one process share the budget too.
+/// How many descriptors clients may use, and how many they do use. These are global, because the limit applies to the whole
+/// process, even if it embeds several nodes.
 static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
 static IN_USE: AtomicUsize = AtomicUsize::new(0);
 
@@ -53,7 +54,7 @@ pub fn clients_max(wanted: usize) -> usize {
 
 /// How many of the `wanted` clients fit within `descriptors`, where `None` means no limit. The result is at least 1.
 fn fit(wanted: usize, descriptors: Option<u64>) -> usize {
-    // A limit too low for the reserve leaves half of it to clients.
+    // If the limit is too low for the full reserve, clients still get half of it.
     let room = descriptors.map(|descriptors| descriptors.saturating_sub(RESERVED).max(descriptors / 2));
     room.and_then(|room| usize::try_from(room).ok()).map_or(wanted, |room| room.min(wanted)).max(1)
 }

@@ -18,7 +18,7 @@ pub enum Cause {
     MeshKey,
     /// Clients cannot verify this node's certificate.
     Certificate,
-    /// The same, but a proxy in front of the node may present its own certificate.
+    /// The certificate has a fault, but clients may not see it, because a proxy in front of the node may present its own.
     UnseenCertificate,
     /// The node has reached its connection limit, or leaves clients to other nodes because its egress budget is spent.
     Full,
@@ -63,14 +63,14 @@ pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// Returns the findings of one health check; none if it passes.
 type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
-/// What the node has decided about a condition under which it could both serve and withdraw.
+/// Whether the node withdraws or keeps serving in a situation that allows either, such as a spent budget or a connection limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stance {
     #[default]
     Normal,
-    /// It refuses clients as a full node does, for this reason, although it would serve them if it were needed.
+    /// The node refuses clients as a full node does, for the given reason, but would serve them if no other node could.
     Standby(&'static str),
-    /// Clients may reach no other node, so it withdraws only if it cannot serve them at all.
+    /// Clients may reach no other node, so this one withdraws only if it cannot serve them at all.
     LastResort,
 }
 
@@ -146,7 +146,7 @@ impl Health {
         self.add_findings(move || Vec::from_iter(job.finding()));
     }
 
-    /// What degrades the service to clients, and what refuses new clients although the node has no fault.
+    /// The current warnings: problems that degrade the service, and reasons other than faults for which new clients are refused.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         messages(self.warning_findings())
@@ -189,7 +189,7 @@ impl Health {
         self.is_certificate_fault_shared.store(is_shared, Ordering::Relaxed);
     }
 
-    /// Why a load balancer should prefer other nodes. A fault that all of them share is no reason.
+    /// Why a load balancer should prefer other nodes. A certificate fault that all nodes share does not count.
     pub(crate) fn not_serving_because(&self) -> Vec<String> {
         if self.is_certificate_fault_shared.load(Ordering::Relaxed) {
             return self.reasons(|cause| cause.keeps_clients_out() && cause != Cause::Certificate);

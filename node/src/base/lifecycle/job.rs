@@ -21,7 +21,8 @@ pub(crate) struct Job {
     outage: Arc<Mutex<Outage>>,
 }
 
-// Released types that hold a job have this trait, and a panic cannot leave an outage half recorded.
+// Public types that contain a `Job` were released as `UnwindSafe`, and must stay so. This is sound, because a panic cannot leave
+// an outage half recorded.
 impl UnwindSafe for Job {}
 
 impl Job {
@@ -39,7 +40,7 @@ impl Job {
         Self { code, grace: REMOTE_GRACE, ..Self::local(task) }
     }
 
-    /// Records an attempt. Other nodes learn the error, so it must hold no secret.
+    /// Records the outcome of an attempt. The error is sent to other nodes, so it must contain no secret.
     pub(crate) fn record<T>(&self, outcome: &Result<T, impl Display>) {
         match outcome {
             Ok(_) => self.succeeded(),

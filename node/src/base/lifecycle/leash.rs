@@ -1,5 +1,5 @@
-//! `--leash FILE`: the parent process holds an exclusive lock on FILE, and the node exits when the lock is released,
-//! even by `kill -9`.
+//! Implements `--leash FILE`, which ties the node's lifetime to its parent's. The parent holds an exclusive lock on FILE, and the
+//! node exits when that is released, even by `kill -9`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use causeway_secret_file::input;
 use rustix::fs::{FlockOperation, flock};
 use tokio_util::sync::CancellationToken;
 
-/// The leash file cannot be used.
+/// The file given to `--leash` cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("--leash {}: {source}: expected a file on which the parent process holds an exclusive lock", path.display())]
 pub struct LeashError {

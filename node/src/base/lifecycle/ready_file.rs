@@ -14,20 +14,21 @@ pub const VERSION: u32 = 1;
 /// The contents of the file, documented in `docs/operations/configuration.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ready {
-    /// `VERSION`.
+    /// The version of the file's format: `VERSION`.
     pub version: u32,
     /// The node's name.
     pub name: String,
-    /// 16 hex digits.
+    /// The node's ID, as 16 hex digits.
     pub node_id: String,
     /// Process id.
     pub pid: u32,
     /// The node's epoch, which increases at each start.
     pub epoch: u64,
-    /// The listeners' addresses by name, under `listeners`. Those that the first release had are also top-level fields.
+    /// The listeners' addresses by name, under `listeners`. For compatibility, those that the first release had are also
+    /// top-level fields.
     #[serde(flatten)]
     pub listeners: v1::Listeners,
-    /// 64 hex digits.
+    /// The node's DERP public key, as 64 hex digits.
     pub derp_public_key: String,
 }
 

@@ -44,7 +44,7 @@ impl Runtimes {
         self.control.handle()
     }
 
-    /// Where connections and links run after login.
+    /// The runtime on which client connections and mesh links run after login.
     #[must_use]
     pub fn packet(&self) -> &Handle {
         self.packet.handle()

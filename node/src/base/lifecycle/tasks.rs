@@ -59,7 +59,7 @@ pub(crate) async fn grace_over(cancel: CancellationToken, hurry: CancellationTok
     hurry.run_until_cancelled(tokio::time::sleep(REQUEST_GRACE)).await;
 }
 
-/// tokio compiles about 200 functions for each type of task, so all tasks share one type.
+/// Spawns a boxed task. Tokio instantiates about 200 functions for each type of task, so boxing lets all tasks share one type.
 pub(crate) fn spawn_boxed<T: Send + 'static>(
     tracker: &TaskTracker,
     runtime: &Handle,

@@ -1,4 +1,5 @@
-//! Access to the collector at `otlp.endpoint`, from the standard `OTEL_EXPORTER_OTLP_*` variables.
+//! Connects to the OpenTelemetry collector at `otlp.endpoint`, with headers and TLS settings from the standard
+//! `OTEL_EXPORTER_OTLP_*` environment variables.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -34,7 +35,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Reads the variables and their files.
+    /// Reads the environment variables, and the files that they name.
     pub(crate) fn load(otlp: &Otlp) -> Result<Self, Problem> {
         let endpoint = Endpoint::from_shared(otlp.endpoint.clone())
             .map_err(|_| Problem::new("otlp.endpoint", "invalid URL: expected one such as https://otlp.example.com:4317"))?
@@ -43,18 +44,20 @@ impl Collector {
         if otlp.is_https() {
             return Ok(Self { endpoint, headers: read_headers()?, tls: Some(Arc::new(read_tls()?)) });
         }
-        // Release 0.3.0 starts with a malformed list, of which the library sends what it can parse.
+        // Release 0.3.0 started despite a malformed `OTEL_EXPORTER_OTLP_HEADERS`. So that an upgrade still starts, that is only a
+        // warning here (see `warnings`), and the `opentelemetry-otlp` crate sends the headers that it can parse.
         Ok(Self { endpoint, headers: read_headers().unwrap_or_default(), tls: None })
     }
 
-    /// Needs a runtime. Connects at the first export.
+    /// Builds the span exporter, which connects at its first export. Must be called within a Tokio runtime.
     pub(super) fn exporter(self) -> Result<SpanExporter, ExporterBuildError> {
         let Self { endpoint, headers, tls } = self;
         let channel = match tls {
             Some(tls) => endpoint.connect_with_connector_lazy(Connector::new(Transport::Tcp { tls })),
             None => endpoint.connect_lazy(),
         };
-        // Replaces the library's own copies, which are not marked as sensitive.
+        // `opentelemetry-otlp` reads the same headers from the environment, but does not mark them as sensitive. Overwrite them
+        // with our copies, which are marked, so that their values are never printed.
         let set_headers = move |mut request: tonic::Request<()>| {
             request.metadata_mut().as_mut().extend(headers.clone());
             Ok(request)
@@ -68,7 +71,7 @@ impl Collector {
     }
 }
 
-/// The variables that do not have their usual effect.
+/// Warnings about `OTEL_EXPORTER_OTLP_*` variables that are set but ignored or malformed.
 pub(crate) fn warnings(otlp: Option<&Otlp>) -> Vec<Problem> {
     let mut warnings = Vec::new();
     if let Some(endpoint) = Variable::find("ENDPOINT")
@@ -97,7 +100,7 @@ struct Variable {
 }
 
 impl Variable {
-    /// The form for traces takes precedence. An empty variable counts as unset.
+    /// Reads `OTEL_EXPORTER_OTLP_TRACES_{suffix}`, or else `OTEL_EXPORTER_OTLP_{suffix}`. An empty variable counts as unset.
     fn find(suffix: &str) -> Option<Self> {
         for name in [format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"), format!("OTEL_EXPORTER_OTLP_{suffix}")] {
             let value = std::env::var_os(&name).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A span exporter that logs each cause of an outage once, and logs the recovery. The library would log every failed
+//! A span exporter that logs each cause of an outage once, and logs the recovery. The OpenTelemetry SDK would log every failed
 //! batch.
 
 use std::sync::{LazyLock, Once};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::rejections::Rejections;
 use crate::base::lifecycle::job::Job;
 
-/// A process has one exporter, which starts before its node.
+/// Tracks whether trace export is failing. It is global, because a process has one exporter, which starts before the node.
 pub(crate) static EXPORTING_TRACES: LazyLock<Job> =
     LazyLock::new(|| Job::remote(Code::JobFailing, "export traces to otlp.endpoint"));
 
@@ -28,7 +28,7 @@ pub(super) struct OutageLogger<E> {
     endpoint: String,
     /// The causes logged during the current outage.
     causes: Mutex<Vec<String>>,
-    /// The process is exiting, so a failure says nothing about the collector.
+    /// Cancelled when the exiting process stops waiting for the export. A failure after that is not the collector's fault.
     abandoned: CancellationToken,
     rejections: Rejections,
     first_rejection: Once,

@@ -11,7 +11,7 @@ use super::process::ProcessMetrics;
 /// `Content-Type` of [`Exporter::text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A registry that holds the process's own metrics; each area adds its own, in `app.rs`.
+/// A registry that holds the process's own metrics. The node's components add theirs at startup.
 #[must_use]
 pub fn registry() -> Registry {
     let mut registry = Registry::default();
@@ -19,7 +19,7 @@ pub fn registry() -> Registry {
     registry
 }
 
-/// What is exported. Cheap to clone.
+/// The metrics that the node exports. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Exporter {
     registry: Arc<RwLock<Registry>>,

@@ -13,7 +13,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use super::grpc_status::RecordStatusLayer;
 use super::traces::{TARGET, extract, sample};
 
-/// Opens the spans.
+/// A Tower layer that opens a span for each traced gRPC request.
 #[derive(Clone, Copy, Debug)]
 pub struct TraceLayer {
     starts: bool,

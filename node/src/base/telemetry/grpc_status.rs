@@ -15,8 +15,10 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::traces::TARGET;
 
-/// Must be applied directly inside the layer that opens the span. That layer's released API is generic over the response, so it
-/// cannot record the status itself.
+/// A layer that records the gRPC status in the request's span.
+///
+/// It must be applied directly inside the layer that opens the span. That layer's released API is generic over the response, so
+/// it cannot record the status itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordStatusLayer;
 
@@ -45,7 +47,8 @@ fn record_headers(span: &tracing::Span, headers: &HeaderMap) {
     }
 }
 
-/// The span of a request that has no response yet. It is dropped if the caller gives up, or its deadline passes.
+/// Holds the span of a request that has no response yet. If it is dropped because the caller gives up or the deadline passes, it
+/// records the request as cancelled.
 struct Unanswered(Option<tracing::Span>);
 
 impl Unanswered {

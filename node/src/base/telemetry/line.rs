@@ -1,4 +1,4 @@
-//! Writes each log event as one line, with its level in the form that the reader of standard error expects.
+//! Writes each log event as one line on standard error, with a syslog priority prefix if that is the systemd journal.
 
 use std::io::{self, Write};
 use std::sync::LazyLock;
@@ -12,13 +12,16 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use super::config::LogFormat;
 use super::stderr::StandardError;
 
-/// Whether standard error is the journal. The variable alone is not enough: a child inherits it, even if its standard error is a file.
+/// Whether standard error is connected to the systemd journal.
+///
+/// systemd puts the device and inode of that stream in `JOURNAL_STREAM`. They are compared with those of standard error, because
+/// a child process inherits the variable even if its standard error is redirected to a file.
 pub static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
     let stream = rustix::fs::fstat(io::stderr()).map(|stream| format!("{}:{}", stream.st_dev, stream.st_ino));
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
 });
 
-/// One call of `write` is one event.
+/// A writer that treats each call of `write` as one log event, of the given format and level.
 pub(super) struct Line(pub(super) LogFormat, pub(super) Level);
 
 impl MakeWriter<'_> for Line {
@@ -35,7 +38,7 @@ impl MakeWriter<'_> for Line {
 
 impl Write for Line {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        // As in sd-daemon(3).
+        // The journal's priority prefixes, as defined in sd-daemon(3).
         let priority = match self.1 {
             _ if !*IS_JOURNAL => "",
             Level::ERROR => "<3>",

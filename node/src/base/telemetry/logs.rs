@@ -36,7 +36,7 @@ impl LogFilter {
     /// # Errors
     /// [`LogsError::Filter`].
     pub fn set(&self, filter: &str) -> Result<(), LogsError> {
-        // The subscriber lives as long as the process.
+        // This fails only if the subscriber is gone, and it lives as long as the process.
         drop(self.handle.reload(self::filter(filter)?));
         log_fault(filter);
         Ok(())
@@ -91,7 +91,8 @@ fn filter(configured: &str) -> Result<EnvFilter, LogsError> {
     Ok(EnvFilter::builder().parse(format!("{QUIETER}{moved},{configured}"))?)
 }
 
-/// The layer of each module that was at the crate root until release 0.2.0.
+/// The modules that were at the crate root until release 0.2.0, by their present parent module. Log filters that use the old
+/// paths keep working.
 const LAYERS: [(&str, &[&str]); 5] = [
     ("base", &["config", "http_client", "lifecycle", "telemetry"]),
     ("dataplane", &["clients", "derp_mesh", "forward", "limits", "mesh", "networks", "pump", "router", "transport"]),
@@ -100,7 +101,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
     ("app", &["mesh_port"]),
 ];
 
-/// The equivalent of a directive that names such a module by its former path.
+/// Rewrites a filter directive that names one of the `LAYERS` modules by its old path. `None` for any other directive.
 fn in_layer(directive: &str) -> Option<String> {
     let rest = directive.trim().strip_prefix("causeway_node::")?;
     let module = rest.split([':', '=', '[']).next()?;

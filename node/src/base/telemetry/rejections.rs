@@ -1,4 +1,5 @@
-//! Learns of spans that a collector rejects from a batch that it accepts. The exporter reports these only as a log event.
+//! Captures the reason when a trace collector accepts a batch but rejects some of its spans. The OTLP exporter reports this only
+//! as a log event.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// The name of that event. The layer must get no other.
+/// The name of the exporter's log event for rejected spans. The `Rejections` layer must be filtered to receive only this event.
 pub(super) const EVENT: &str = "TonicTracesClient.PartialSuccess";
 
 /// The collector's reason for its latest rejection.

@@ -32,13 +32,14 @@ use crate::base::config::{Problem, without_credentials};
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
 pub const TARGET: &str = "causeway_trace";
 
-/// The most spans of queued packets, and the most that wait for export: a connection that closes ends all of its spans at once.
+/// The limit both on open spans of queued packets and on spans that await export. The two are equal, because a connection that
+/// closes ends all of its spans at once.
 pub(crate) const SPANS_MAX: usize = 8_192;
 
-/// Shorter than the library's own timeout of 5 s.
+/// How long a flush at exit may take. This is shorter than the OpenTelemetry SDK's own timeout of 5 s.
 const FLUSH: Duration = Duration::from_secs(4);
 
-/// Enough to write a batch to an open connection.
+/// How long a flush may take while clients wait for a restart. This is enough to write a batch to an open connection.
 const BRIEF_FLUSH: Duration = Duration::from_millis(100);
 
 /// Sampling threshold on a 32-bit random number; unset: nothing is traced.
@@ -116,7 +117,7 @@ impl Traces {
             .with_span_processor(AddAttributes(place))
             .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(batches.build()).build())
             .with_resource(resource)
-            // Roots are sampled by `sample`, before their span exists.
+            // Always keep root spans: `sample` has made the sampling decision before they are created.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
             .build();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the ratio is 0 to 1")]
@@ -150,7 +151,7 @@ impl Traces {
     }
 
     fn flush_within(&self, timeout: Duration) -> Result<(), OTelSdkError> {
-        // The library's own timeout would log an error about a stuck thread.
+        // Wait with our own timeout, because the SDK's would log an error about a stuck thread.
         let provider = self.provider.clone();
         let (sender, result) = mpsc::sync_channel(1);
         let _detached = std::thread::Builder::new().spawn(move || sender.send(provider.shutdown()));
@@ -159,7 +160,7 @@ impl Traces {
     }
 }
 
-/// The span of a proposal to Raft, if the sampler lets a trace start with it; else a disabled one.
+/// A span for a Raft proposal. It starts a new trace if the sampler picks it, and is disabled otherwise.
 #[must_use]
 pub fn proposal() -> tracing::Span {
     if sample() {

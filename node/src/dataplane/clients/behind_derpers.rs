@@ -1,7 +1,7 @@
-//! The keys that this node claims for clients of the upstream derpers it watches.
+//! The keys that this node claims (announces to the fleet as reachable here) for clients of the `derper` servers that it watches.
 //!
 //! A node has one claim per key. A local client takes the claim over and returns it on disconnect, each in a single batch of the
-//! owner log, so the key is never seen unclaimed. Callers hold the lock of the key's shard.
+//! owner log (the node's published list of claims), so the key is never seen unclaimed. Callers hold the lock of the key's shard.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

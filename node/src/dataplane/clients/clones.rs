@@ -1,4 +1,5 @@
-//! Raises the clone alarm when a local key has two live home connections for 30 s (`docs/protocols/presence.md`).
+//! Detects cloned machines: raises an alarm when a key has live home connections both here and on another node for 30 s
+//! (`docs/protocols/presence.md`).
 //!
 //! Clients get a Health frame. Routing is unaffected.
 
@@ -56,7 +57,7 @@ impl CloneWatch {
         self.recheck_at = None;
         let keys: Vec<NodePublic> = self.asked.keys().copied().collect();
         for key in keys {
-            // The loss or return of a node produces no event per claim.
+            // Re-read the key's claims, because the loss or return of a whole node produces no event for each of its claims.
             self.look_at(key, now);
             let Some(asked_at) = self.asked.get_mut(&key) else { continue };
             self.recheck_at = Some(now + RECHECK);

@@ -60,7 +60,7 @@ impl ClientFacts {
 pub(crate) struct Software {
     pub(crate) app_name: Box<str>,
     pub(crate) protocol_version: i64,
-    /// The DERP map entry that the client prefers: `NAME` or `NAME@REGION`, without a link's suffix.
+    /// The DERP map entry that the client prefers: `NAME` or `NAME@REGION`, without the suffix that `causeway link` may append.
     pub(crate) ideal_node: Option<Box<str>>,
 }
 
@@ -134,7 +134,7 @@ pub struct ClientConnection {
     pub(super) is_active: AtomicBool,
     pub(super) preferred: AtomicBool,
     pub(super) return_plan: Mutex<ReturnPlan>,
-    /// The clock of the newest claim of the key that was known at login, or that has since triggered a liveness check.
+    /// The timestamp of the newest claim of the key that was known at login, or that has since triggered a liveness check.
     pub(super) known_us: AtomicU64,
     /// The connection is in the list of pending liveness checks.
     pub(super) has_pending_check: AtomicBool,

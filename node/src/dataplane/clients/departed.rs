@@ -16,7 +16,7 @@ use super::Delivery;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
 use crate::dataplane::pump::queues::{Outbox, PumpShared, QueueLimits};
 
-/// The longest time from a disconnect to the next login, which is the maximum backoff of upstream clients.
+/// The longest expected time from a disconnect to the next login, which is the maximum backoff of Tailscale clients.
 pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time from the new login until every node routes packets there.
@@ -28,7 +28,7 @@ pub(super) type Kept = Outbox<Frame, Delivery>;
 struct Client {
     /// `None` once the client has reconnected.
     kept: Option<Kept>,
-    /// Its last local connection has closed, so only this entry keeps the key claimed.
+    /// Whether the client's last local connection has closed, so that only this entry keeps the key claimed.
     has_left: bool,
     /// When the entry expires.
     due: Instant,

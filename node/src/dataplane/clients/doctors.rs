@@ -10,7 +10,7 @@ const LIFETIME_MIN: Duration = Duration::from_secs(30);
 const LIFETIME_PER_SERVER: Duration = Duration::from_secs(10);
 const LIFETIME_MAX: Duration = Duration::from_secs(600);
 
-/// A further key replaces the oldest.
+/// The most keys that are admitted at once. A further key replaces the oldest.
 const KEYS_MAX: usize = 16;
 
 /// Each key, with the time at which its admission expires.

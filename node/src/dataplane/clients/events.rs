@@ -68,7 +68,7 @@ impl Follower {
                         self.apply_to(client, event, now);
                     }
                 }
-                // Only watchers need an update: the clone watch rechecks periodically.
+                // Only the watching derpers need an update here. `CloneWatch` rechecks periodically by itself.
                 PresenceEvent::OwnerLost { .. } | PresenceEvent::OwnerBack { .. } | PresenceEvent::RegionLearnt { .. } => {
                     nodes_changed = true;
                 }

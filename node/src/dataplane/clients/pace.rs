@@ -41,7 +41,7 @@ impl Rates {
     }
 }
 
-/// The bucket that all connections of a key share. Created on first use.
+/// The token bucket that all connections of a key share. Created on first use.
 pub(super) type KeyBucket = Arc<Mutex<Option<TokenBucket>>>;
 
 /// The rate limiter of one connection.

@@ -16,7 +16,7 @@ use super::connection::ClientConnection;
 /// The most peers tracked per connection. Beyond it, the least recently seen are forgotten.
 pub const TRACKED_PEERS_MAX: usize = 4_096;
 
-/// Sharding keeps the writers of different connections from contending for one lock.
+/// The number of locks in the index. Sharding keeps the writers of different connections from contending for one lock.
 const SHARDS: usize = 64;
 
 type Subscribers = HashMap<u64, Arc<ClientConnection>>;

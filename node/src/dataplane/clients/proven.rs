@@ -23,11 +23,11 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// cannot divert them.
 pub const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(10);
 
-/// Considered live.
+/// State: the connection is considered live.
 const PROVEN: u8 = 0;
-/// A liveness check is pending.
+/// State: a liveness check is pending.
 const ASKED: u8 = 1;
-/// Silent for too long.
+/// State: the connection has been silent for too long.
 const SUSPECT: u8 = 2;
 
 /// The value of `answered_ms` before the first answer.

@@ -18,7 +18,8 @@ const AGE_MAX: Duration = Duration::from_secs(3_600);
 
 /// A key that was refused repeatedly counts as retrying for this long.
 const RETRY_WINDOW: Duration = Duration::from_secs(300);
-/// This many retrying keys count as one key towards their source's share of a full table.
+/// When a full table is pruned, this many retrying keys count as one key towards their source's share, so they are kept in
+/// preference.
 const RETRYING_PER_SHARE: usize = 64;
 
 /// Why a login was refused.

@@ -75,7 +75,7 @@ struct KeyState {
 /// The dependencies of a [`Registry`].
 #[derive(Clone)]
 pub struct RegistryParts {
-    /// This node's owner log, on which every change is published.
+    /// This node's owner log, which publishes to the fleet the keys that are connected here.
     pub owner_log: OwnerLog,
     /// The fleet's presence table.
     pub view: Arc<PresenceView>,

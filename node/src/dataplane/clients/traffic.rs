@@ -55,7 +55,7 @@ impl PacketCount {
     }
 }
 
-// Part of the released API. A panic leaves no field half updated.
+// `Traffic` was released as `RefUnwindSafe`, and must stay so. This is sound, because a panic leaves no field half updated.
 impl std::panic::RefUnwindSafe for Traffic {}
 
 impl Traffic {
@@ -106,17 +106,17 @@ impl Traffic {
         }
     }
 
-    /// Called by the reader only.
+    /// Counts received bytes. Only the connection's reader may call this.
     pub(crate) fn note_received(&self, bytes: usize) {
         self.received.store(self.received() + bytes as u64, Ordering::Relaxed);
     }
 
-    /// Called by the writer only.
+    /// Counts written bytes. Only the connection's writer may call this.
     pub(crate) fn note_sent(&self, bytes: usize) {
         self.sent.store(self.sent() + bytes as u64, Ordering::Relaxed);
     }
 
-    /// Called by the writer only.
+    /// Adds `source` to the estimate of distinct senders. Only the connection's writer may call this.
     pub(crate) fn note_sender(&self, source: &NodePublic) {
         self.senders.get_or_init(Box::default).add(source);
     }

@@ -1,4 +1,5 @@
-//! Upstream derpers that watch the clients of this node (`derp.md` section 5.7), and those of its region or fleet.
+//! Announces connects and disconnects to the `derper` servers that watch this node (`derp.md` section 5.7). This covers the
+//! node's own clients, and those of its region or fleet.
 
 use std::collections::HashSet;
 use std::sync::Arc;

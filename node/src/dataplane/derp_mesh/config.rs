@@ -11,7 +11,7 @@ use crate::dataplane::clients::Announce;
 /// The most derpers that a node dials.
 const DERPERS_MAX: usize = 64;
 
-/// The most keys of their clients: half of a node's claims, so that its own clients always fit.
+/// The upper limit of `keys_max`: half of the keys that a node may claim, so that its own clients always fit.
 const DERPER_KEYS_MAX: u64 = (CLIENTS_PER_OWNER_MAX / 2) as u64;
 
 section! {

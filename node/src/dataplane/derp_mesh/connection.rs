@@ -162,13 +162,13 @@ impl FrameHandler for LinkHandler<'_> {
             // The derper's mesh peers are not clients.
             Frame::PeerPresent { peer, flags, .. } if peer == self.own || flags.contains(PresentFlags::MESH_PEER) => {}
             Frame::PeerPresent { peer, .. } if !peer.is_zero() => self.learned.present(peer),
-            // For any reason, including a forwarded packet whose destination was not there.
+            // Remove the key whatever the reason is, including a forwarded packet whose destination was not there.
             Frame::PeerGone { peer, .. } => self.learned.gone(&peer),
             Frame::Ping { data } => {
                 // As on all connections, at most one pong is queued.
                 self.learned.link.outbox().push_pong(data);
             }
-            // Keepalives, notices for a client's user, and packets to this node's server key, which no client has.
+            // Ignore keepalives, notices for a client's user, and packets to this node's server key, which no client has.
             _ => {}
         }
         Ok(true)

@@ -1,5 +1,5 @@
-//! Links to upstream derpers that this node dials and watches, so that their clients are reachable from the whole fleet
-//! (`derp.md` section 8).
+//! Links to upstream derpers (Tailscale's `derper` servers) that this node dials and watches, so that their clients are reachable
+//! from the whole fleet (`derp.md` section 8).
 //!
 //! A link is a client connection that logs in with this node's server key and the DERP mesh key. The derper announces its clients
 //! on it, and this node sends ForwardPacket frames. The node claims those keys at a lower priority than any node's own client.

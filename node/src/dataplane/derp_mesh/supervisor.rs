@@ -13,7 +13,8 @@ use super::DerpMeshParts;
 use super::config::Derper;
 use super::connection::{self, LinkEnd};
 
-/// Replaces [`WATCH_RETRY`] for a host that turned out to be a node of this fleet. It may become a derper again.
+/// The redial interval, in place of [`WATCH_RETRY`], for a host that turned out to be a node of this fleet. It is still
+/// redialled, because it may become a derper again.
 const SIBLING_RETRY: Duration = Duration::from_secs(60);
 
 /// Maintains the link until cancelled, or until the address turns out to be this node's.

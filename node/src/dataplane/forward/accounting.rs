@@ -11,10 +11,10 @@ use causeway_proto::packet::Payload;
 use super::DropReason;
 use super::spans::{Outcome, PacketSpans};
 
-/// The kinds of packet that upstream dashboards distinguish.
+/// The kinds of packet that dashboards for Tailscale's `derper` distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PacketKind {
-    /// Path discovery.
+    /// Disco, Tailscale's protocol for path discovery.
     Disco,
     /// Everything else.
     Other,
@@ -92,7 +92,7 @@ impl Tally {
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
     tally: Tally,
-    /// Of the sampled ones.
+    /// The span slots of those packets that are sampled for tracing.
     span_slots: Vec<NonZeroU16>,
 }
 
@@ -120,7 +120,7 @@ impl Leaving {
 pub enum Neighbour {
     /// A client connected here.
     Client,
-    /// Another node of the fleet, over a link.
+    /// Another node of the fleet, over a mesh link.
     Node,
     /// An upstream derper.
     Derper,
@@ -141,10 +141,10 @@ impl Neighbour {
     }
 }
 
-/// Enough that few threads share one.
+/// The number of counter shards, enough that few threads share one.
 const SHARDS: usize = 16;
 
-/// The weight of a new sample in the moving average, as in upstream servers.
+/// The weight of a new sample in the moving average of the queueing delay, as in Tailscale's `derper`.
 const QUEUE_WEIGHT: f64 = 0.1;
 
 /// Upper bounds of [`PacketTotals::writes`], in frames.
@@ -174,7 +174,8 @@ struct Shard {
     queued: AtomicI64,
 }
 
-/// Counts every packet once when it is received, and once when it is delivered or dropped. The latter ends its span.
+/// Counts every packet once when it is received, and once when it is delivered or dropped. The second count also ends its tracing
+/// span.
 #[derive(Debug, Default)]
 pub struct Accounting {
     shards: [Shard; SHARDS],
@@ -197,7 +198,7 @@ pub struct PacketTotals {
     pub delivered_bytes: [u64; Neighbour::ALL.len()],
     /// By [`DropReason`], in the order of [`DropReason::ALL`].
     pub dropped: [Tally; DropReason::ALL.len()],
-    /// Dropped so that their sender slows down.
+    /// Packets that were dropped deliberately, so that their sender slows down.
     pub dropped_for_backlog: Tally,
     /// A histogram of frames per write to clients and nodes, with a bucket for each of [`WRITE_BOUNDS`] and one for the rest.
     pub writes: [u64; WRITE_BOUNDS.len() + 1],

@@ -4,12 +4,13 @@ use bytes::{Buf as _, BytesMut};
 use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{Class, Payload};
 
-/// Bounds the time for which a burst holds a queue's lock.
+/// The most packets in a tail, which bounds the time for which a burst holds a queue's lock.
 const TAIL_LEN_MAX: usize = 23;
 
-/// The payloads of the data packets that follow one in its read buffer, with the same header and length.
+/// The tail of a burst: the payloads of the data packets that follow a first packet in the read buffer, with the same header and
+/// length.
 ///
-/// The queue that accepts that packet may take them too. Those that it leaves stay in the buffer, and are decoded as usual.
+/// The queue that accepts the first packet may take them too. Those that it leaves stay in the buffer, and are decoded as usual.
 #[derive(Debug, Default)]
 pub struct BurstTail<'a> {
     buffer: Option<&'a mut BytesMut>,
@@ -23,7 +24,7 @@ pub struct BurstTail<'a> {
 impl<'a> BurstTail<'a> {
     /// The packets behind `first`, whose frame began with `header` and has just been taken from `buffer`.
     pub(crate) fn of(first: &Payload, header: &[u8], buffer: &'a mut BytesMut) -> Self {
-        // An empty payload would pin the buffer without being charged for it.
+        // An empty payload would keep the read buffer allocated without counting against the memory budget.
         if first.class() != Class::Data || first.is_empty() {
             return Self::default();
         }

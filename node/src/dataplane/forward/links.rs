@@ -21,7 +21,7 @@ pub trait NodeLinks: Send + Sync {
         self.forward_to(node, packet)
     }
 
-    /// Notifies `node` that a claim it used is stale. Returns false if the notice could not be queued.
+    /// Notifies `node` that it routed a packet by an outdated claim. Returns false if the notice could not be queued.
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool;
 
     /// Asks `node` to notify its client `src` that there is no route to `dst`. The request may be lost.

@@ -44,7 +44,7 @@ pub trait PacketTaker<P>: Send + Sync {
         self.take(packet);
     }
 
-    /// Another node found no route for a packet from `src`, a client of this node, to `dst`.
+    /// Handles another node's report that it has no route for a packet from `src`, a client of this node, to `dst`.
     fn not_here(&self, _src: NodePublic, _dst: NodePublic) {}
 }
 

@@ -101,7 +101,7 @@ impl Slots {
 
 /// The spans of the sampled packets that are at this node. Unsampled packets never touch it.
 ///
-/// The wrapper keeps the auto traits of the released types that contain this.
+/// `AssertUnwindSafe` preserves the auto traits of the released public types that contain this one.
 #[derive(Debug, Default)]
 pub(crate) struct PacketSpans(AssertUnwindSafe<Mutex<Slots>>);
 

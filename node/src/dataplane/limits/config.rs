@@ -6,8 +6,8 @@ use causeway_proto::units;
 
 use crate::base::config::{Check, Section, section};
 
-/// Holds 32 packets of the maximum size, because a prober keeps 30 in flight and treats any loss as a failure (`stock-clients.md`
-/// section 4).
+/// Default of `limits.client_queue_bytes`. It holds 32 packets of the maximum size, because Tailscale's prober keeps 30 in flight
+/// and treats any loss as a failure (`stock-clients.md` section 4).
 pub const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
 
 /// Default of `limits.queue_bytes_total`.
@@ -16,7 +16,7 @@ pub const MEMORY_BUDGET_BYTES: usize = 256 << 20;
 /// Default of `limits.connections_per_key`.
 pub const CONNECTIONS_PER_KEY: usize = 16;
 
-/// The largest packet must fit.
+/// The minimum size of a queue or a burst, which must fit the largest packet.
 const PACKET_ROOM: u64 = 128 * 1024;
 
 /// The lowest rate limit, in bytes per second. Below it, a single packet would pause reading for many seconds.
@@ -40,7 +40,7 @@ section! {
         /// Rate of new connections from all sources, per core. The burst is twice the rate; further
         /// connections are queued for up to 8 s.
         accepts_per_second_per_core: u64 = 500, range: 1..=1_000_000, live: true;
-        // Upstream clients hold a connection to the home region of each peer they talk to.
+        // The defaults are high, because Tailscale clients hold a connection to the home region of each peer they talk to.
         /// Maximum logged-in connections per source.
         authenticated_per_ipv4: usize = 25_000, range: 1..=1_000_000, live: true;
         authenticated_per_ipv6: usize = 25_000, range: 1..=1_000_000, live: true;
@@ -54,7 +54,7 @@ section! {
         /// KiB above 90 %.
         #[serde(deserialize_with = "units::bytes")]
         client_queue_bytes: usize = CLIENT_QUEUE_BYTES, range: PACKET_ROOM..=GIB;
-        // `stock-clients.md` section 2.
+        // For the client behaviour behind this limit, see `stock-clients.md` section 2.
         /// Maximum connections per key on this node; a further one closes the least recently active. Set it
         /// to at least the number of regions: with a cross-listed DERP map, a Tailscale client that reaches
         /// only one region opens a connection for each home region of its peers.
@@ -79,7 +79,7 @@ section! {
         sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
         /// Spread bursts of packets for distant clients, which speeds up transfers from CUBIC senders. See
         /// docs/operations/throughput.md.
-        // Not live, so that no policy can set it: release 0.5.0 could not read that policy.
+        // Deliberately not `live`, so that no fleet policy can set it: a node on release 0.5.0 could not read such a policy.
         pacing: bool = true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;

@@ -31,7 +31,7 @@ const WAITING_MAX: usize = 16_384;
 /// The time limit for a login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The time limit for a login above three quarters of the unauthenticated limit.
+/// The shorter time limit for a login while at least three quarters of the slots for unauthenticated connections are in use.
 const LOGIN_DEADLINE_PRESSED: Duration = Duration::from_secs(2);
 
 /// How a connection asks for a permit.
@@ -43,7 +43,7 @@ enum Attempt {
     Queued,
 }
 
-/// Shared by all listeners of a node.
+/// Enforces the connection limits of one protocol, across all of its listeners.
 pub struct ConnectionGate {
     limits: ArcSwap<ConnectionLimits>,
     counts: Mutex<Counts>,
@@ -184,12 +184,13 @@ impl Waiting {
         called.notified().await;
     }
 
-    /// Leaves the queue to those behind it, until [`Self::called`] is called again.
+    /// Steps out of the queue, so that the connections behind it can proceed, until [`Self::called`] is called again.
     pub fn step_aside(&self) {
         self.gate.counts.lock().queue.leave(self.position);
     }
 
-    /// Moves behind the other sources if its own has many logins in progress: they may be stalled, and must not block the queue.
+    /// Moves this connection behind those of other sources if its own source has many logins in progress. Those logins may be
+    /// stalled, and must not block the queue.
     pub fn demote_if_busy(&mut self) {
         let mut counts = self.gate.counts.lock();
         if !self.position.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {

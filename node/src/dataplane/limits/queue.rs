@@ -16,7 +16,8 @@ const SPACING: Duration = Duration::from_millis(1);
 /// A position in the queue. The lowest is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
-    /// Its source has many logins in progress, so it queues behind the connections of all sources that have few.
+    /// Whether the connection's source has many logins in progress. It then queues behind the connections of all sources that
+    /// have few.
     pub(super) demoted: bool,
     pub(super) due: Instant,
     /// Breaks ties.

@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 
 use super::bucket::{Rate, TokenBucket};
 
-/// The burst is a quarter of a second's worth.
+/// The bucket's burst is the rate divided by this: a quarter of a second's worth.
 const BURSTS_PER_SECOND: u64 = 4;
 
 /// Datagrams may overdraw the bucket by this much, because streams that share it keep it in debt.
 const OVERDRAFT: Duration = Duration::from_millis(250);
 
-/// Bytes per second. Without a limit it takes no lock.
+/// A token bucket in bytes per second, shared by streams and datagrams. Without a limit it takes no lock.
 #[derive(Debug, Default)]
 pub(crate) struct SharedRate {
     bytes_per_second: AtomicU64,

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connections::{ConnectionGate, Permit, Refusal, Waiting};
 
-/// The longest wait. Upstream clients allow 10 s for the whole connection attempt, and the login needs some of that.
+/// The longest wait in the queue. Tailscale clients allow 10 s for the whole connection attempt, and the login needs some of
+/// that.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The retry interval at the head of the queue.

@@ -1,4 +1,4 @@
-//! One connection of a link, dialled or accepted: a hello in each direction, then packets one way and pongs the other.
+//! One connection of a mesh link, dialled or accepted: a hello in each direction, then packets one way and pongs the other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -69,7 +69,8 @@ pub(super) async fn serve<Io>(
     tracing::debug!(%peer, ?end, "incoming link closed");
 }
 
-/// Runs a dialled connection as `stripe` of `link` until it closes. Also returns whether it was ever up.
+/// Runs a dialled connection until it closes. `stripe` is its index among the parallel connections of `link`. Returns whether it
+/// was ever up, and how it ended.
 pub(super) async fn run_dialled<Io>(
     io: Io,
     mesh: &Arc<Mesh>,
@@ -270,8 +271,8 @@ impl LinkHandler {
         match frame {
             ControlFrame::Stale(stale) => {
                 self.connection.mesh.metrics.stale_received();
-                // Accept a notice only about a claim of the node that it names. The key is a DERP client's, since packets
-                // go to no other kind.
+                // Accept the notice only if the stale claim belongs to the node that the packet was sent to. The key is a DERP
+                // client's, because packets go to no other kind of key.
                 if stale.rank_used.node == stale.target {
                     let client = NodePublic::from_bytes(stale.key.0);
                     self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);
@@ -330,7 +331,8 @@ impl LinkHandler {
                 router.take_burst(packet, &mut tail);
                 accounting.accepted_many(Neighbour::Node, tail.taken(), len);
             }
-            // Packets travel only on connections that their sender dialled.
+            // Either the route header is inconsistent, or the packet came the wrong way: packets travel only on connections that
+            // their sender dialled.
             Direction::Incoming(_) | Direction::Dialled { .. } => {
                 if let parent @ Some(_) = packet.route.trace {
                     let name = if packet.route.target == self.connection.mesh.parts.own { "target" } else { "transit" };

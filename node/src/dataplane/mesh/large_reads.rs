@@ -1,4 +1,4 @@
-//! Reads an accepted link in large pieces, where rustls would make a system call for every 4 KiB.
+//! Reads an accepted mesh link connection in large pieces, where rustls would make a system call for every 4 KiB.
 
 use std::io::{self, BufRead as _};
 use std::pin::Pin;
@@ -13,12 +13,12 @@ use crate::dataplane::pump::copy;
 
 const READ_LEN: usize = 64 * 1024;
 
-/// A record's header after its first byte: the version and the length.
+/// The length of a TLS record's header after its first byte: the version and the length field.
 const HEADER_REST_LEN: usize = 4;
 
 pub(super) struct LargeReads {
     stream: MeshStream,
-    /// Read from the socket, and not yet passed to rustls.
+    /// TLS records that were read from the socket, and not yet passed to rustls.
     records: BytesMut,
     piece: Piece,
 }
@@ -31,8 +31,8 @@ impl LargeReads {
 
 /// How much input rustls gets before it decrypts: one record, and the first byte of the next.
 ///
-/// With more, it would move the incomplete record onto itself, which musl does byte by byte. With less, it would shrink its
-/// buffer.
+/// With more, rustls would `memmove` the incomplete record within its buffer, which musl does byte by byte. With less, rustls
+/// would shrink its buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Piece {
     Lacks(usize),

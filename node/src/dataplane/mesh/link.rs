@@ -1,4 +1,4 @@
-//! The link to one node: its parallel connections as one [`PacketForwarder`].
+//! The mesh link to one node, which presents its parallel connections (stripes) as one [`PacketForwarder`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -35,7 +35,7 @@ pub(super) struct Stripe {
 
 impl Stripe {
     pub(super) fn note_packet(&self) {
-        // A read keeps the cache line shared.
+        // Load before storing, so that the cache line stays shared while the flag is already set.
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
         }

@@ -1,6 +1,7 @@
-//! When a connection of a link sends pings, and when its silence is a failure (`link.md`).
+//! Decides when a connection of a mesh link sends pings, and when its silence counts as a failure (`link.md`).
 //!
-//! While a connection carries no packets, the peer's watch heartbeats stand in for most of its pings.
+//! An idle connection rarely pings, because the peer's heartbeats on the control plane's watch stream already show that it is
+//! alive.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for the peer's hello.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Every second check may send a ping.
+/// Minimum time between pings. With a check every 500 ms, this allows one ping per second.
 const PING_SPACING: Duration = Duration::from_millis(750);
 
 /// The dialling side sends a ping after this much silence, even on an idle connection.
@@ -22,10 +23,11 @@ const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
 /// After this much unexpected silence, packets avoid the connection.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
-/// After this much, the connection is closed.
+/// After this much unexpected silence, the connection is closed.
 const DEAD_AFTER: Duration = Duration::from_secs(6);
 
-/// When a heartbeat is found to be late, the last one arrived at least this long before the previous check.
+/// Extra silence that is counted once the peer's control-plane heartbeat is overdue. By then, the last heartbeat is at least this
+/// much older than the last check that found it on time.
 const HEARTBEAT_AGE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -36,9 +38,9 @@ pub(super) struct Liveness {
     pub(super) heard_at: Instant,
     pub(super) ping_heard_at: Instant,
     ping_sent_at: Option<Instant>,
-    /// The last check that found that a packet had passed.
+    /// The time of the last check that found that the connection had carried a packet.
     used_at: Instant,
-    /// The last check at which silence was expected.
+    /// The time of the last check at which the connection was idle, so that silence was expected.
     idle_at: Instant,
 }
 
@@ -61,13 +63,15 @@ impl Liveness {
         }
     }
 
-    /// Returns `None` if the connection is dead.
+    /// Decides whether to ping, and whether packets should avoid the connection. Returns `None` if the connection is dead.
+    ///
+    /// `is_used`: a packet has passed since the last check. `is_peer_on_time`: the peer's control-plane heartbeat is not overdue.
     pub(super) fn check(&mut self, now: Instant, is_used: bool, is_peer_on_time: bool) -> Option<Check> {
         let since = |then| now.saturating_duration_since(then);
         if is_used {
             self.used_at = now;
         }
-        // The first ping also measures the RTT.
+        // A dialled connection counts as unanswered until it has sent a ping, so that it sends one at once and measures the RTT.
         let is_answered = self.ping_sent_at.map_or(!self.is_dialled, |sent| sent <= self.heard_at);
         let is_quiet = if self.is_dialled {
             self.used_at <= self.heard_at && since(self.heard_at) < IDLE_PING_AFTER
@@ -100,8 +104,10 @@ mod tests {
 
     const FAULT_MS: u32 = 65_000;
 
-    /// Runs both ends until [`FAULT_MS`], and on without a network. Returns the number of pings before that, and how long the dialler
-    /// takes to avoid the connection. `at` says whether a packet passes, and whether heartbeats are on time.
+    /// Simulates both ends of a connection whose network fails at [`FAULT_MS`]. Returns the number of pings before the failure,
+    /// and the milliseconds from then until the dialler avoids the connection.
+    ///
+    /// For a time in milliseconds, `at` returns whether a packet is sent, and whether the peer's heartbeats are on time.
     fn run(at: impl Fn(u32) -> (bool, bool)) -> (u32, u32) {
         let (start, mut pings) = (Instant::now(), 0);
         let mut ends = [true, false].map(|is_dialled| Liveness { has_hello: true, ..Liveness::new(start, is_dialled) });

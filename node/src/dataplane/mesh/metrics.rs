@@ -1,4 +1,4 @@
-//! Link metrics.
+//! Metrics of the mesh links between nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Packet links to the other nodes: `causeway-link/1` over mutual TLS, on the same pump as clients (`architecture.md` section 2).
+//! Mesh links, which carry packets to the other nodes: `causeway-link/1` over mutual TLS, with the same readers and writers
+//! (`pump`) as clients (`architecture.md` section 2).
 //!
 //! Each node dials every other one. Packets from A to B use the connections that A dialled, so a path that works in only one
 //! direction is still used in that direction.
@@ -51,7 +52,7 @@ pub struct MeshParts {
     pub tls: Arc<MeshTls>,
     /// The other nodes and where to dial them.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
-    /// Receives stale-claim notices.
+    /// The fleet's presence table. It receives stale-claim notices, and shows whether a peer's heartbeats are on time.
     pub view: Arc<PresenceView>,
     /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
@@ -68,17 +69,17 @@ impl std::fmt::Debug for MeshParts {
 /// The most parallel connections to one node.
 pub const STRIPES_MAX: u8 = 16;
 
-/// The most incoming connections from one node: its stripes, and their replacements.
+/// The most incoming connections from one node: its parallel connections, and a replacement for each.
 const INCOMING_PER_NODE_MAX: usize = 2 * STRIPES_MAX as usize;
 
 /// Every link of a node.
 #[derive(Debug)]
 pub struct Mesh {
     parts: MeshParts,
-    /// Only the supervisor writes it, and removes the links of nodes that have left.
+    /// The link to each other node. Only the supervisor writes this, and removes the links of nodes that have left.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
     incoming: Slots<NodeId>,
-    /// The origin of all connections' timers, so that one wakeup serves them all.
+    /// The reference point of the timestamps that pings carry.
     started_at: Instant,
     /// The dialled and the accepted connections, with their peers.
     connections: parking_lot::Mutex<Vec<(NodeId, std::sync::Weak<link::Stripe>)>>,

@@ -25,7 +25,7 @@ pub const STREAMS_PER_NODE_MAX: usize = 4096;
 /// The dependencies of [`Streams`].
 #[derive(Clone, Debug)]
 pub struct StreamParts {
-    /// Mutual TLS.
+    /// The configuration for mutual TLS.
     pub tls: Arc<MeshTls>,
     /// The other nodes and where to dial them.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
@@ -115,7 +115,8 @@ impl Streams {
         let dial = |alpn| TokioContext::new(dial(&self.parts.tls, node, &addr, alpn), self.parts.packet.clone());
         match dial(alpn).await {
             Ok((connection, peer)) => Ok(self.guard(alpn, slot, connection, peer)),
-            // An ALPN rejection precedes the certificate, so check that it came from the right node.
+            // An ALPN rejection arrives before the peer's certificate, so dial again with gRPC to check that the right node sent
+            // it.
             Err(MeshTlsError::Protocol) => Err(match dial(Alpn::GRPC).await {
                 Ok(_) => OpenError::NotSpoken(node, alpn),
                 Err(error) => OpenError::Unreachable(node, error),
@@ -137,7 +138,7 @@ impl Streams {
 
     fn guard(&self, alpn: Alpn, slot: Reservation, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
         if self.pausing.lock().contains(&alpn) {
-            // A socket that refuses this has failed, which its first use reports.
+            // Ignore the error: it means that the socket has failed, which its first use reports.
             drop(tolerate_outages(connection.get_ref().0));
         }
         let (tls, cancel) = (Arc::clone(&self.parts.tls), self.parts.cancel.clone());

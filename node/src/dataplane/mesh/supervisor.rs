@@ -85,7 +85,7 @@ async fn keep_stripe(
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut has_logged_outage = false;
     loop {
-        // The peer may return while a dial is still timing out.
+        // Subscribe before dialling, because the peer may come back while the dial is still timing out.
         let retry = link.retry.notified();
         let attempt = async {
             let (io, _) = dial(&mesh.parts.tls, node, &addr, Alpn::LINK).await.map_err(|error| error.to_string())?;
@@ -109,7 +109,8 @@ async fn keep_stripe(
                 error
             }
         };
-        // The error may change with every attempt. The node's status has the latest.
+        // Log only the first failure of an outage at info level, because the error may change with every attempt. The node's
+        // status has the latest.
         if std::mem::replace(&mut has_logged_outage, true) {
             tracing::debug!(%node, stripe, %error, "link is still down");
         } else {

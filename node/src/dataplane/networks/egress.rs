@@ -18,8 +18,8 @@ use super::throttle::Throttle;
 use crate::dataplane::limits::bucket::Rate;
 use crate::dataplane::limits::buckets::Buckets;
 
-/// Disco packets and handshakes of one sender that bypass the throttle. Clients choose what their packets look like, so further
-/// and longer ones count as data.
+/// The rate of disco packets and handshakes per sender that bypass the throttle, and their maximum length. Clients can disguise
+/// data as such packets, so anything beyond these limits counts as data.
 const EXEMPT_PACKETS: Rate = Rate { per_second: 20, burst: 500 };
 const EXEMPT_LEN_MAX: usize = 1_500;
 
@@ -114,13 +114,13 @@ impl Egress {
         self.is_throttled.store(bytes_per_second > 0, Ordering::Relaxed);
     }
 
-    /// `None` while the node is not throttled.
+    /// Calls `apply` with the throttle and the hash of `sender`. Returns `None` if the node is not throttled.
     fn with_throttle<T>(&self, sender: impl Hash, apply: impl FnOnce(&mut Throttle, u64) -> T) -> Option<T> {
         let sender = self.is_throttled().then(|| self.senders.hash_one(sender))?;
         self.throttle.lock().as_mut().map(|throttle| apply(throttle, sender))
     }
 
-    /// Counts bytes of a stream, and returns how long it must pause. Streams without a meter are one sender.
+    /// Counts bytes of a stream, and returns how long it must pause. All streams without a meter count as one sender.
     pub(crate) fn spend(&self, meter: Option<&Meter>, bytes: u64, now: Instant) -> Duration {
         self.stream_bytes.fetch_add(bytes, Ordering::Relaxed);
         let spend = |throttle: &mut Throttle, sender| {

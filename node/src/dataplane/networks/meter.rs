@@ -32,7 +32,7 @@ impl Client {
     }
 }
 
-/// From the client's point of view.
+/// The direction of traffic, from the client's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     Sent,
@@ -53,7 +53,8 @@ pub(crate) struct Reading {
 pub(crate) struct Meter {
     pub(crate) network: Arc<Network>,
     pub(crate) client: Client,
-    /// The machine to bill `unread` to. It is kept here, because the machine may leave the roster before the bytes are collected.
+    /// The machine to which `unread` is attributed. It is cached here, because the machine may leave the network's list of names
+    /// before the bytes are collected.
     names: Mutex<Option<Machine>>,
     unread: [AtomicU64; 2],
     closed: OnceLock<(u64, &'static str)>,

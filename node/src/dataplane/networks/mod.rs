@@ -1,7 +1,7 @@
-//! The networks that share this node (`networks.md`): which of them reach each other, their limits, the names of their
-//! machines, and the meters that count their clients' traffic.
+//! The networks (tenants, such as tailnets) that share this node (`networks.md`).
 //!
-//! `admission` assigns DERP clients to networks, and `usage` stores what the meters count.
+//! This covers which of them reach each other, their limits, the names of their machines, and the meters that count their
+//! clients' traffic. `admission` assigns DERP clients to networks, and `usage` stores what the meters count.
 
 mod egress;
 mod meter;
@@ -35,9 +35,9 @@ pub(crate) struct NetworkSettings {
     /// See [`Network::key`].
     pub(crate) key: String,
     pub(crate) name: String,
-    /// 0: no limit.
+    /// The most connections on this node, or 0 for no limit.
     pub(crate) connections_max: usize,
-    /// 0: no limit.
+    /// The rate limit on what the network's clients send, or 0 for no limit.
     pub(crate) bytes_per_second: u64,
     /// The networks that it exchanges DERP packets with.
     pub(crate) peers: Vec<String>,
@@ -61,7 +61,7 @@ struct Current {
     name: String,
     connections_max: usize,
     peers: Vec<(NetworkId, String)>,
-    /// The rosters of its admission sources.
+    /// The machine names from each of the network's admission sources.
     rosters: Vec<SharedRoster>,
 }
 
@@ -112,7 +112,7 @@ impl Network {
         self.rate.is_limited() || self.egress.is_throttled()
     }
 
-    /// Its sources of names, the preferred one first.
+    /// The network's lists of machine names, the preferred one first.
     pub(crate) fn rosters(&self) -> Vec<Arc<Roster>> {
         std::iter::once(&self.pushed).chain(&self.current.load().rosters).map(|roster| roster.load_full()).collect()
     }

@@ -1,4 +1,4 @@
-//! The names that `causeway derpmap sync --names` pushes. Each network's are kept in a file, as an encoded `NameList`.
+//! Stores the machine names that `causeway derpmap sync --names` pushes: one file per network, with an encoded `NameList`.
 
 use std::collections::HashMap;
 use std::fs::DirBuilder;
@@ -21,7 +21,8 @@ use crate::base::lifecycle::clock::now;
 
 /// The most machines in one list.
 pub(crate) const MACHINES_MAX: usize = 250_000;
-/// A link pushes every 30 s, unless it cannot read Headscale's list.
+/// A list counts as stale after this long without a push. `causeway link` pushes every 30 s, unless it cannot read Headscale's
+/// list.
 const STALE_AFTER: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]

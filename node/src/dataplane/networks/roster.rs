@@ -1,4 +1,4 @@
-//! The names that one source has for client keys.
+//! Rosters, which map client keys to machine and user names. Each roster comes from one source, such as a control server.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -6,16 +6,17 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::network::NetworkId;
 
-/// How much unused time a share accumulates.
+/// How much unused credit a share can accumulate, measured in time at its rate.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A sender or network that has been silent for this long loses its share.
 const IDLE: Duration = Duration::from_secs(2);
 
-/// The senders' guarantees lapse at this debt of their network, so that new keys cannot raise the rate.
+/// Once a network is this far in debt, its senders lose their guaranteed shares, so that it cannot raise its rate by using new
+/// keys.
 const NETWORK_DEBT_MAX: Duration = Duration::from_secs(2);
 
-/// Further senders of a network share one entry.
+/// The most senders that are tracked per network. Further senders share one entry.
 const SENDERS_MAX: usize = 10_000;
 
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl Share {
     }
 }
 
-/// How long until the share of a sender, its network or the node has credit, and the index of the first that then has.
+/// Of the shares of a sender, its network and the node, finds the one that has credit soonest. Returns the wait and its index.
 fn next_credit(shares: [&Share; 3], now: Instant) -> (Duration, usize) {
     let [sender, network, node] = shares.map(|share| share.debt(now));
     (sender.max(network.saturating_sub(NETWORK_DEBT_MAX)), 0).min((network, 1)).min((node, 2))
@@ -53,7 +54,7 @@ impl Levels<'_> {
         next_credit(self.0.each_ref().map(|(share, _)| &**share), now)
     }
 
-    /// Charges the next level and those above it for bytes that take `seconds` at the whole rate.
+    /// Charges bytes that take `seconds` at the full rate to the share that has credit soonest, and to the shares above it.
     fn charge(&mut self, seconds: f64, now: Instant) {
         let (_, level) = self.next(now);
         for (share, parts) in &mut self.0[level..] {

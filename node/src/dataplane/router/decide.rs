@@ -12,7 +12,7 @@ use crate::dataplane::forward::links::{flow_hash, mix};
 /// Where a packet came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// From a client: this node is its origin.
+    /// From a client of this node, which makes this node the packet's origin.
     Client,
     /// Forwarded by an upstream derper. It is routed like a client's, but never to another derper.
     Derper,
@@ -21,8 +21,8 @@ pub enum Arrival {
 }
 
 impl Arrival {
-    /// Whether a derper forwarded the packet, here or at its origin. DERP allows one hop, so no other derper may get it
-    /// (`derp.md` section 5.9).
+    /// Whether a derper forwarded the packet into the fleet, here or at another node. DERP allows one hop, so no other derper may
+    /// get it (`derp.md` section 5.9).
     pub(super) const fn is_from_derper(&self) -> bool {
         match self {
             Self::Client => false,
@@ -35,11 +35,11 @@ impl Arrival {
 /// This node's role on a packet's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Chooses the target node and the claim.
+    /// The node at which the packet entered the fleet. It chooses the target node and the claim.
     Origin,
     /// Forwards the packet towards the target.
     Transit,
-    /// Has the destination, or was believed to.
+    /// The node to which the destination client is connected, or was believed to be.
     Target,
 }
 
@@ -58,7 +58,7 @@ impl Role {
 /// A connection of a key at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// It is not suspect.
+    /// Whether the connection is considered live, which means that it has not failed a liveness check.
     pub proven: bool,
     /// It belongs to an upstream derper.
     pub is_derper: bool,
@@ -124,7 +124,7 @@ pub enum Action {
     Drop {
         /// Why the packet is dropped.
         reason: DropReason,
-        /// Notify the origin that the claim it used is stale.
+        /// Whether to notify the packet's first node that the claim it used is stale.
         tell_origin: bool,
     },
 }
@@ -262,7 +262,7 @@ fn derper(tables: &impl Tables, query: &RouteQuery<'_>) -> Option<Exit> {
 }
 
 /// Chooses the best claim of a reachable node that is neither this one nor on the path. Derpers' clients come last, and among
-/// them this node's own links come first.
+/// them this node prefers a derper to which it has a link itself.
 fn choose(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, path: &Path) -> Choice {
     let mut unreachable = [own; CLAIMS_TRIED_MAX];
     for tried in 0..CLAIMS_TRIED_MAX {
@@ -292,7 +292,8 @@ fn choose(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, path: &Path
     Choice { exit: derper(tables, query), any: true }
 }
 
-/// The route for an unclaimed key whose packets recently came from another node. Its rank has clock 0, which no claim has.
+/// The route for an unclaimed key whose packets recently came from another node. The route's rank has clock 0, which no real
+/// claim has.
 fn seen(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, path: &Path) -> Option<Exit> {
     let node = tables.seen_at(query.dst).filter(|node| *node != own && !path.contains(*node))?;
     let next_hop = next_hop(own, tables, query, node, path)?;

@@ -25,7 +25,8 @@ use super::decide::{Action, Arrival, Decision, RouteQuery};
 /// How long a node may take to report its own hop.
 const HOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Added for each node that may still follow, so that the neighbour of a silent node times out first and names it.
+/// Extra time for each node that may still follow on the route, so that the neighbour of a silent node times out first and names
+/// it.
 const RELAY_ALLOWANCE: Duration = Duration::from_millis(200);
 
 /// The steps of a route, as its nodes report them.
@@ -129,9 +130,9 @@ impl RoutingService {
 /// The timeouts for the steps that a node reports.
 #[derive(Debug, Clone, Copy)]
 struct Timeouts {
-    /// For its own hop.
+    /// The timeout for the node's own hop.
     first: Duration,
-    /// For each further hop. It covers that node's own timeout for the next one.
+    /// The timeout for each further hop. It includes the node's own timeout for the next node.
     further: Duration,
 }
 
@@ -173,7 +174,8 @@ fn with_timeouts(node: NodeId, timeouts: Timeouts, steps: Steps) -> Steps {
 /// The most steps accepted from a node: a full path, and the node that did not answer.
 const STEPS_MAX: usize = PATH_LEN_MAX + 2;
 
-/// How many nodes may still be on the route, including the one asked. It falls with each hop, so nearer nodes time out first.
+/// How many nodes may still be on the route, including the one asked. It falls with each hop, so nodes further along the route
+/// time out first.
 fn nodes_to_come(question: &v1::ExplainRequest) -> u32 {
     // The last node on a full path only delivers or drops.
     let left = (PATH_LEN_MAX + 1).saturating_sub(question.path.len());
@@ -186,7 +188,7 @@ impl Routing for RoutingService {
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<Steps>, Status> {
         let mut question = request.into_inner();
         let at = NodeId(std::mem::take(&mut question.at));
-        // Relayed at most once: the origin is asked directly.
+        // A request is relayed at most once: `at` has been cleared, and the node that it named is asked directly.
         let from_here = at == NodeId(0) || at == self.router.own();
         Ok(Response::new(if from_here { self.steps_from_here(question)? } else { self.ask(at, question) }))
     }
@@ -207,7 +209,8 @@ impl Router {
         if let Action::Forward { rank_used, next_hop, .. } = decision.action {
             let claims = self.parts.view.claims(&dst.into());
             if let Some(mut claim) = claims.into_iter().find(|claim| claim.rank == rank_used) {
-                // Several peers may reach the claim's node. The view names any of them, and the packet takes this one.
+                // Several peers may reach the claim's node, and the presence table names an arbitrary one. Show the one that the
+                // packet takes.
                 if let Validity::Vouched(transit) = &mut claim.validity
                     && next_hop != claim.node
                 {

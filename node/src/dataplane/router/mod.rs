@@ -37,7 +37,7 @@ pub use trace::Sampler;
 pub struct RouterParts {
     /// This node.
     pub own: NodeId,
-    /// Its clients.
+    /// The clients connected to this node.
     pub registry: Arc<Registry>,
     /// The fleet's presence table.
     pub view: Arc<PresenceView>,
@@ -69,7 +69,8 @@ pub struct Router {
 /// The most decisions for one packet, if the chosen connection or link closes each time.
 const ATTEMPTS_MAX: usize = 4;
 
-/// NotHere frames to all other nodes. A flood of isolated packets must not fill the control queue of a link.
+/// The rate limit on NotHere frames, for all other nodes together. A flood of packets between isolated networks must not fill the
+/// control queue of a mesh link.
 const NOT_HERE_FRAMES: Rate = Rate { per_second: 100, burst: 20 };
 
 impl Router {
@@ -107,7 +108,8 @@ impl Router {
         self.route_burst(arrival, packet, &mut BurstTail::default())
     }
 
-    /// As [`Self::route`]. The queue that accepts the packet may take its `tail` too; the result is that of the last one taken.
+    /// As [`Self::route`]. The queue that accepts the packet may also take the rest of its burst from `tail`. The result is that
+    /// of the last packet taken.
     pub(crate) fn route_burst(
         &self,
         arrival: &Arrival,
@@ -126,7 +128,7 @@ impl Router {
                 let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
                 let decision = self.decide(&query, network, reachable);
                 let trace = self.trace(&decision, arrival, &mut packet, tail);
-                // A packet that is dropped anyway costs no egress.
+                // Do not charge the throttle for a packet that is dropped anyway.
                 if is_throttled && !matches!(decision.action, Action::Drop { .. }) && !egress.admits_packet(&packet, now) {
                     reachable.inspect(|to| to.outbox().drops().add(DropReason::QueueTail, 1));
                     self.parts.accounting.spans().update(&packet.payload, Step::because("the egress budget is spent"));
@@ -205,7 +207,8 @@ impl Router {
             Action::Deliver => match connection {
                 Some(connection) => {
                     if let Arrival::Link(route) = arrival {
-                        // The recipient may reply before the sender's claim reaches this node.
+                        // Remember the sender's node, because the recipient may reply before the sender's claim reaches this
+                        // node.
                         self.parts.view.saw(&packet.src, route.origin, now);
                     }
                     self.parts.registry.note_delivery(connection);
@@ -334,8 +337,8 @@ impl Tables for LiveTables<'_> {
     }
 
     fn seen_at(&self, key: &NodePublic) -> Option<NodeId> {
-        // Only a heuristic: a node also sends packets that it held for another client. For a drained client, holding them until
-        // it claims its key is reliable.
+        // `seen_at` is only a heuristic, because a node also forwards packets that it held for another client. Ignore it for a
+        // client that this node has drained: holding its packets until it claims its key is reliable.
         self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.is_departing(key))
     }
 

@@ -1,5 +1,7 @@
-//! Routes the prober's packets. Their keys have no claims, so the sender names the node, which delivers them to a [`Mailbox`] at
-//! the point where it would drop a packet for an unknown key. Clients' packets never take this path.
+//! Routes the prober's test packets. Clients' packets never take this path.
+//!
+//! No node claims a probe's key, so the sender names the target node. That node delivers the packet to a [`Mailbox`] at the point
+//! where it would otherwise drop it for having an unknown key.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ pub(super) fn is_probe(packet: &ClientPacket) -> bool {
     packet.payload.network() == NETWORK
 }
 
-/// Further packets are discarded; a probe repeats its packet until one comes back.
+/// The capacity of a mailbox. Further packets are discarded; a probe repeats its packet until one comes back.
 const MAILBOX_PACKETS: usize = 4;
 
 #[derive(Debug, Default)]
@@ -67,7 +69,7 @@ impl Mailbox {
     /// lost.
     pub(crate) fn send(&self, node: NodeId, dst: NodePublic, payload: Bytes) {
         let router = &self.router;
-        // This class bypasses the egress throttle.
+        // `Class::Liveness` bypasses the egress throttle.
         let mut packet =
             ClientPacket { src: self.key, dst, payload: Payload::of_class(payload, Class::Liveness).in_network(NETWORK) };
         if node == router.own() {

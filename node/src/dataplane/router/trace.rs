@@ -10,8 +10,10 @@ use crate::dataplane::forward::spans::Step;
 /// Decides whether a trace starts with this packet.
 pub type Sampler = fn() -> bool;
 
-/// Whether a trace starts with the first packet of a burst. It stands in for the first packet that `sampler` picks, and the burst
-/// ends there, so that bursts are sampled at the same ratio as single packets.
+/// Whether a trace starts with the first packet of a burst.
+///
+/// `sampler` is called once per packet until it picks one. The burst is then cut off after that packet, and its first packet is
+/// traced instead, so that bursts are sampled at the same ratio as single packets.
 fn samples(sampler: Sampler, tail: &mut BurstTail<'_>) -> bool {
     (0..=tail.len()).find(|_| sampler()).inspect(|picked| tail.truncate(*picked)).is_some()
 }
@@ -43,7 +45,7 @@ impl Router {
     fn starts_trace(&self, decision: &Decision, tail: &mut BurstTail<'_>) -> bool {
         match decision.action {
             Action::Deliver | Action::Forward { .. } => samples(self.parts.sampler, tail),
-            // These leave the rest of the burst, whose packets are sampled when they are routed.
+            // These actions take only the first packet of a burst. The others are sampled when they are routed.
             Action::ToDerper | Action::Drop { .. } => (self.parts.sampler)(),
         }
     }

@@ -1,6 +1,7 @@
 //! Watches a distant client's socket: reports its RTT, and uses BBR while the path loses packets without being congested.
 //!
-//! Without losses, BBR's bursts would only defeat the pacer. In a buffer that other flows have filled, it would get a fraction of their rate.
+//! On a path without losses, BBR's bursts would only defeat the node's packet pacing. In a buffer that other flows have filled,
+//! BBR would get a fraction of their rate.
 
 use std::io;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ use crate::dataplane::pump::tcp_info::TcpInfo;
 /// The number of writes between two reads of `TCP_INFO`.
 const CHECK_EVERY: u8 = 32;
 
-/// Allows for delayed acknowledgements and jitter in the smoothed RTT.
+/// Slack in the RTT comparison, for delayed acknowledgements and jitter in the smoothed RTT.
 const RTT_MARGIN: Duration = Duration::from_millis(20);
 
 fn wants_bbr(info: &TcpInfo, uses_bbr: bool) -> bool {

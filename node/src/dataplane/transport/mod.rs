@@ -33,7 +33,7 @@ pub enum Transport {
     Plain(TcpStream),
     /// A WebSocket over one of the others.
     WebSocket(Box<WebSocketStream<Self>>),
-    /// A stream of a Turbo Tunnel session, which outlives its carriers.
+    /// A stream of a Turbo Tunnel session, which outlives the individual connections that carry it.
     Tunnel(Box<turbo::Stream>),
     /// A stream of the embedding program, or an in-memory pipe in tests.
     External(ExternalStream),

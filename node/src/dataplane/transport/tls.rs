@@ -36,7 +36,7 @@ thread_local! {
 pub struct TlsSocket {
     pub(super) socket: TcpStream,
     session: Session,
-    /// The start of a record, or of a handshake message.
+    /// The received part of a record or handshake message that is not complete yet.
     incomplete: Vec<u8>,
 }
 
@@ -103,7 +103,7 @@ impl TlsSocket {
             return Poll::Ready(Err(invalid(rustls::InvalidMessage::HandshakePayloadTooLarge.into())));
         }
         RECORDS.with_borrow_mut(|records| {
-            // This aligns the plaintext of the first record.
+            // Offset the buffer so that the plaintext of the first record is word-aligned.
             let start = copy::padding(records.as_ptr(), WORD - TLS_HEADER_LEN);
             let records = &mut records[start..];
             let len = out.remaining().saturating_sub(kept).clamp(READ_LEN_MIN, CALL_LEN_MAX);
@@ -152,7 +152,7 @@ impl TlsSocket {
                 let mut room = &mut records[..];
                 for piece in pieces {
                     let len = encrypt(&mut traffic, piece, room).map_err(io::Error::other)?;
-                    // The gap aligns the next record.
+                    // Leave a gap, so that the next record is word-aligned.
                     let (record, rest) = room.split_at_mut(len.next_multiple_of(WORD));
                     slices[count] = IoSlice::new(&record[..len]);
                     count += 1;
@@ -177,7 +177,7 @@ fn write_or_keep(
 ) -> io::Result<()> {
     if unsent.is_empty() {
         let written = match &*records {
-            // This system call is cheaper.
+            // For a single record, a plain write is cheaper than a vectored one.
             [record] => socket.poll_write(cx, record),
             records => socket.poll_write_vectored(cx, records),
         };
@@ -222,7 +222,8 @@ impl Session {
                 Ok(_) => return Ok(used),
                 Err(error) => {
                     self.has_failed = true;
-                    // rustls returns the alert, and what precedes it, before it looks at any input.
+                    // Collect the alert for the peer. rustls returns it, and any records queued before it, before it looks at any
+                    // input.
                     while self.tls.wants_write()
                         && let Ok(ConnectionState::EncodeTlsData(alert)) = self.tls.process_tls_records(&mut []).state
                     {
@@ -244,7 +245,7 @@ fn encode(mut data: EncodeTlsData<'_, ServerConnectionData>, unsent: &mut BytesM
     Ok(())
 }
 
-/// Drops the first `len` bytes, and the allocation with the last of them.
+/// Drops the first `len` bytes, and frees the buffer once it is empty.
 fn consume(buffer: &mut BytesMut, len: usize) {
     buffer.advance(len);
     if buffer.is_empty() {

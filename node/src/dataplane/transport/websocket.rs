@@ -1,4 +1,5 @@
-//! Adapts a WebSocket to a byte stream, so that DERP and the pump need not know about it (`derp.md` section 4.4).
+//! Adapts a WebSocket to a byte stream, so that the DERP code and its readers and writers need not know about it (`derp.md`
+//! section 4.4).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,7 +12,7 @@ use causeway_proto::websocket::{CloseCode, Decoder, FrameError, Handshake, KEY_S
 use data_encoding::BASE64;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// The longest message written. Upstream clients outside browsers reject longer ones.
+/// The longest message written. Tailscale clients outside browsers reject longer ones.
 const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
 /// The response to a client's handshake.
@@ -85,7 +86,9 @@ impl<Io> WebSocketStream<Io> {
         Ok(stream)
     }
 
-    /// Makes a shutdown end only the sending direction, by a Close frame: HTTP proxies close both directions when a socket ends one.
+    /// Makes a shutdown close only the sending direction, with a Close frame, because HTTP proxies close both directions on a TCP
+    /// half-close.
+    ///
     /// The payload must mark its own end, because the transport may then end without a TLS alert.
     pub(crate) const fn with_half_close(mut self) -> Self {
         self.half_close = true;

@@ -18,15 +18,15 @@ const PING_INTERVAL: Duration = Duration::from_millis(50);
 const PACKETS_PER_PING: u64 = 4;
 const PINGS_IN_FLIGHT_MAX: usize = 32;
 
-/// After this time without a pong, the measurements start again, because the path may have changed.
+/// After this long without a pong, the measurements are discarded, because the path may have changed.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a queue in the sender's socket must persist before drops begin. It grows for a while after each loss on the
-/// link.
+/// How long a queue in the sender's socket must persist before drops begin. Such a queue grows for a while after each loss on the
+/// client's network link.
 const STANDING_IN_SOCKET: Duration = Duration::from_millis(500);
 
-/// A queue this far above the limit is still too short for another bulk flow. On a slow link, or with a transfer in the other
-/// direction, it rarely gets shorter.
+/// A queue up to this far above the limit still shows that no other bulk flow shares the link. On a slow link, or with a transfer
+/// in the other direction, the queue rarely gets shorter than that.
 const ALONE_MARGIN: Duration = Duration::from_millis(20);
 
 /// The least time that the rest of the tunnel is assumed to need to report a loss to the sender.
@@ -34,23 +34,26 @@ const REACTION_MIN: Duration = Duration::from_millis(150);
 
 /// A slow flow needs this many packets in the queue to stay busy after a drop.
 const QUEUED_MIN: f64 = 16.0;
-/// In the link's buffer, those packets may cause at most this multiple of the target delay.
+/// If the queue is in the link's buffer, `QUEUED_MIN` packets may cause at most this multiple of the target delay.
 const TARGET_FACTOR_MAX: u32 = 3;
 
-/// A signal that does not end the delay is followed by one with more drops. They are spread over one RTT, so that they reach
-/// flows that take turns, while a single flow takes them for one loss.
+/// If a signal (a round of drops) does not end the delay, the next has this many times as many drops, up to `DROPS_MAX`.
+///
+/// The drops are spread over one RTT, so that they hit flows that take turns, while a single flow treats them as one loss.
 const DROPS_GROWTH: u64 = 4;
 const DROPS_MAX: u64 = 64;
 
 /// A signal drops at most one in this many full-size packets.
 const DROP_SPACING: u64 = 4;
-/// The same for smaller packets. They may belong to a call, which keeps its rate behind another flow's queue, and so resembles a transfer
-/// that fills the link.
+/// A signal drops at most one in this many packets below full size.
+///
+/// Those may belong to a call, which keeps its rate behind another flow's queue, and so resembles a transfer that fills the link.
 const DROP_SPACING_REDUCED: u64 = 32;
 
-/// Within this many signals, the delay must end, or the RTT must stay below this fraction of its peak from one signal
-/// to the next. Otherwise the flow ignores losses, or other traffic fills the queue. Single samples prove nothing,
-/// because a full socket drains in steps.
+/// Drops are paused after this many signals without effect, because the flow ignores losses or other traffic fills the queue.
+///
+/// A signal has an effect if the delay ends, or if the RTT stays below `RESPONSE` times its peak until the next signal. Single
+/// samples prove nothing, because a full socket drains in steps.
 const ATTEMPTS: u32 = 3;
 const RESPONSE: f64 = 0.9;
 
@@ -59,7 +62,8 @@ const RESPONSE: f64 = 0.9;
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAUSE_RESET_AFTER: Duration = Duration::from_secs(30);
-/// A pause ends if the RTT grows by this factor: the drops did hold it down. Many flows on a slow link cannot reach the target.
+/// A pause ends early if the RTT grows by this factor, which shows that the drops did hold it down. That happens with many flows
+/// on a slow link, where drops help but cannot reach the target.
 const PAUSE_GROWTH_MAX: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +137,7 @@ pub(super) struct Backlog {
     last_ping: Option<Ping>,
     /// All bulk packets so far.
     packets: BulkCount,
-    /// Whether any of them has crossed the link between a ping and its pong.
+    /// Whether any bulk packet has been counted between a ping and its pong.
     has_measured_bulk: bool,
     rate: Rate,
     answered_at: Instant,
@@ -141,7 +145,7 @@ pub(super) struct Backlog {
     base: Duration,
     /// The first of the current run of late pings.
     first_late: Option<Ping>,
-    /// Earlier pings cannot show the effect of the last drop.
+    /// Pings sent before this time cannot show the effect of the last drop, and so trigger no new signal.
     hold_until: Instant,
     /// The signals that have had no effect yet, and the highest RTT since the first.
     attempts: u32,
@@ -213,7 +217,8 @@ impl Backlog {
         Some(ping.payload)
     }
 
-    /// Takes a sample. `target` is the queueing delay to allow. Returns the ping's RTT, if the ping was this backlog's.
+    /// Handles a pong: updates the estimates, and decides on drops. `target` is the queueing delay to allow. Returns the RTT if
+    /// the pong answers one of this backlog's pings.
     pub(super) fn pong(&mut self, payload: [u8; 8], target: Duration, path: Path, now: Instant) -> Option<Duration> {
         let position = self.unanswered.iter().position(|ping| ping.payload == payload)?;
         let ping = self.unanswered.drain(..=position).next_back()?;
@@ -236,7 +241,8 @@ impl Backlog {
         match self.transfer {
             // Sampling starts below the limit, so that the capacity is known by then.
             _ if round_trip <= self.base + target / 2 => self.rate.interrupt(),
-            // The pong has crossed the link among the packets of an upload, and the ping among those of a download.
+            // Count the packets that are known to have crossed the link: an upload's travel with the pong, and a download's with
+            // the ping.
             Transfer::Upload => self.rate.update(self.packets.all, now),
             Transfer::Download => self.rate.update(ping.packets.all, now),
         }
@@ -264,7 +270,7 @@ impl Backlog {
             self.signal = None;
             self.reset_attempts();
         } else if !is_in_socket && round_trip <= self.base + self.rate.jitter_margin() {
-            // Drops would leave the link idle.
+            // The delay is within the link's own jitter, so drops would leave the link idle.
             self.reset_attempts();
         } else if ping.sent_at >= self.hold_until {
             let first = *self.first_late.get_or_insert(ping);
@@ -275,7 +281,7 @@ impl Backlog {
                 if is_in_socket || self.rate.fills_link(rate) {
                     self.signal(round_trip, in_flight, now);
                 } else {
-                    // Drops would hand the link to other traffic.
+                    // The transfer does not fill the link alone, so drops would only hand the link to other traffic.
                     self.reset_attempts();
                 }
             }
@@ -284,8 +290,9 @@ impl Backlog {
 
     /// How far the RTT may exceed the limit while the transfer is alone on the link.
     ///
-    /// Its first pong waits behind its own first burst, which is long if several flows start at once. Pings follow packets, so their
-    /// number gives that length. Behind another flow's queue, the first burst is followed by silence instead.
+    /// A transfer's first pong waits behind its own first burst, which is long if several flows start at once. Pings are sent
+    /// only as packets pass, so the number of unanswered pings gives the length of that burst. If the queue is another flow's,
+    /// the first burst is followed by silence instead, and few pings are sent.
     fn alone_margin(&self) -> Duration {
         if self.has_measured_bulk { ALONE_MARGIN } else { PING_INTERVAL.mul_f64((self.unanswered.len() + 1) as f64) }
     }
@@ -318,7 +325,8 @@ impl Backlog {
         }
         // The sender slows down over one RTT, after it has learned of the loss.
         self.hold_until = now + REACTION_MIN.max(2 * self.base) + round_trip;
-        // The sizes only limit the number of drops. If smaller packets were spared, their transfers would starve the others.
+        // Packet sizes limit only the number of drops, not which packets are dropped. If smaller packets were spared, their
+        // transfers would starve the others.
         let drops_max = in_flight.full / DROP_SPACING + (in_flight.all - in_flight.full) / DROP_SPACING_REDUCED;
         let drops = self.drops.min(drops_max).max(1);
         self.signal = Some(Signal { next: now, spacing: round_trip.div_f64(drops as f64), left: drops });

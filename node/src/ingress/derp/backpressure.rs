@@ -1,16 +1,19 @@
-//! Slows a sender down to its share of a spent budget by pausing reads, as the rate limits do.
+//! While the node's egress budget is spent, slows a sender down to its share of the throttle by pausing reads, as the rate limits
+//! do.
 //!
 //! The throttle drops what exceeds a share, and so many losses would stall TCP inside the tunnel. During a pause, packets wait in
-//! the socket instead. But socket buffers can hold a minute of throttled traffic, and disco would wait behind it. Pongs wait there
-//! too, so the node pings the client, and does not pause while a pong is overdue. The throttle then drops the oldest data.
+//! the socket instead. But socket buffers can hold a minute of throttled traffic, and disco packets would wait behind it. Pongs
+//! wait there too, so the node pings the client, and does not pause while a pong is overdue. The throttle then drops the oldest
+//! data.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The longest wait in the socket. Also about the time that TCP inside the tunnel needs to repair a loss.
+/// The longest that packets should wait in the socket. This is also about the time that TCP inside the tunnel needs to repair a
+/// loss.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The packets between two pongs are dropped together.
+/// The minimum time between pings. When a pong is overdue, the packets between it and the previous one are dropped together.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
@@ -44,7 +47,7 @@ impl Backpressure {
         Some(Pause { until: deadline.min(now + wait), ping })
     }
 
-    /// A pong also answers all earlier pings.
+    /// Records a pong, which also answers all earlier pings.
     pub(super) fn pong(&mut self, payload: [u8; 8]) {
         if let Some(position) = self.unanswered.iter().position(|(sent, _)| *sent == payload) {
             self.unanswered.drain(..=position);

@@ -73,8 +73,8 @@ fn read_server_key(file: &Path, check: &mut Check) -> Option<NodePrivate> {
     check.secret("derp.server_key_file", &file.to_string_lossy(), NodePrivate::from_typed)
 }
 
-/// Where the node keeps a key that it cannot write to `derp.server_key_file`. The name depends on the `configured` key, so that the
-/// operator's next edit of that file takes effect.
+/// Where the node keeps a key that it cannot write to `derp.server_key_file`. The name depends on the `configured` key, so that
+/// the operator's next edit of `derp.server_key_file` takes effect.
 pub(crate) fn stand_in(data_dir: &Path, configured: Option<&NodePrivate>) -> PathBuf {
     let replaces = configured.map(|key| format!("-{}", data_encoding::HEXLOWER.encode(&key.public().as_bytes()[..8])));
     data_dir.join(format!("server-key{}", replaces.unwrap_or_default()))

@@ -39,7 +39,7 @@ const KEEP_ALIVE_JITTER: Duration = Duration::from_secs(5);
 
 /// How long the node keeps reading after it has closed a connection, to receive packets that are in flight.
 const LINGER: Duration = Duration::from_secs(1);
-/// The same while clients wait for the node to restart, which a sleeping phone must not delay.
+/// Replaces `LINGER` while clients are waiting for the node to restart, so that a sleeping phone cannot delay the restart.
 const LINGER_HURRIED: Duration = Duration::from_millis(10);
 
 /// Why the node closed a connection after its login.
@@ -96,7 +96,7 @@ pub(super) fn start(
         (false, true) => WriterLimits::tunnelled(keep_alive),
         (false, false) => WriterLimits::client(keep_alive),
     };
-    // The tasks own the state and lend it out: a future holds each argument of an `async fn` twice.
+    // The tasks own the state and pass it by reference, because a future stores each argument of an `async fn` twice.
     server.parts.spawner.spawn(async move { write(&mut writing, &mut encode, &limits).await });
     let mut handler = ConnectionHandler::new(Arc::clone(server), decoder, registration, downlink);
     server.parts.spawner.spawn(async move {
@@ -115,7 +115,7 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     // However this task ends, the reader ends with it.
     let _ends_reader = cancel.drop_guard_ref();
     let end = writer::run(io, connection.outbox(), encode, limits, cancel).await;
-    // A notice for the closed queue would cut the reader off.
+    // Unsubscribe from PeerGone notices: sending one to the closed queue would cancel the connection, and stop the reader early.
     encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {
         // Half-close, and keep reading the packets in flight until the client closes too.
@@ -136,7 +136,8 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
 }
 
 impl DerpServer {
-    /// Whether backlog control applies. A derper carries too many flows for single drops to matter.
+    /// Whether the node limits this connection's queueing delay by dropping packets (see `Backlog`). A derper carries too many
+    /// flows for single drops to matter.
     fn controls_backlog(&self, connection: &ClientConnection) -> bool {
         let facts = connection.facts();
         // Behind a proxy, the RTT of the socket is not that of the client.
@@ -430,7 +431,8 @@ impl ConnectionHandler {
             self.paused_until = self.registration.spend(taken * (header.len() + len - DERP_HEADER_LEN), now);
         }
         if is_measured {
-            // A transfer begins with small packets. A ping at its first bulk packet would already wait behind the rest of the burst.
+            // Measure from the small packets with which a transfer begins. A ping sent at its first bulk packet would already
+            // wait behind the rest of the burst.
             let bulk_packets = if is_bulk { 1 + tail.taken() } else { 0 };
             self.measure_backlog(BulkCount::new(bulk_packets, len), now)?;
         }

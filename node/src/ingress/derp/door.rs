@@ -159,7 +159,8 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
     fn let_go(&self, DrainPlan { over, .. }: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             self.clients.let_go(over).await;
-            // A shutdown waits less long than a drain for clients that are reconnecting elsewhere.
+            // A shutdown (`over` is zero) waits only briefly for clients to reconnect elsewhere. A drain waits until every node
+            // knows where they are.
             if over.is_zero() {
                 self.clients.all_arrived(LATE_AT_THE_END).await;
             } else {

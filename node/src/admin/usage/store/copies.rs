@@ -1,4 +1,5 @@
-//! Copies of other nodes' ledgers. Each has two tables like the node's own, which release 0.2.0 ignores.
+//! Stores copies of other nodes' ledgers (usage records). Each copy has two tables of its own, laid out like the node's. After a
+//! rollback, release 0.2.0 ignores these tables.
 
 use std::sync::Arc;
 

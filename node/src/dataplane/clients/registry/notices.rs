@@ -1,4 +1,5 @@
-//! Health frames. A client shows only the last one, so a problem of its own key takes precedence over one of the node.
+//! Sends DERP Health frames, which report a problem to a client's user. A client shows only the last one, so a problem with its
+//! own key takes precedence over a problem with the node.
 
 use std::collections::HashMap;
 
@@ -8,7 +9,7 @@ use causeway_proto::key::NodePublic;
 use super::Registry;
 use crate::dataplane::clients::ClientConnection;
 
-/// The current problems. Locked before a shard.
+/// The current problems. This lock is taken before that of a registry shard.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     of_node: &'static str,

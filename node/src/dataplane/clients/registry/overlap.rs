@@ -50,8 +50,8 @@ impl Registry {
         claims.iter().filter(|claim| claim.node != view.own() && claim.is_usable()).map(|claim| claim.rank).max()
     }
 
-    /// Call before queueing a packet for `connection`. Checks its liveness while its key has a newer local connection, or any
-    /// elsewhere.
+    /// Must be called before queueing a packet for `connection`. Pings it if it has been silent, and its key has a newer local
+    /// connection or a connection to another node.
     pub fn note_delivery(&self, connection: &Arc<ClientConnection>) {
         let now = || tokio::time::Instant::now().into_std();
         let has_newer = connection.has_newer.load(Ordering::Relaxed);

@@ -53,7 +53,7 @@ impl Registry {
             }
             tell(connection);
         }
-        // Covers clients that logged in meanwhile. Finished queues ignore the second frame.
+        // Repeat for clients that logged in meanwhile. The others' queues are finished, and ignore the second frame.
         self.all(derpers).iter().for_each(tell);
         let mut registrations = self.registrations(derpers).subscribe();
         if timeout(GRACE, registrations.wait_for(|registrations| *registrations == 0)).await.is_err() {

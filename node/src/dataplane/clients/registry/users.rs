@@ -20,7 +20,7 @@ impl Registry {
         self.real_connections().iter().map(|connection| connection.network).collect()
     }
 
-    /// Whether a client is here because it could not reach another node.
+    /// Whether any client is connected here only because it could not reach the node that it prefers.
     pub(crate) fn is_substitute(&self) -> bool {
         self.metrics.not_ideal_connections.get() > 0
     }

@@ -46,7 +46,8 @@ impl ConnectionLimits {
         if self.unauthenticated < 4 { 1 } else { self.unauthenticated / 4 }
     }
 
-    /// How many of the [`Self::beginning`] slots are reserved for sources with fewer logins in progress than this.
+    /// How many of the [`Self::beginning`] slots are reserved. A source may use them only while it has fewer than this many
+    /// logins in progress.
     pub(super) const fn reserved(&self) -> usize {
         self.beginning().div_ceil(16)
     }

@@ -1,14 +1,15 @@
-//! Counts bulk packets by size.
+//! Counts bulk packets (tunnel data of about a full MTU) by size.
 
 use std::ops::{AddAssign, Sub};
 
-/// WireGuard data that fills Tailscale's MTU of 1,280 bytes. Video calls stay below it, as do QUIC and TCP with a reduced MSS.
+/// The length of a WireGuard data packet that fills Tailscale's MTU of 1,280 bytes. Video calls stay below it, as do QUIC and TCP
+/// with a reduced MSS.
 pub(super) const FULL_LEN: usize = 1_312;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BulkCount {
     pub(crate) all: u64,
-    /// The full-size packets among them.
+    /// How many of `all` are full-size.
     pub(super) full: u64,
 }
 

@@ -1,37 +1,38 @@
-//! Infers from a transfer's rate whether it fills its link alone.
+//! Infers from a transfer's rate whether it fills the client's network link alone.
 //!
-//! That needs the link's capacity, which shows in two situations:
+//! That requires knowing the link's capacity, which can be measured in two situations:
 //!
 //! - The queue becomes short again. Another bulk flow would have kept it long.
 //! - The rate is steady. Flows that share a link take turns in bursts, so the rate of each varies from one pong to the next.
 //!
 //! Neither needs a drop, which matters: a flow that leaves slow start early needs minutes to regain its share of a large buffer.
 //!
-//! Otherwise an uneven link looks like a shared one, and only drops can tell them apart. A probe assumes that the present rate is the
-//! capacity. On a shared link, the first drops lower the rate, which disproves that.
+//! Otherwise a link with an uneven rate looks like a shared one, and only drops can tell them apart. A probe assumes that the
+//! present rate is the capacity. On a shared link, the first drops lower the rate, which disproves that.
 
 use std::time::{Duration, Instant};
 
-/// A shorter sample would mostly measure jitter.
+/// The minimum duration of a rate sample. A shorter one would mostly measure jitter.
 const INTERVAL_MIN: Duration = Duration::from_millis(40);
 
-/// The averages need this many samples, and cover about that many.
+/// The averages are used once they have `SAMPLES_MIN` samples, and cover about the last `SAMPLES_MAX`.
 const SAMPLES_MIN: u32 = 8;
 const SAMPLES_MAX: u32 = 32;
 
-/// A rate is steady if its samples deviate this little from their mean. Evenly mixed flows cause 0.08.
+/// A rate is steady if its samples deviate from their mean by at most this fraction. Evenly mixed flows cause 0.08.
 const DEVIATION_STEADY: f64 = 0.07;
 
-/// The queue that keeps an uneven link busy after a drop, at a deviation of 1.
+/// The queueing delay that keeps a link with an uneven rate busy after a drop, per unit of relative deviation.
 const MARGIN_PER_DEVIATION: Duration = Duration::from_millis(250);
 
 /// Caps the deviation of one sample, so that a single stall has little effect.
 const OUTLIER: f64 = 0.5;
 
-/// A transfer that keeps less of the capacity shares its link, or the link has become slower.
+/// A transfer that falls below this fraction of the capacity shares its link, or the link has become slower.
 const KEPT_MIN: f64 = 0.85;
 
-/// An uneven link regains its rate within this time. A flow that has lost part of its share to drops needs longer.
+/// How long the rate may stay low before the capacity is forgotten. An uneven link recovers within this time, but a flow that has
+/// lost part of its share to drops needs longer.
 const DIP_MAX: Duration = Duration::from_secs(3);
 
 /// The wait for a probe after a short queue. By then, flows that started together have left slow start.
@@ -68,13 +69,13 @@ impl Capacity {
 #[derive(Debug, Default)]
 pub(super) struct Rate {
     samples: u32,
-    /// The average sample. An average of rates would overrate short bursts.
+    /// The average packet count and duration of a sample. Averaging the rates instead would overrate short bursts.
     packets: f64,
     seconds: f64,
     deviation: f64,
     /// The link's capacity. Forgotten when the average rate stays below it.
     capacity: Option<Capacity>,
-    /// None if the transfer has never had the link to itself.
+    /// When to probe the capacity next. `None` if the transfer has never had the link to itself.
     next_probe: Option<Instant>,
     /// The packet count and the time at the start of the current sample.
     start: Option<(u64, Instant)>,
@@ -108,7 +109,8 @@ impl Rate {
         self.deviation <= DEVIATION_STEADY
     }
 
-    /// A few samples can be steady by chance.
+    /// The likely cause if the rate drops later. Blaming another flow takes twice the usual samples, because a few can be steady
+    /// by chance.
     fn likely_cause(&self) -> Cause {
         if self.is_steady() && self.samples >= 2 * SAMPLES_MIN { Cause::OtherFlow } else { Cause::SlowerLink }
     }
@@ -130,7 +132,7 @@ impl Rate {
         self.capacity = None;
         match cause {
             Cause::SlowerLink => {
-                // The probe would fail against the earlier rate, so that now counts as a single sample.
+                // Reduce the history to the weight of one sample, because the probe would fail against the earlier, higher rate.
                 self.packets /= f64::from(self.samples);
                 self.seconds /= f64::from(self.samples);
                 self.next_probe = Some(now + REMEASURE);
