@@ -11,17 +11,17 @@ pub(crate) enum Reported {
 }
 
 impl Reported {
-    /// Released nodes use one status code for every change that they refuse.
+    /// Classifies a node's refusal of a change by its message, because released nodes use one status code for every refusal.
     pub(crate) fn by_node(status: &tonic::Status) -> Self {
         if causeway_rpc::order::is_unauthorised(status.message()) { Self::Unauthorised } else { Self::Other }
     }
 
-    /// A node reports the last error of a mesh link in the words of its TLS library.
+    /// Classifies the last error of a mesh link, which a node reports in the wording of its TLS library.
     pub(crate) fn by_mesh_link(last_error: &str) -> Self {
         if last_error.ends_with("received fatal alert: CertificateRevoked") { Self::Evicted } else { Self::Other }
     }
 
-    /// The released `RegisterError::Unreachable` has only a description.
+    /// Classifies a failed quicpipe registration. `RegisterError::Unreachable` is part of a released API, and carries only text.
     pub(crate) fn by_quicpipe(why: &str) -> Self {
         if why.contains("certificate") { Self::UntrustedCertificate } else { Self::Other }
     }
@@ -32,7 +32,7 @@ impl Reported {
 pub(crate) enum SshFailure {
     /// Nothing accepts connections at the destination, as seen from here or from a jump host.
     Unanswered,
-    /// The server, or a proxy on the way, has not greeted in time.
+    /// The server, or a proxy on the way, did not send its SSH banner in time.
     NoGreeting,
     LoginRefused,
     OtherHostKey,
@@ -42,7 +42,7 @@ pub(crate) enum SshFailure {
 }
 
 impl SshFailure {
-    /// `messages` ends with the standard error of `ssh`.
+    /// Classifies a failure from `messages`, which must end with the standard error of `ssh`.
     pub(crate) fn of(messages: &str) -> Self {
         const SILENCE: [&str; 5] =
             ["Connection timed out", "Operation timed out", "Connection refused", "No route to host", "Host is down"];
@@ -65,7 +65,8 @@ impl SshFailure {
     }
 }
 
-/// Each ssh behind the failed hop reports the closed connection, so a second report means that the hop led to another jump host.
+/// Whether the failed hop led to another jump host rather than to the destination. Each ssh process behind that hop reports the
+/// closed connection, so there is then more than one report.
 fn has_several_hops(messages: &str) -> bool {
     messages.matches("Connection closed by UNKNOWN").count() > 1 || messages.matches("kex_exchange_identification").count() > 1
 }

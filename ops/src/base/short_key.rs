@@ -4,7 +4,7 @@ use causeway_proto::key::{KEY_LEN, NodePublic};
 use causeway_proto::network::key_prefix;
 use data_encoding::BASE64;
 
-/// The hex digits that the 30 bits of a logged key determine.
+/// Logs show the first 30 bits of a key, in base64. Those bits determine this many hex digits.
 const LOGGED_DIGITS: usize = 7;
 
 /// The start of a key.

@@ -59,7 +59,8 @@ pub(crate) fn interrupted() -> anyhow::Result<CancellationToken> {
     Ok(cancelled_by(stop_requested()?))
 }
 
-/// As [`interrupted`], for a process that passes SIGHUP on to a service.
+/// Returns a token that SIGINT or SIGTERM cancels. Unlike [`interrupted`], it leaves SIGHUP alone, so that the process can
+/// forward that signal to a service.
 #[cfg(target_os = "linux")]
 pub(crate) fn terminated() -> anyhow::Result<CancellationToken> {
     use futures::StreamExt;
@@ -91,7 +92,8 @@ fn cancelled_by(stop: impl Future + Send + 'static) -> CancellationToken {
     token
 }
 
-/// A handler would override `nohup`. Only Linux says whether that is in effect, so elsewhere the signal keeps its disposition.
+/// Whether to install a SIGHUP handler, which would override `nohup` if that is in effect. Only Linux reports whether the signal
+/// is ignored, so other systems get no handler.
 fn handles_hangup() -> bool {
     is_in_set("SigIgn:", SIGHUP) == Some(false)
 }
@@ -120,7 +122,8 @@ impl Signals {
         Ok(Self { is_raised, first })
     }
 
-    /// On Windows, a second handler would hide Ctrl-C from the runtime's.
+    /// The signals that set `is_raised`. There are none on Windows, where a second handler would hide Ctrl-C from Tokio's
+    /// handler.
     fn handled() -> impl Iterator<Item = i32> {
         [SIGINT, SIGTERM].into_iter().chain(handles_hangup().then_some(SIGHUP)).filter(|_| cfg!(unix))
     }

@@ -11,7 +11,7 @@ use super::signals::Signals;
 const CHUNK_LEN: usize = 32 * 1024;
 const CHUNKS_MAX: usize = 4;
 
-/// A signal to a pipeline reaches all its processes within this time.
+/// How long to wait for a signal after standard input ends. A signal to a pipeline reaches all its processes within this time.
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
 
 pub(crate) type Chunks = mpsc::Receiver<io::Result<Vec<u8>>>;
@@ -20,7 +20,8 @@ pub(crate) fn standard_input() -> io::Result<Chunks> {
     read_on_thread(|| true)
 }
 
-/// Standard input whose end means that the data is complete. It never ends after a signal, which has also killed the producer.
+/// Reads standard input, and closes the channel only if the data is complete. After a signal the channel stays open, because the
+/// signal has also killed the producer and cut its output short.
 pub(crate) fn complete_input(signals: Signals) -> io::Result<Chunks> {
     read_on_thread(move || {
         #[expect(clippy::disallowed_methods, reason = "no event says that a signal will not come")]
@@ -29,7 +30,8 @@ pub(crate) fn complete_input(signals: Signals) -> io::Result<Chunks> {
     })
 }
 
-/// The process does not wait for this thread when it exits, because nothing can interrupt a read.
+/// Reads standard input on a thread. The process does not wait for that thread when it exits, because a read cannot be
+/// interrupted.
 fn read_on_thread(may_end: impl Fn() -> bool + Send + 'static) -> io::Result<Chunks> {
     let (chunks, input) = mpsc::channel(CHUNKS_MAX);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {

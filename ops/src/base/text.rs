@@ -11,11 +11,12 @@ use serde::de::DeserializeOwned;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-/// The limit for a file that may hold a policy: a backup, or what an installer passes.
+/// The size limit for a file that may contain a fleet policy, such as a backup or an installer's input.
 pub(crate) const WITH_POLICY_LEN_MAX: usize = 64 << 20;
 
 const HEAD_TOKENS_MAX: usize = 50_000;
-/// More than the parser accepts in one statement, outside the brackets of its value.
+/// The token count at which `toml_head` stops reading a statement. It exceeds what the parser accepts in one statement, not
+/// counting tokens inside the brackets of the value.
 const STATEMENT_TOKENS_MAX: usize = 1_000;
 
 /// Reads a text file of at most 1 MiB.
@@ -75,7 +76,7 @@ pub(crate) fn toml_head(text: &str) -> &str {
     &text[..end]
 }
 
-/// Parses TOML. The error names a character that only looks like a quote or a space.
+/// Parses TOML. If the cause of an error is a character that only looks like a quote or a space, the message says so.
 pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml_head(text).parse::<toml::Table>().and_then(|_| toml::from_str(text)).map_err(|error| {
         let hint = error.span().and_then(|span| lookalike_hint(text, span.start));

@@ -193,7 +193,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The Organization of the certificate.
+    /// The value of the Organization field in an operator certificate with this role.
     #[must_use]
     pub const fn organization(self) -> &'static str {
         match self {

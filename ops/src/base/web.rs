@@ -45,7 +45,8 @@ pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Res
     }
 }
 
-/// Puts the addresses of another service of the stack before the public ones.
+/// A resolver that returns a container's direct address (from `CAUSEWAY_CONNECT_TO`) before its public addresses, which may not
+/// work from another container on the same server.
 struct Shortcut {
     direct: (&'static str, u16),
     public_port: u16,
@@ -101,7 +102,7 @@ pub(crate) async fn fetch(mut url: Url, len_max: usize) -> anyhow::Result<Vec<u8
         let request = client(&url, None, FETCH_TIMEOUT)?.get(url.clone());
         let (status, headers, body) = match send("", request, len_max).await {
             Ok(response) => response,
-            // The error would quote the whole URL.
+            // Replace the original error, because it quotes the whole URL, which may contain a secret.
             Err(Failure::Unreachable(_)) => bail!("it is unreachable"),
             Err(_) => bail!("its response exceeds {len_max} bytes"),
         };
@@ -114,7 +115,7 @@ pub(crate) async fn fetch(mut url: Url, len_max: usize) -> anyhow::Result<Vec<u8
     bail!("it redirects too often")
 }
 
-/// The origin and the path. The other parts may hold a secret.
+/// Formats a URL's scheme, host, port and path. The other parts are omitted, because they may contain a secret.
 pub(crate) fn without_secrets(url: &Url) -> String {
     format!("{}{}", url.origin().ascii_serialization(), url.path())
 }

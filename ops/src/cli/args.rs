@@ -109,7 +109,7 @@ pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
         .unwrap_or_else(|error| end(&help::suggest_nested(&mut command, error)))
 }
 
-/// The console answers only requests for a loopback host.
+/// Parses the listen address of the web console, which answers only requests for a loopback host.
 fn parse_console_address(text: &str) -> Result<IpAddr, &'static str> {
     match text.parse::<IpAddr>() {
         Ok(address) if address.is_loopback() || address.is_unspecified() => Ok(address),

@@ -1,4 +1,5 @@
-//! The command line. Its public types are the released ones, which lack the newer commands and flags of [`Invocation`].
+//! The command line. The public types are kept for compatibility with earlier releases, so they lack the newer commands and flags
+//! of [`Invocation`].
 
 pub(crate) mod args;
 pub(crate) mod commands;

@@ -60,7 +60,7 @@ pub(crate) type Answer<T> = Result<Response<T>, Status>;
 #[derive(Clone)]
 pub(crate) struct Operator {
     client: OperatorClient<Channel>,
-    /// The same connection. `None` if a program supplied only `client`.
+    /// The connection behind `client`, for the other gRPC services. `None` if the caller supplied only `client`.
     channel: Option<Channel>,
     identity: Option<Arc<CertifiedKey>>,
     /// Certificate and key files that are read only if the fleet requires signatures.
@@ -107,13 +107,13 @@ impl Operator {
         Self { client, channel: None, identity, if_required: None, retry_for: Duration::ZERO }
     }
 
-    /// The same client, which signs from now on.
+    /// Makes the client sign its changes with `identity`.
     #[must_use]
     pub(crate) fn signing(self, identity: CertifiedKey) -> Self {
         Self { identity: Some(Arc::new(identity)), ..self }
     }
 
-    /// The same client, which repeats a change that was not applied for this long.
+    /// Sets how long the client retries a change that was not applied.
     #[must_use]
     pub(crate) fn retrying_for(self, retry_for: Duration) -> Self {
         Self { retry_for, ..self }
@@ -195,7 +195,7 @@ impl Operator {
         self.get_drain(v1::GetDrainRequest { node: node.to_owned(), options: None }).await
     }
 
-    /// As [`Self::drain_status`], with the clients and links that depend on the node.
+    /// As [`Self::drain_status`], but also lists the clients and `causeway link` processes that depend on the node.
     pub(crate) async fn dependents(&mut self, node: NodeId) -> Result<v1::DrainStatus, Status> {
         let options = Some(v1::MaintenanceOptions { action: Some(Action::ListDependents(true)) });
         self.get_drain(v1::GetDrainRequest { node: node.to_string(), options }).await
@@ -223,7 +223,7 @@ impl Operator {
         }
         let node = self.node_status().await?.node;
         let health = self.monitor()?.get_health(GetHealthRequest {}).await.map(Response::into_inner);
-        // The fleet may have changed between the two answers.
+        // Discard the health report if it contradicts the status, because the fleet may have changed between the two calls.
         let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
         let health = health.unwrap_or_else(|| Health { state: legacy::state_of(&status).to_owned(), ..Health::default() });
         Ok((status, Health { view_of: node.unwrap_or_default().name, ..health }))
@@ -264,12 +264,12 @@ impl Operator {
         Ok(status.details.and_then(|details| details.rollout))
     }
 
-    /// The same client, which sends its calls through `client`.
+    /// Replaces the underlying gRPC client.
     pub(crate) fn with_client(self, client: OperatorClient<Channel>) -> Self {
         Self { client, ..self }
     }
 
-    /// The same client, which also reaches the other services of the operator API over `channel`.
+    /// Sets the channel over which the client reaches the other gRPC services of the operator API.
     pub(crate) fn with_channel(self, channel: Channel) -> Self {
         Self { channel: Some(channel), ..self }
     }
@@ -335,7 +335,7 @@ impl Operator {
         .await
     }
 
-    /// The same client, which no longer signs.
+    /// Makes the client stop signing its changes.
     pub(crate) fn unsigned(self) -> Self {
         Self { identity: None, ..self }
     }
@@ -369,7 +369,7 @@ impl Operator {
         .await
     }
 
-    /// The same client, which signs with these certificate and key files if the fleet requires signatures.
+    /// Sets the certificate and key files to sign with if the fleet turns out to require signatures.
     pub(crate) fn signing_if_required(self, files: Option<(PathBuf, PathBuf)>) -> Self {
         Self { if_required: files, ..self }
     }
@@ -386,7 +386,7 @@ impl Operator {
         Ok(self.identity.clone())
     }
 
-    /// The signed order for `wish`; `None` without a certificate.
+    /// Signs the change `wish` for this fleet and the current time. Returns `None` without an operator certificate.
     async fn sign(&mut self, wish: Wish) -> Result<Option<v1::SignedOrder>, Status> {
         let is_required = matches!(&wish, Wish::InitCluster(request) if request.signed_changes == Some(true));
         let Some(identity) = self.signer(is_required).await? else { return Ok(None) };
@@ -416,7 +416,7 @@ pub(crate) fn explain(status: Status) -> Failure {
     }
 }
 
-/// Explains the answer of a release that lacks `feature`.
+/// Unwraps a response. Turns `Unimplemented` into an error which says that the node's release lacks `feature`.
 fn supported<T>(feature: &str, answer: Answer<T>) -> Result<T, Status> {
     answer.map(Response::into_inner).map_err(|status| match status.code() {
         tonic::Code::Unimplemented => {

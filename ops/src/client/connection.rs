@@ -34,13 +34,13 @@ pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a call that the caller retries.
 pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Over SSH, the first call of a connection also waits for a session and a process on the server.
+/// Extra timeout for calls over SSH, where the first call also waits for a session and a process to start on the server.
 const SSH_SESSION_TIME: Duration = Duration::from_secs(8);
 /// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a monitored connection may be silent during a call before it is pinged.
+/// How long a connection from `open_monitored` may be idle during a call before an HTTP/2 ping is sent.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the answer to that ping may take.
+/// How long to wait for the reply to an HTTP/2 ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The TLS server name. Node certificates have no DNS name, so only their chain to the fleet CA is verified.
 pub(crate) const SERVER_NAME: &str = "node.causeway.internal";
@@ -133,7 +133,8 @@ struct FileSettings {
 }
 
 impl Settings {
-    /// The path of the user's `what`: the one `named` with `flag`, or else `name` in the configuration directory.
+    /// Returns the path of one of the user's files: `named` if it was given, or else `name` in the configuration directory.
+    /// `what` and `flag` describe the file and its option in the error.
     ///
     /// # Errors
     /// [`Failure::Usage`] if no path is given and there is no home directory.
@@ -277,8 +278,8 @@ pub(crate) async fn open(target: &Target, timeout: Duration) -> Result<Client, F
     connect_with(target, endpoint(timeout), usize::MAX).await.map(|client| client.retrying_for(timeout))
 }
 
-/// As [`open`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may
-/// have taken over the address.
+/// As [`open`], but HTTP/2 pings make calls fail within seconds if the node hangs. The client never reconnects, because another
+/// fleet's node may have taken over the address.
 pub(crate) async fn open_monitored(target: &Target, timeout: Duration) -> Result<Client, Failure> {
     connect_with(target, endpoint(timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT), 1).await
 }
@@ -362,7 +363,7 @@ fn warn_if_expired(identity: &CertifiedKey, file: &Path) {
     }
 }
 
-/// Whether no node listens at `socket`. A killed one leaves the file behind.
+/// Whether no node listens at `socket`. The file alone proves nothing, because a killed node leaves it behind.
 pub(crate) async fn is_vacant(socket: &Path) -> bool {
     let connected = connect_socket(socket.to_owned()).await;
     connected.is_err_and(|error| matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused))
@@ -378,8 +379,8 @@ fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<TcpStream>> 
     std::future::ready(Err(std::io::Error::other("nodes run only on Linux: connect to one with --endpoint")))
 }
 
-/// The credentials in the environment. They may be for another fleet than the socket's, so they are used there only if an
-/// unsigned change would be refused.
+/// The certificate and key files named in the environment. They may belong to another fleet, so at a Unix socket they are used
+/// only if an unsigned change would be refused.
 fn credentials_from_environment() -> Option<(PathBuf, PathBuf)> {
     let path = |variable| variable_path(&|name| std::env::var_os(name), variable);
     path("CAUSEWAY_CERT").zip(path("CAUSEWAY_KEY"))

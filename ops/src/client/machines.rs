@@ -17,7 +17,7 @@ use crate::base::output::{Table, note, timestamp};
 use crate::base::short_key::ShortKey;
 use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
 
-/// The most candidates that an error lists.
+/// The maximum number of machines that the error for an ambiguous name lists.
 const CANDIDATES_MAX: usize = 20;
 
 /// The names by which the fleet knows a DERP client. Any field may be empty.
@@ -63,7 +63,7 @@ impl Unanswered {
         nodes.into_iter().map(|networks::Unanswered { node, why, lost }| Self { node, why, lost }).collect()
     }
 
-    /// `None` if there are none.
+    /// Formats the nodes and their errors as one line. Returns `None` if `nodes` is empty.
     pub(crate) fn list(nodes: &[Self]) -> Option<String> {
         let nodes: Vec<String> =
             nodes.iter().map(|Self { node, why, .. }| format!("{} ({})", clean_name(node), clean_name(why))).collect();
@@ -155,7 +155,8 @@ pub(crate) enum Login {
 }
 
 impl Login {
-    /// Expired only if no node knows otherwise: one that was down may have missed the new login.
+    /// Combines the nodes' reports. The login counts as expired only if no node reports it as valid, because a node that was down
+    /// may have missed a new login.
     fn of(clients: &[Client]) -> Self {
         match clients.iter().filter_map(|client| client.expired_in.as_deref()).min() {
             None => Self::Unknown,
@@ -189,13 +190,13 @@ pub(crate) async fn history(operator: &Operator, key: Bytes) -> History {
     }
 }
 
-/// The key of a client as typed.
+/// Resolves a machine name, a shortened key or a full key from the command line to a client key.
 pub(crate) async fn resolve(operator: &Operator, client: ClientArg) -> Result<AnyKeyArg, Failure> {
     let typed = match client {
         ClientArg::Key(key) => return Ok(key),
         ClientArg::Name(typed) => typed,
     };
-    // Before the names, because a client may choose one that looks like another's logged key.
+    // Try the key's log form before machine names, because a client can choose a name that looks like another client's key.
     if ShortKey::from_log(&typed).is_some() {
         let unknown = || format!("no connected or refused client has the key {typed}: give the machine's name or its whole key");
         let key = complete_key(operator, &typed).await?.ok_or_else(|| Failure::NotFound(unknown()))?;
@@ -208,7 +209,7 @@ pub(crate) async fn resolve(operator: &Operator, client: ClientArg) -> Result<An
         report = named(name).await?;
         report.clients.retain(|client| client.network == network);
     }
-    // The slash may be part of the name.
+    // If NETWORK/NAME matched nothing, the slash may be part of the machine's name.
     if report.clients.is_empty() {
         report = named(&typed).await?;
     }
@@ -222,7 +223,8 @@ pub(crate) async fn resolve(operator: &Operator, client: ClientArg) -> Result<An
     Ok(AnyKeyArg { key: KeyArg(NodePublic::from_bytes(key)), space: None })
 }
 
-/// The key of the only machine in `report`. While a machine's new key has not reached every node, the connected one counts.
+/// Returns the key of the only machine in `report`. If nodes report different keys for it, as just after a key change, the
+/// connected key wins.
 fn choose(typed: &str, Report { mut clients, unanswered, .. }: Report) -> Result<Bytes, Failure> {
     clients.sort_by_key(|client| client.connected);
     let machine_of = |client: &Client| {

@@ -51,7 +51,7 @@ enum Connection {
 }
 
 impl FleetClient {
-    /// Connects to the node that `settings` name, which decides the fleet.
+    /// Connects to the node that `settings` name. Failover is limited to that node's fleet.
     pub(crate) async fn connect(settings: &Settings) -> Result<Self, Failure> {
         Self::connect_to(settings.target.clone().map_err(Failure::Usage)?, settings.timeout).await
     }
@@ -95,7 +95,7 @@ impl FleetClient {
         self.call(|operator| async move { answer(operator.monitor()?.list_clients(request.clone()).await) }).await
     }
 
-    /// `None` if the node runs a release that keeps none.
+    /// Lists the recently refused clients. Returns `None` if the node runs a release that does not record refusals.
     pub(crate) async fn refusals(&self, request: monitor::ListClientsRequest) -> Result<Option<monitor::RefusalPage>, Failure> {
         let request = &request;
         self.call(|operator| async move { refusals(&operator, request.clone()).await }).await
@@ -107,7 +107,7 @@ impl FleetClient {
             .await
     }
 
-    /// Shortens `wait_ms` to fit the timeout of a call.
+    /// Fetches a page of events. Caps `wait_ms` at half the call timeout.
     pub(crate) async fn events(&self, request: monitor::ListEventsRequest) -> Result<monitor::EventPage, Failure> {
         let wait_ms = request.wait_ms.min(u32::try_from(self.0.timeout.as_millis() / 2).unwrap_or(u32::MAX));
         let request = &monitor::ListEventsRequest { wait_ms, ..request };
@@ -202,13 +202,13 @@ async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> 
     }
 }
 
-/// The connected or refused key that `typed` is the start of, if any.
+/// Expands the shortened key `typed` to the full key of a connected or recently refused client, if one matches.
 pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
     let Some(start) = ShortKey::parse(typed) else { return Ok(None) };
     let request = monitor::ListClientsRequest { search: start.search(), limit: 1_000, ..Default::default() };
     let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
     let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
-    // The search also matches names, which clients choose.
+    // Check each key again, because the search also matches machine names, which clients choose.
     let keys: BTreeSet<NodePublic> =
         connected.chain(refused).filter_map(|key| key.parse().ok()).filter(|key| start.matches(key)).collect();
     if keys.len() > 1 {

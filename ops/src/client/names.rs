@@ -41,7 +41,7 @@ impl Names {
         Ok(Self(nodes))
     }
 
-    /// The name, or the id of a node that is not known; empty for "none".
+    /// The name of the node `id`, or the ID in hex if the node is unknown. Empty if `id` is 0.
     pub(crate) fn of(&self, id: u64) -> String {
         let records = self.0.iter().filter_map(|summary| summary.node.as_ref());
         records.clone().find(|record| record.node_id == id).map_or_else(|| node_id_text(id), |record| record.name.clone())

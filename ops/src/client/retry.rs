@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::base::output::{News, one_line};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Each attempt is an entry in the audit log.
+/// The longest pause between attempts. Each attempt adds an entry to the audit log.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The failure of one attempt.
@@ -22,7 +22,8 @@ impl Refusal for tonic::Status {
     }
 }
 
-/// Returns the result of the last attempt. None starts after `timeout`, and none is cancelled, which would leave its outcome unknown.
+/// Retries `attempt` for up to `timeout` while its change is reported as not applied, and returns the last result. A running
+/// attempt is never cancelled, which would leave its outcome unknown.
 pub(super) async fn until_applied<T, E: Refusal, F: Future<Output = Result<T, E>>>(
     timeout: Duration,
     mut attempt: impl FnMut() -> F,

@@ -20,9 +20,10 @@ use super::retry::{Refusal, until_applied};
 use crate::base::failure::Failure;
 use crate::base::text;
 
-/// Holds the link token of `causeway derpmap sync`.
+/// The environment variable that holds the link token for `causeway derpmap sync`.
 pub(crate) const LINK_TOKEN_VARIABLE: &str = "CAUSEWAY_LINK_TOKEN";
-/// Set for a link in Headscale's container, which shares its server with the other containers there.
+/// The environment variable that is set when `causeway link` runs in Headscale's container. It then counts as being on the same
+/// server as the other containers there.
 pub(crate) const IN_CONTAINER_VARIABLE: &str = "CAUSEWAY_LINK_IN_CONTAINER";
 const INPUT_LEN_MAX: usize = 4 * TICKET_LEN_MAX;
 /// How long a relay may take before the next one is dialled too.
@@ -34,11 +35,11 @@ const FAILURES_SHOWN: usize = 4;
 
 pub(crate) struct TokenClient {
     pub(crate) ticket: Ticket,
-    /// The relays of the last map, which outlive those in the token.
+    /// The relays in the most recent DERP map. They remain usable after the relays listed in the token are gone.
     learned: watch::Sender<Vec<Endpoint>>,
 }
 
-/// No relay gave the fleet's answer.
+/// The error of a request that no relay answered successfully.
 struct Unanswered {
     failure: Failure,
     /// The relays' reasons, if each one that received the request said that it was not applied.
@@ -68,10 +69,11 @@ impl TokenClient {
         self.learned.send_replace(relays.collect());
     }
 
-    /// IPv4 comes first, because a joining machine is published at the address from which it connects.
+    /// The relays to try, in order. IPv4 comes first, because a joining machine is published at the address from which it
+    /// connects.
     fn relays(&self) -> Vec<Endpoint> {
         let mut relays = self.learned.borrow().clone();
-        // A relay that has moved is found by its name.
+        // Also try each relay by its DNS name, in case its address has changed.
         let has_address =
             |relay: &&Endpoint| matches!(relay.ipv4, NodeAddress::Fixed(_)) || matches!(relay.ipv6, NodeAddress::Fixed(_));
         let named = relays.iter().filter(has_address).filter(|relay| relay.host_name.parse::<IpAddr>().is_err());
@@ -88,7 +90,7 @@ impl TokenClient {
         relays
     }
 
-    /// Whether this token's fleet accepts `other` too. Its secret is sent only to a relay that proves to know it.
+    /// Whether this token's fleet also accepts the token `other`. A relay must first prove that it knows the secret of `other`.
     #[cfg(target_os = "linux")]
     pub(crate) async fn accepts(&self, other: &Ticket) -> bool {
         let relays = self.relays();
@@ -108,7 +110,7 @@ impl TokenClient {
         self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: local_host() })).await
     }
 
-    /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.
+    /// Sends a request to one relay after another, until one answers for the fleet. Calls `request` once for each attempt.
     pub(crate) async fn call(&self, request: impl Fn() -> request::Kind) -> Result<Answer, Failure> {
         self.ask_relays(request).await.map_err(|unanswered| unanswered.failure)
     }

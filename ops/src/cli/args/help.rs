@@ -69,7 +69,7 @@ pub(super) fn check_ssh(matches: &ArgMatches) -> Result<(), clap::Error> {
     Err(clap::Error::raw(ErrorKind::ArgumentConflict, problem))
 }
 
-/// Adds the right command to the error for a word that users expect at the top level.
+/// If the user typed a nested command such as `backup` at the top level, adds a tip with the correct command to the error.
 pub(super) fn suggest_nested(root: &mut Command, mut error: clap::Error) -> clap::Error {
     let tip = match error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).as_deref() {
         Some("backup") => "use `causeway cluster backup`",
@@ -140,20 +140,20 @@ pub(super) fn path_of(path: &str, subcommand: &Command) -> String {
 
 /// Lays out the help of `root` and all its subcommands. The accepted command lines do not change.
 pub(super) fn lay_out(root: Command) -> Command {
-    // The same flag as clap's own, but one that can be hidden in subcommands.
+    // Replace clap's built-in `--version` with an equivalent flag that subcommands can hide.
     let version = Arg::new("version").short('V').long("version").help("Print version").action(ArgAction::Version).global(true);
     let root = root.max_term_width(WIDTH_MAX).disable_version_flag(true).arg(version).mut_args(|arg| {
         match CONNECTION.iter().position(|id| arg.get_id() == id) {
             Some(position) => arg.help_heading(CONNECTION_HEADING).display_order(position),
             None if arg.get_id() == "version" => arg.display_order(1000),
-            // After a command's own options, and before --help.
+            // List the remaining global options after a command's own options, and before `--help`.
             None => arg.display_order(900),
         }
     });
     let globals: Vec<Arg> = root.get_arguments().cloned().collect();
     let root = root.mut_subcommands(|command| lay_out_subcommand(command, "", &globals, CONNECTION));
     let (summary, overview) = (summary(&root), overview(&root).render_help());
-    // Unlike `override_help`, this section has a short and a long form.
+    // Use `before_help`, because unlike `override_help` it has separate texts for `-h` and `--help`.
     root.help_template("{before-help}").before_help(summary).before_long_help(overview)
 }
 
@@ -208,7 +208,7 @@ fn overview(root: &Command) -> Command {
     Command::new("causeway")
         .version(crate::VERSION)
         .disable_version_flag(true)
-        // clap's own flag would point to a longer help than this one.
+        // Replace clap's built-in `--help`, whose description would refer to a longer help than this one.
         .disable_help_flag(true)
         .arg(Arg::new("help").short('h').long("help").help("Print help").action(ArgAction::Help).display_order(999))
         .max_term_width(WIDTH_MAX)

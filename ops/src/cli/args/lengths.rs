@@ -1,10 +1,10 @@
-//! Refuses an argument that is too long for its kind, before a node is asked.
+//! Rejects overlong command-line arguments before they are sent to a node.
 
 use causeway_rpc::reason::Reason;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command};
 
-/// Far more than any name or key. A node's error repeats the value, and must fit in a header.
+/// The length limit for a name or key, far above any valid one. A node's error repeats the value, and must fit in a gRPC header.
 const NAME_LEN_MAX: usize = 1024;
 
 fn limit(argument: &Arg, kind: &str) -> Option<usize> {

@@ -22,7 +22,7 @@ fn page_name(path: &str) -> String {
     format!("causeway {path}").trim_end().replace(' ', "-")
 }
 
-/// The page has no date, so that packages are reproducible.
+/// Renders one man page. It has no date, so that packages are reproducible.
 fn page(path: &str, command: &Command) -> io::Result<Vec<u8>> {
     // clap's usage line has the values of the options, which the synopsis of clap_mangen lacks.
     let usage = command.clone().render_usage().to_string().replacen("Usage:", "", 1);

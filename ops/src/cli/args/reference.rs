@@ -117,7 +117,7 @@ fn prose(text: &str) -> String {
     text.replace('~', "\\~")
 }
 
-/// `make fix` writes the file.
+/// Checks that `docs/reference/cli.md` matches the command line. `make fix` regenerates the file.
 #[test]
 fn the_reference_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/cli.md");

@@ -66,7 +66,7 @@ impl InitArgs {
         self.headscale.is_some() || self.tailscale || self.open
     }
 
-    /// Empty only with --restore.
+    /// The HOST argument. It is empty only with `--restore`.
     pub(crate) fn host(&self) -> &str {
         self.host.as_deref().unwrap_or_default()
     }

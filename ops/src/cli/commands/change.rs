@@ -15,14 +15,14 @@ use crate::install::setup::init::Admission;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::Options;
 
-/// In a recorded command line, admission follows the words `causeway init HOST`.
+/// The index of the first admission option in a recorded command line, which starts with `causeway init HOST`.
 const ADMISSION_AT: usize = 3;
 
 pub(super) struct Rerun<'a> {
     pub(super) args: &'a NodeArgs,
     pub(super) node: &'a Options,
     pub(super) admission: Option<&'a Admission>,
-    /// The command line that `init` records. `None` for `join`.
+    /// The command line that `init` records in the node's configuration file. `None` for `join`.
     pub(super) line: Option<&'a str>,
 }
 
@@ -35,7 +35,7 @@ impl Rerun<'_> {
         output: &mut Output<'_>,
     ) -> Result<bool, Failure> {
         let Self { args, node, .. } = self;
-        // A container gets here only after its command was edited.
+        // In a container, this code runs only after the operator has edited its command, which counts as confirmation.
         let is_confirmed = node.is_confirmed || args.container.is_some();
         let may_change = is_confirmed || args.dry_run || prompt::is_interactive();
         if !may_change || !installation.is_changeable() {
@@ -66,7 +66,7 @@ impl Rerun<'_> {
             "Apply it?"
         };
         if !is_confirmed && !stop.run_until_cancelled(prompt::confirm(question)).await.context("interrupted")?? {
-            // The command that installed the node still starts and checks it.
+            // If the declined command is the one that installed the node, continue as a plain rerun, which starts and checks it.
             return if is_same_command { Ok(false) } else { Err(anyhow!("nothing was changed").into()) };
         }
         let changed = match change.apply(installation, stop).await {
@@ -81,7 +81,7 @@ impl Rerun<'_> {
 
     fn request(&self, previous: &str) -> anyhow::Result<Request<'_>> {
         let origin = match self.line {
-            // The line that `join` writes names the node's fleet, and stays.
+            // Replace only a line recorded by `init`. A line recorded by `join` names the node's fleet, and must be kept.
             Some(line) if previous.starts_with("causeway init") => {
                 let mut words: Vec<&str> = line.split(' ').collect();
                 if self.admission.is_none() {

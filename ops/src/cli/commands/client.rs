@@ -1,4 +1,4 @@
-//! `causeway client get`.
+//! `causeway client get`: explains why a DERP client cannot connect or is slow, and shows its connections.
 
 use causeway_rpc::wire::monitor;
 

@@ -96,7 +96,7 @@ struct Status {
     term: u64,
     quorum: bool,
     voters: Vec<String>,
-    /// Two during a change of voters: the old, then the new.
+    /// The voter sets. During a change of voters there are two: the old set, then the new one.
     voter_sets: Vec<Vec<String>>,
     voters_unreachable: Vec<String>,
     /// How many more voters may fail before quorum is lost.

@@ -39,7 +39,7 @@ pub(super) fn unwrap(cli: Cli) -> Cli {
     inner
 }
 
-/// Returns only on failure.
+/// Replaces this process with `causewayd`. Returns only on failure.
 pub(super) fn run(arguments: &[String]) -> Result<(), Failure> {
     let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut command = command(arguments, &variables.collect())?;
@@ -67,10 +67,12 @@ fn command(arguments: &[String], variables: &Variables) -> Result<Command, Failu
     Ok(command)
 }
 
-/// The image lets this executable bind ports below 1024, which matters with host networking. Only an ambient capability
-/// survives `exec` under `no-new-privileges`. Without it, `causewayd` reports the port that it cannot bind.
+/// Passes the capability to bind ports below 1024 on to `causewayd`, which needs it with host networking.
 ///
-/// Capabilities belong to a thread. Commands test their ports and start the node on this one.
+/// The image grants the capability to this executable, but only an ambient capability survives `exec` under `no-new-privileges`.
+/// Errors are ignored here, because `causewayd` reports any port that it cannot bind.
+///
+/// Capabilities are per thread. Commands test their ports and start the node on the calling thread.
 fn use_bind_capability() {
     let Ok(mut sets) = capabilities(None) else { return };
     sets.effective |= CapabilitySet::NET_BIND_SERVICE;

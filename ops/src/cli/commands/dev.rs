@@ -69,7 +69,7 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
 #[derive(Serialize)]
 struct Acted<'a> {
     node: &'a str,
-    /// Whether the node ran before.
+    /// Whether the node was running before the command.
     ran: bool,
 }
 

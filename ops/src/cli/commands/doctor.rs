@@ -30,7 +30,7 @@ const SPEED_SCOPE: &str =
 #[derive(Serialize)]
 struct Diagnosis<'a> {
     ok: bool,
-    /// The earliest step that failed or, without one, that warned.
+    /// The earliest check that failed or, if none failed, the earliest warning.
     finding: Option<Finding<'a>>,
     checks: &'a [Check],
 }

@@ -1,4 +1,4 @@
-//! `causeway events`.
+//! `causeway events`: lists or follows the fleet's event log.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -50,7 +50,8 @@ async fn list(client: &FleetClient, request: ListEventsRequest, output: &mut Out
     Ok(())
 }
 
-/// Fails only if the first request or the output does, or if the certificate is no longer valid.
+/// Prints events as they occur. Errors are retried, except a failed first request, a failed write to the output, or an operator
+/// certificate that is no longer valid.
 async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut Output<'_>) -> Result<(), Failure> {
     let since_us = request.since_us;
     let mut page = client.events(request).await?;
@@ -82,7 +83,7 @@ async fn next_page(client: &FleetClient, mut request: ListEventsRequest) -> Resu
             Err(failure) if failure.is_unauthorised() => return Err(failure),
             Err(failure) => failure,
         };
-        // Without waiting for an event, so that the recovery is reported at once.
+        // Retry without long polling, so that the reconnection is reported at once instead of at the next event.
         (has_failed, request.wait_ms) = (true, 0);
         Ok(Polled::pending().noting(format!("{}; retrying", one_line(&failure.to_string()))))
     })

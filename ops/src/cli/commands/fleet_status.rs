@@ -9,7 +9,7 @@ use crate::base::output::{Format, Output, Table, yes_no};
 use crate::cli::args::StatusArgs;
 use crate::observe::health::Summary;
 
-/// Prints `status` for programs. People get the summary with `details`, and then `nodes`.
+/// Prints `status` as JSON or, in table format, the health summary with `details` followed by the `nodes` table.
 pub(super) fn print(
     health: &Summary,
     status: &impl Serialize,

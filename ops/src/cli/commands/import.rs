@@ -21,7 +21,7 @@ struct Report<'a> {
     /// Empty with `--check`.
     config_file: String,
     config: &'a str,
-    /// The secret files. With `--check`, the paths that they would have.
+    /// The paths of the secret files. With `--check`, these files are not written.
     secret_files: Vec<String>,
     notes: &'a [Note],
 }
@@ -68,7 +68,7 @@ fn table(report: &Report<'_>) -> String {
     text
 }
 
-/// A configuration that can be saved as it is printed.
+/// Formats the configuration with the conversion notes as comments, so that the output can be saved as a valid file.
 fn commented(report: &Report<'_>) -> String {
     let mut text = format!("{}\n", report.config);
     for file in &report.secret_files {

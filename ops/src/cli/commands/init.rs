@@ -1,4 +1,4 @@
-//! `causeway init`.
+//! `causeway init`: sets up this server as a fleet of one node.
 
 use anyhow::{Context, anyhow};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
     let node = options(args.host(), &args.node);
     let is_in_stack = container.is_some() && args.node.link_token_file.is_some();
     let request = Request { node, admission: admission(args), wait: args.node.wait, is_in_stack };
-    // Open as a dry run, so that this mistake creates no directory.
+    // Open the installation as a dry run, so that no directory is created if the admission option is missing.
     if !args.has_admission() && Installation::open(args.node.location(), true).is_ok_and(|found| found.existing.is_none()) {
         return Err(Failure::Usage(
             "a new fleet needs --headscale URL, --tailscale or --open, to know whom it admits".to_owned(),
@@ -104,11 +104,13 @@ async fn set_up(
     Ok(())
 }
 
-/// The options that decide the result. A rerun is recognised by this text, also across releases, so no part is normalised.
+/// Builds the command line that is recorded in the configuration file, from the options that affect the result.
+///
+/// A rerun is recognised by comparing this text, including with text from earlier releases, so no part of it is normalised.
 fn origin(args: &InitArgs) -> String {
     let mut line = format!("causeway init {}", args.host());
     if let Some(url) = &args.headscale {
-        // The query may be a secret.
+        // Omit the URL's query, which may contain a secret.
         let public = url.split('?').next().unwrap_or_default().trim_end_matches('/');
         line += &format!(" --headscale {}", quote::shell(public));
     }

@@ -1,4 +1,4 @@
-//! `causeway join`.
+//! `causeway join`: adds this server to an existing fleet.
 
 use anyhow::{Context, anyhow};
 use causeway_proto::tunnel::ticket::Kind;
@@ -55,7 +55,7 @@ async fn set_up(
     let is_new = candidate.is_some();
     match candidate {
         Some(mut candidate) => {
-            // An installed node joins with the listeners that it has.
+            // Only a new installation needs these checks. An installed node keeps its listeners when it joins.
             if installation.existing.is_none() {
                 embedded_relay::check_site(None, &candidate.config, &request.node.host).await?;
                 embedded_relay::note_stun_port(None, &candidate.config);

@@ -1,4 +1,4 @@
-//! `causeway local`: what Terraform's local target calls.
+//! `causeway local`: manages background nodes on this machine, for Terraform's local target.
 
 use std::time::Duration;
 

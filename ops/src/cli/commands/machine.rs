@@ -43,7 +43,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
 }
 
 async fn apply(desired: &Desired, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    // The steps are progress, not the result.
+    // Send the output of the individual steps to standard error, because it is progress information and not the result.
     let submit = async |file: &Path, voter: &Settings| {
         super::policy::submit(file, voter, &mut Output::new(Format::Table, &mut stderr())).await
     };

@@ -41,7 +41,7 @@ pub(super) struct NodeView {
     claims: u64,
     /// 0 if the node has not advertised a level.
     pub(super) feature_level: u32,
-    /// Empty if the node asked runs a release before 0.3.0.
+    /// Empty if the connected node runs a release before 0.3.0.
     verdict: String,
     proofs: Vec<String>,
 }
@@ -152,7 +152,7 @@ struct OwnView {
     not_ready_because: Vec<String>,
     clients: u64,
     clients_home: u64,
-    /// Addresses by name.
+    /// The address of each listener, by listener name.
     listeners: BTreeMap<String, String>,
     peers: Vec<PeerView>,
 }
@@ -261,7 +261,8 @@ struct ReloadView {
     /// Why the configuration was rejected.
     problems: Vec<ProblemView>,
     file: String,
-    /// Fingerprints; empty if there is no such key, or the node runs a release before 0.3.0.
+    /// The fingerprints of the current and the next mesh key. Empty if there is no such key, or the node runs a release before
+    /// 0.3.0.
     mesh_key: String,
     next_mesh_key: String,
 }
@@ -366,7 +367,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             print_drain(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
-            // A voter that a recovery gave up is listed only while it runs, but can always be evicted by name.
+            // A voter that `raft recover` has removed is listed only while it runs, but can always be evicted by name.
             let summary = match names.find(&node) {
                 Err(Failure::NotFound(_)) => &v1::NodeSummary::default(),
                 listed => listed?,
@@ -388,7 +389,8 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             if must_ask && summary.heard {
                 confirm_eviction(&name).await?;
             }
-            // An operator who saw no question is refused if the node still runs. A script is refused only if clients depend on it.
+            // On a terminal, evict a running node only if the operator was asked to confirm that above. Without a prompt, as in a
+            // script, refuse only if clients depend on the node.
             let even_if_alive = if must_ask { summary.heard } else { !is_last };
             // Send the name as it was typed, because the leader is best placed to resolve it.
             let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, ..Default::default() };

@@ -1,4 +1,4 @@
-//! `causeway policy`.
+//! `causeway policy`: shows, compares and replaces the fleet's policy on admission, networks and limits.
 
 use std::path::Path;
 

@@ -19,7 +19,7 @@ use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
 use crate::client::names::{Names, node_id_text};
 use crate::observe::presence::{Entry, Space, bytes_of, check_space, number};
 
-/// The most entries or changes whose names are looked up at once.
+/// The maximum number of presence entries or changes whose client names are looked up in one request.
 const BATCH_LEN: usize = 10_000;
 
 /// An [`Entry`] with the names of its client.
@@ -183,7 +183,7 @@ async fn list(
     let (mut entries, mut shown, mut more) = (Vec::new(), 0, false);
     while !more && let Some(batch) = stream.next().await {
         let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
-        // JSON keeps invalid claims, and marks them.
+        // Only the table hides keys without a valid claim. JSON output keeps invalid claims, and marks them.
         if output.format() == Format::Table {
             batch.retain(|entry| entry.claims.iter().any(|claim| claim.valid && is_asked_for(claim, &asked, &nodes)));
         }

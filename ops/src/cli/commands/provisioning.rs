@@ -1,4 +1,4 @@
-//! What `causeway local` and `causeway machine` share.
+//! Helpers shared by `causeway local` and `causeway machine`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `causeway raft`.
+//! `causeway raft`: shows a node's Raft state, and recovers a fleet that has lost its quorum.
 
 use causeway_rpc::wire::v1;
 use serde::Serialize;

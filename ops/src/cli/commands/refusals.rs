@@ -1,4 +1,4 @@
-//! `causeway client refusals`.
+//! `causeway client refusals`: lists the DERP clients that the fleet has recently refused, with the reasons.
 
 use causeway_rpc::wire::monitor::{ListClientsRequest, RefusalPage};
 

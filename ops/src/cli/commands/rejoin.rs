@@ -1,4 +1,4 @@
-//! `causeway node rejoin`.
+//! `causeway node rejoin`: makes a node discard its copy of the fleet's state and join again, as after a split.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `causeway init --restore`.
+//! `causeway init --restore`: rebuilds a lost server from a fleet backup.
 
 use std::path::Path;
 
@@ -43,7 +43,8 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
     let rebuild = Rebuild::new(&request, backup)?;
     let (config, text) = rebuild.configure(&mut installation).await?;
     let host = config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
-    // A proxy that only the backup names has its block already, so the checks merely warn.
+    // Check the proxy's site only with `--proxy`. A proxy that is known only from the backup is already configured, so problems
+    // with it only cause warnings.
     if args.node.proxy.is_some() {
         embedded_relay::check_site(installation.existing.as_ref(), &config, &host).await?;
     }

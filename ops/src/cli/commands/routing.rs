@@ -1,4 +1,4 @@
-//! `causeway trace`, `causeway ping`.
+//! `causeway trace` and `causeway ping`: show a packet's route between two clients, and the round-trip time between two nodes.
 
 use causeway_rpc::wire::v1;
 use serde::Serialize;
@@ -11,7 +11,7 @@ use crate::client::machines::{self, Identity};
 use crate::client::names::node_id_text;
 use crate::observe::trace::Trace;
 
-/// A [`Trace`] with the reason for its start, and the names of its ends.
+/// A [`Trace`], with the reason why it starts at its first node, and the names of the sender and the receiver.
 #[derive(Serialize)]
 struct NamedTrace {
     #[serde(flatten)]

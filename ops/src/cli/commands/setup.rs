@@ -1,4 +1,4 @@
-//! What `causeway init` and `causeway join` share.
+//! Helpers shared by `causeway init` and `causeway join`.
 
 use causeway_rpc::wire::tokens::Host;
 
@@ -51,7 +51,8 @@ pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(),
     Ok(())
 }
 
-/// Prints what to add to the configuration of `proxy`, and what an own port needs or would gain.
+/// Prints the block to add to the configuration of the reverse proxy, and advice on `--own-port`, the port at which clients can
+/// bypass that proxy.
 pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Config) {
     match own_port::of(config) {
         Some(port) => note(&format!(
@@ -67,7 +68,7 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
     if proxy.is_some() && upstream.starts_with("RELAY") {
         note("below, replace RELAY with the name under which the proxy reaches the relay, such as that of its container");
     }
-    // nginx resolves a plain name once, and does not start without it.
+    // Put a container's name in a variable. nginx resolves a literal name only once, and does not start if that fails.
     let target = if upstream.starts_with("RELAY") {
         format!(
             "resolver 127.0.0.11 valid=5s;  # Docker's DNS\n        set $causeway {upstream};\n        proxy_pass http://$causeway;"

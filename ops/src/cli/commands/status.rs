@@ -23,7 +23,7 @@ use crate::observe::health::links::{fail_without_relay, failover_notes, latest_c
 use crate::observe::health::relays::{Relay, displacement_notes, relay};
 use crate::observe::health::{State, Summary};
 
-/// A node needs up to this long for its first checks.
+/// How long after a node's start to wait for its first health checks.
 const START_TIME: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -50,7 +50,7 @@ struct View {
     unfinished: Option<String>,
 }
 
-/// Connects to the node. The error has advice for a machine that runs none.
+/// Connects to the node. If no node runs on this machine, the error says what to do instead.
 pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
     settings.open().await.map_err(|failure| match (failure, local_setup(settings).0) {
         (Failure::Unreachable(_), Some(step)) => {
@@ -80,7 +80,7 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     }
     let (unfinished, installer) = local_setup(settings);
     if unfinished.is_some() {
-        // `init` applies the policy.
+        // A missing policy is expected during setup, because `init` has yet to apply it.
         health.findings.retain(|finding| Code::named(&finding.code) != Some(Code::PolicyMissing));
     }
     let view = View {
@@ -103,12 +103,13 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
 }
 
-/// Known only for the system's node on this machine.
+/// Whether Terraform manages the connected node. This can be detected only for the node at this machine's default socket.
 fn uses_terraform(settings: &Settings) -> bool {
     settings.socket() == Some(Path::new(DEFAULT_SOCKET)) && is_managed_by_terraform()
 }
 
-/// The step of an unfinished setup, and how the operator of this machine makes changes if that is not with `init` and `join`.
+/// Returns the current step of an unfinished setup on this machine, and a note on how to change the node if Terraform or a
+/// container manages it.
 fn local_setup(settings: &Settings) -> (Option<String>, Option<&'static str>) {
     let terraform = uses_terraform(settings).then_some(TERRAFORM);
     #[cfg(target_os = "linux")]
@@ -125,7 +126,7 @@ fn is_cut_off(health: &Summary) -> bool {
     health.map_links.iter().any(|link| link.no_working_entry)
 }
 
-/// Waits briefly for a node that has just started, as after an upgrade.
+/// Fetches the fleet's health. If the node has just started, as after an upgrade, waits briefly for failures to clear.
 async fn settled_health(operator: &mut Operator) -> Result<Summary, Failure> {
     let uptime = Duration::from_millis(operator.node_status().await?.uptime_ms);
     let deadline = Instant::now() + START_TIME.saturating_sub(uptime);

@@ -1,4 +1,4 @@
-//! `causeway terraform guard`.
+//! `causeway terraform guard`: rejects a Terraform plan that would disrupt a running fleet.
 
 use serde::Serialize;
 

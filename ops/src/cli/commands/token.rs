@@ -1,4 +1,4 @@
-//! `causeway token`.
+//! `causeway token`: creates, lists and revokes the tokens for `causeway join` and `causeway link`.
 
 use std::collections::BTreeMap;
 

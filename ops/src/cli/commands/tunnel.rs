@@ -1,4 +1,4 @@
-//! `causeway tunnel`: the operator's side.
+//! `causeway tunnel`: lets an operator enable tunnels and manage the invitations of their users.
 
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::wire::tunnels::TunnelStatus;
@@ -81,7 +81,7 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
     Ok(output.one(&StatusView { enabled, invitations }, || done)?)
 }
 
-/// A node that is cut off keeps serving with the invitations that it knows.
+/// Warns about nodes that do not answer. A node that is cut off from the fleet keeps using its old list of invitations.
 async fn warn_of_absent_nodes(operator: &Operator) {
     let Ok(TunnelStatus { active: Some(active), .. }) = operator.tunnels(true).await else { return };
     if !active.unanswered.is_empty() {

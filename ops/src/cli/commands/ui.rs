@@ -1,4 +1,4 @@
-//! `causeway ui`.
+//! `causeway ui`: serves the read-only web console on this machine.
 
 use std::net::SocketAddr;
 

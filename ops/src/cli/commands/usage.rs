@@ -1,4 +1,4 @@
-//! `causeway usage` and `causeway budget`.
+//! `causeway usage` and `causeway budget`: report the fleet's traffic, and each node's monthly egress budget.
 
 use std::time::SystemTime;
 
@@ -14,7 +14,7 @@ use crate::client::api::receive;
 use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 
-/// The fields that the grouping does not determine are left out.
+/// One row of the usage report. Only the columns of the `--by` grouping are set.
 #[derive(Serialize)]
 struct Row<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +80,7 @@ struct BudgetView {
     /// `None`: the node has no budget.
     limit_bytes: Option<u64>,
     used_bytes: u64,
-    /// The part of it that the node's predecessors sent.
+    /// The part of `used_bytes` that this node's predecessors sent.
     inherited_bytes: u64,
     forecast_bytes: u64,
     period_start: String,

@@ -22,7 +22,8 @@ impl Candidates {
         Self { configured, fleet_id, addresses: BTreeMap::new() }
     }
 
-    /// Whether there are credentials for the operator ports that [`Self::update`] finds.
+    /// Whether to look up the other nodes' operator ports with [`Self::update`]. Only an endpoint target has the credentials for
+    /// them.
     pub(super) const fn needs_discovery(&self) -> bool {
         matches!(self.configured, Target::Endpoint { .. })
     }
@@ -35,7 +36,8 @@ impl Candidates {
         self.fleet_id == fleet_id
     }
 
-    /// A node that did not answer keeps its address, since it may be the first to return.
+    /// Updates the operator addresses from `fleet`. A node that did not answer keeps its address, since it may be the first to
+    /// recover.
     pub(super) fn update(&mut self, fleet: &Fleet) {
         if !fleet.health.as_ref().is_some_and(|health| self.accepts(&health.fleet_id)) {
             return;
@@ -47,7 +49,7 @@ impl Candidates {
         self.addresses = addresses.collect();
     }
 
-    /// The configured target first.
+    /// The targets to try in a failover, starting with the configured one.
     pub(super) fn targets(&self) -> Vec<Target> {
         let others = match &self.configured {
             _ if self.fleet_id.is_empty() => Vec::new(),

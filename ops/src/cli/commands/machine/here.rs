@@ -1,4 +1,4 @@
-//! `causeway machine here`: what the other subcommands run on the machine itself.
+//! `causeway machine here`: the steps that the other `machine` subcommands run on the remote machine, over SSH.
 
 use std::os::unix::fs::chown;
 use std::path::Path;
@@ -59,7 +59,8 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
     }
 }
 
-/// Forwards `socket`, which only the user of sudo can open, to the operator socket. Prints a line once it listens.
+/// Listens on `socket`, which only the user who invoked sudo can open, and forwards its connections to the operator socket.
+/// Prints a line once it listens.
 async fn forward_operator(socket: &Path, output: &mut Output<'_>) -> anyhow::Result<()> {
     let user =
         std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()).context("SUDO_UID is not set: run this with sudo")?;
@@ -70,7 +71,7 @@ async fn forward_operator(socket: &Path, output: &mut Output<'_>) -> anyhow::Res
     chown(socket, Some(user), None)?;
     output.raw(b"\n")?;
     let forward = UnixListenerStream::new(listener).for_each_concurrent(None, async |client| {
-        // The client sees a failure as a closed connection.
+        // Errors are not reported here: the client sees its connection close.
         if let (Ok(mut client), Ok(mut node)) = (client, UnixStream::connect(DEFAULT_SOCKET).await) {
             drop(tokio::io::copy_bidirectional(&mut client, &mut node).await);
         }

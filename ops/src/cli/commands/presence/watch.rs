@@ -17,7 +17,7 @@ use crate::client::machines;
 use crate::client::names::{Names, kind_text, node_id_text};
 use crate::observe::presence::{Space, bytes_of, check_space, number, text_of};
 
-/// The pause after a lookup, which keeps the watch below the request limit of the operator port.
+/// The pause after a lookup of client names, which keeps the watch below the request limit of the operator port.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
@@ -65,7 +65,7 @@ impl NodeNames {
     }
 }
 
-/// Succeeds only if it is interrupted. The connection of `operator` must be monitored, or a dead node goes unnoticed.
+/// Prints changes until the user interrupts it. `operator` must come from `open_monitored`, whose pings detect a dead node.
 pub(super) async fn run(
     operator: &mut Operator,
     key: Option<KeyArg>,
@@ -87,7 +87,7 @@ pub(super) async fn run(
             let change = change.map_err(stream_failure)?;
             check_space(space, change.space)?;
             let what = PresenceChangeKind::told(change.what, &change.change);
-            // Nodes before 0.6.0 drop the changes that a slow reader has missed, and send another snapshot.
+            // A second snapshot means that changes were lost: nodes before 0.6.0 send one when a slow reader falls behind.
             if is_synced && matches!(what.as_str(), "present" | "synced") {
                 return Err(start_again("the reader fell too far behind"));
             }
@@ -113,7 +113,8 @@ pub(super) async fn run(
 }
 
 fn stream_failure(status: tonic::Status) -> Failure {
-    // Only a locally created status has a source. It does not distinguish an unanswered ping from a broken connection.
+    // A status with a source error was created locally by the transport, not sent by the node. It does not distinguish an
+    // unanswered ping from a broken connection.
     if std::error::Error::source(&status).is_some() {
         return start_again("the connection was lost, or the node stopped responding");
     }

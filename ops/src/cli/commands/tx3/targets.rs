@@ -42,7 +42,7 @@ pub(super) async fn get(digest: CertDigest, settings: &Settings, output: &mut Ou
 #[derive(Serialize)]
 struct Kicked {
     digest: String,
-    /// 16 hex digits each.
+    /// The IDs of the nodes that disconnected the target, as 16 hex digits each.
     node_ids: Vec<String>,
 }
 
