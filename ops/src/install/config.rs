@@ -19,7 +19,7 @@ use self::key::{Key, ToToml};
 pub(crate) struct Config(DocumentMut);
 
 impl Config {
-    /// The configuration with these sections, which only `causewayd` can check.
+    /// Builds a configuration from arbitrary sections. They are not validated, because only `causewayd` knows all keys.
     pub(crate) fn from_sections(sections: &impl Serialize) -> anyhow::Result<Self> {
         Ok(toml::to_string(sections)?.parse()?)
     }
@@ -37,7 +37,7 @@ impl Config {
     /// Sets a key, with a comment on its line.
     pub(crate) fn explain<T: ToToml>(&mut self, key: Key<T>, value: impl Into<T>, comment: &str) {
         let mut value = value.into().to_toml();
-        // A comment would end an inline table.
+        // Omit the comment inside an inline table, where it would hide the rest of the table.
         if self.section(key.name).0.is_table() {
             value.decor_mut().set_suffix(format!("    # {comment}"));
         }
@@ -116,7 +116,7 @@ impl Config {
         self.item(key.name).and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
-    /// Ignores comments, order and notation.
+    /// Whether both configurations have the same values, regardless of comments, order and notation.
     pub(crate) fn has_same_values(&self, other: &Self) -> bool {
         self.values() == other.values()
     }

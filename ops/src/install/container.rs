@@ -49,7 +49,7 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     create_in_volume(&out)?;
     let mut plan = Plan::new(Writing::Update);
     let mut add = |path: PathBuf, text: String| {
-        // Kubernetes adds group access to the files of a volume.
+        // Restrict an existing file again, because Kubernetes adds group access to the files of a volume.
         causeway_secret_file::restrict(&path);
         plan.write(path, text, 0o600);
     };
@@ -87,7 +87,7 @@ pub(crate) fn check_access(config: &Path, variables: &Variables) -> Result<(), F
 fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &Path) -> Result<Imported, Failure> {
     let flags = Flags::of_container(arguments, variables.clone());
     let flags = flags.map_err(|why| Failure::Usage(if arguments.is_empty() { image::with_variable(why) } else { why }))?;
-    // The name follows the host name at first, and must stay if that changes.
+    // The node's name is derived from the host name at the first start, and must not change when the host name does.
     let name = stored_name(&data_dir);
     let options = Options { name, region_id: REGION_ID, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
     let imported = convert::try_convert(&flags, &|name| variables.get(name).cloned(), &options)

@@ -30,7 +30,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
 use crate::operate::{drain, restart};
 
-/// What other operators see while the node restarts.
+/// The drain reason that other operators see while the node restarts.
 const DRAIN_REASON: &str = "its configuration has changed";
 
 /// A node on this machine.
@@ -44,9 +44,9 @@ pub(crate) struct Host {
 pub(crate) enum Runner {
     /// The machine's service.
     System(Service),
-    /// A supervisor: `causeway` with these arguments. An earlier one must be stopped first.
+    /// A background supervisor, started as `causeway` with these arguments. Any earlier supervisor must be stopped first.
     Supervisor(Detached, Vec<OsString>),
-    /// This process.
+    /// This process runs the node as its child.
     Foreground(Foreground),
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum Runner {
 pub(crate) enum StartError {
     Exited,
     TimedOut,
-    /// Another command has started a supervisor for it first.
+    /// Another command started a supervisor for the node first.
     Displaced,
     /// The machine's service has failed to start.
     Service(anyhow::Error),
@@ -128,7 +128,7 @@ impl Host {
     /// A connection to the node, if it serves.
     pub(crate) async fn operator(&self) -> Option<Operator> {
         let mut operator = connect(&self.socket).await.ok()?;
-        // The socket opens first. This call succeeds only once the listeners are open too.
+        // The operator socket opens before the other listeners. This call succeeds only once those are open too.
         operator.drain_status("").await.ok()?;
         Some(operator)
     }

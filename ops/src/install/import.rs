@@ -9,7 +9,8 @@ use super::derper::Imported;
 use super::plan::{Plan, Writing};
 use crate::base::failure::Failure;
 
-/// Returns the configuration file. Overwrites nothing, and leaves nothing behind if it fails.
+/// Writes the configuration and its secrets to `out`, and returns the configuration's path. Overwrites nothing, and leaves
+/// nothing behind if it fails.
 pub(crate) fn install(imported: &Imported, out: &Path, causewayd: PathBuf) -> Result<PathBuf, Failure> {
     let config = out.join("causewayd.toml");
     if config.exists() {

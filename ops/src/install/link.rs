@@ -1,4 +1,7 @@
-//! `causeway link`: keeps a control plane supplied with the fleet's DERP map.
+//! `causeway link`: keeps a control server (Headscale or Tailscale) supplied with the fleet's DERP map.
+//!
+//! In these modules, a "link" is one such installation, not a mesh link. Its publisher fetches the map from the fleet. With
+//! `--manage`, a separate manager process delivers the map to Headscale and restarts it.
 
 #[cfg(target_os = "linux")]
 mod account;

@@ -28,7 +28,7 @@ pub(super) const ADOPTED: &str = "/etc/causeway/adopted.toml";
 pub(super) const KEY_HISTORY: &str = "/etc/causeway/key-history";
 /// The SSH keys that Terraform has authorised on a cloud machine.
 pub(super) const SSH_KEYS: &str = "/etc/causeway/ssh-keys";
-/// The settings of links. Not below /etc/causeway, which a node on this machine can read.
+/// The directory for the settings of `causeway link`. It is not below /etc/causeway, which a node on this machine can read.
 pub(super) const LINK_SETTINGS: &str = "/etc/causeway-link";
 /// The node's data directory.
 pub const DATA: &str = "/var/lib/causeway";

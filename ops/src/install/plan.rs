@@ -56,7 +56,7 @@ impl Plan {
         Self { writing, files: Vec::new() }
     }
 
-    /// The plan that restores the present contents of `paths`, for their owner only.
+    /// Builds a plan that restores the current contents of `paths`, readable only by their owner.
     pub(crate) fn restoring(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let files = paths.into_iter().map(|path| File { text: input::read_string(&path).ok(), path, mode: 0o600, checker: None });
         Self { writing: Writing::Update, files: files.collect() }
@@ -79,7 +79,7 @@ impl Plan {
         self.files.push(File { path: path.into(), text: None, mode: 0, checker: None });
     }
 
-    /// Fails with [`daemon::Rejected`] if a configuration does not pass its check.
+    /// Writes and removes the files, in order. Fails with [`daemon::Rejected`] if a configuration does not pass its check.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let mut undo = Self::default();
         for file in self.files.iter().filter(|file| self.writing == Writing::Replace || file.differs()) {

@@ -38,7 +38,7 @@ pub(crate) struct InstallPolicyArgs {
     pub(crate) wait: Duration,
 }
 
-/// Has `submit` apply the policy through a voter among `nodes`, and retries while that can help.
+/// Calls `submit` to apply the policy through a voter among `nodes`. Retries transient failures for up to `args.wait`.
 pub(crate) async fn apply(
     nodes: &[Asked],
     args: &InstallPolicyArgs,
@@ -104,7 +104,8 @@ async fn keep_applying(file: &Path, settings: &Settings, mut submit: impl AsyncF
             }
             check_releases(&fleet)?;
             (due, backoff) = (Some(Instant::now() + backoff), BACKOFF_MAX.min(backoff * 2));
-            // Each attempt prints its diff, which would bury an earlier refusal.
+            // Report the next failure even if it is a repeat, because each attempt prints its diff, which buries the earlier
+            // message.
             news = News::default();
             submit().await?;
             due = None;
@@ -117,7 +118,7 @@ async fn keep_applying(file: &Path, settings: &Settings, mut submit: impl AsyncF
     }
 }
 
-/// Returns the policy with its files, if it suits an installer.
+/// Reads the policy, checks that it is safe to apply unattended, and returns it bundled with the files that it names.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
     let document = policy::read(file)?;
     let bundle = document.bundle();
@@ -134,7 +135,8 @@ pub(super) fn read(file: &Path) -> Result<String, Failure> {
     Err(Failure::Usage(format!("{}: {problem}", file.display())))
 }
 
-/// An installer cannot ask whether the relay is meant to be open.
+/// Whether the policy lists networks but, because it omits `default_network`, also admits everybody else. An unattended installer
+/// cannot ask whether that is intended.
 fn is_open_by_omission(admission: &toml::Value) -> bool {
     let list = |key| admission.get(key).and_then(toml::Value::as_array).into_iter().flatten();
     admission.get("default_network").is_none()

@@ -1,5 +1,5 @@
-//! Ready files, in which running processes publish their addresses. `causewayd` writes that of a node, and this program that
-//! of a fleet.
+//! Ready files, in which running processes publish their addresses. `causewayd` writes one for its node, and `causeway dev`
+//! writes one for its fleet.
 
 use std::path::{Path, PathBuf};
 
@@ -46,16 +46,16 @@ pub struct NodeReady {
     pub version: u32,
     /// The node's name.
     pub name: String,
-    /// 16 hex digits.
+    /// The node's ID, as 16 hex digits.
     pub node_id: String,
-    /// Its process.
+    /// The node's process ID.
     pub pid: u32,
     /// How often it has started on its data directory.
     pub epoch: u64,
     /// Where it listens.
     #[serde(flatten)]
     pub listeners: v1::Listeners,
-    /// 64 hex digits.
+    /// The node's DERP public key, as 64 hex digits.
     pub derp_public_key: String,
 }
 
@@ -111,7 +111,7 @@ pub struct FleetNode {
     pub region: String,
     /// Number of its region in the DERP map.
     pub region_id: u64,
-    /// Its process.
+    /// The node's process ID.
     pub pid: u32,
     /// Where it listens.
     #[serde(flatten)]
@@ -125,9 +125,9 @@ pub struct FleetNode {
     /// The UDP `HOST:PORT` of its quicpipe relay. Omitted if quicpipe is disabled.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub quicpipe: String,
-    /// 64 hex digits; fresh at each start.
+    /// The node's DERP public key, as 64 hex digits. It changes at each start.
     pub derp_public_key: String,
-    /// 16 hex digits.
+    /// The node's ID, as 16 hex digits.
     pub node_id: String,
     /// Its data directory.
     pub data_dir: PathBuf,

@@ -94,7 +94,7 @@ pub(crate) struct Key<T> {
     value: PhantomData<T>,
 }
 
-// Deriving these would require them of `T`.
+// `Clone` and `Copy` are implemented by hand, because deriving them would require `T` to implement them too.
 impl<T> Clone for Key<T> {
     fn clone(&self) -> Self {
         *self

@@ -40,7 +40,7 @@ impl Pasted {
     }
 }
 
-/// [`Pasted`], and what a paste says about a container.
+/// The parser's result: the fields of [`Pasted`], plus the container settings found in the pasted text.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     pub(super) flags: Vec<String>,
@@ -200,7 +200,8 @@ impl Reader {
         })
     }
 
-    /// Replaces `$NAME` and `${NAME}`, except for the variables that `text` is `inside`.
+    /// Replaces `$NAME` and `${NAME}` recursively. `inside` lists the variables that are being expanded, which are left as they
+    /// are. `room` is the number of bytes that may still be added.
     fn expand(&self, text: &str, inside: &[&str], room: &mut usize) -> Result<String, String> {
         let mut parts = text.split('$');
         let mut expanded = parts.next().unwrap_or_default().to_owned();

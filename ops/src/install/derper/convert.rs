@@ -75,7 +75,7 @@ pub struct Note {
     pub subject: String,
     /// How it was converted.
     pub fate: Fate,
-    /// The field, or the reason and what to do.
+    /// The configuration key that replaces it, or else how the node differs and what to do.
     pub text: String,
 }
 
@@ -95,7 +95,7 @@ pub fn convert(flags: &Flags, environment: Environment<'_>, options: &Options) -
 
 pub(crate) struct ConvertError {
     pub(crate) message: String,
-    /// This user may not access a file.
+    /// Whether the cause is a file that this user may not access.
     pub(crate) is_denied: bool,
 }
 

@@ -15,7 +15,7 @@ const NAMES: [(&str, &[&str]); 5] = [
     ("a", &["DERP_ADDR"]),
 ];
 
-/// Images also use `DERP_VERSION` for their own release.
+/// Variables that must not be mapped to a flag. Images use `DERP_VERSION` for their own release, not for `-version`.
 const NOT_FLAGS: [&str; 1] = ["DERP_VERSION"];
 
 /// The variables that set `flag`, in order of precedence.
@@ -39,7 +39,7 @@ pub(crate) fn lacks_only_host(variables: &Variables) -> bool {
     !is_configured(variables) && ["DERP_ADDR", "DERP_CERTS"].iter().any(|name| variables.contains_key(*name))
 }
 
-/// Adds the defaults of the images, to which a command may also refer.
+/// Sets the unset variables to the images' defaults, because a container's command may refer to them.
 pub(super) fn add_defaults(variables: &mut Variables) {
     let is_address = value(variables, "hostname").is_some_and(|host| host.parse::<std::net::IpAddr>().is_ok());
     let mode = if variables.contains_key("DERP_HOST") || (is_address && variables.contains_key("DERP_CERTS")) {
@@ -71,7 +71,7 @@ pub(super) fn unknown_variables(variables: &Variables) -> impl Iterator<Item = &
     variables.keys().map(String::as_str).filter(move |name| name.starts_with("DERP_") && !is_known(name))
 }
 
-/// Names the variable in a message that starts with its flag.
+/// Rewrites an error message that starts with a flag, so that it also names the `DERP_*` variable behind that flag.
 pub(crate) fn with_variable(message: String) -> String {
     let flag = message.strip_prefix('-').and_then(|rest| rest.split([':', ' ', '=']).next());
     match flag.and_then(|flag| Some((flag, variables_of(flag).next()?))) {

@@ -34,7 +34,7 @@ impl Mappings {
         }
     }
 
-    /// The host's address, if it is a specific one, and port that reach `port` in the container.
+    /// Where the container's `port` is published: the host address, unless it is a wildcard, and the host port.
     pub(super) fn published(&self, port: u16, is_udp: bool) -> Option<(Option<IpAddr>, u16)> {
         let found = self.ports.iter().find(|published| (published.inside, published.is_udp) == (port, is_udp))?;
         Some((found.address.filter(|address| !address.is_unspecified()), found.outside))

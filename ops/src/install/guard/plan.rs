@@ -99,10 +99,11 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Gives each node on an existing server a machine. Since 0.6.0 no resource stands for it, and only `converge` lists it.
+    /// Adds a synthetic machine resource for each node on an existing (non-cloud) server. Since 0.6.0 such a node has no resource
+    /// of its own, and is listed only in the `converge` resource.
     fn add_existing_servers(&mut self) {
         let Some([before, after]) = self.converged().map(|fleets| fleets.map(|fleet| fleet["nodes"].clone())) else { return };
-        // The plan destroys the resource that an earlier release had for a node, but the node itself stays.
+        // Ignore the per-node resource of an earlier release: the plan destroys it, but the node itself stays.
         let stays = |resource: &ResourceChange| resource.node().is_some_and(|node| !after[node]["server"].is_null());
         self.resource_changes.retain(|resource| !(resource.is_machine() && stays(resource)));
         for (node, was) in before.as_object().into_iter().flatten().filter(|(_, was)| !was["server"].is_null()) {
@@ -163,13 +164,14 @@ impl Plan {
         while let Some((_, name)) = rest.split_once("module.") {
             let end = name.find(['.', '[']).unwrap_or(name.len());
             module = &module["module_calls"][&name[..end]]["module"];
-            // A key may contain any character, including dots.
+            // Skip the instance key in brackets, which may contain any character, including dots.
             rest = name[end..].strip_prefix('[').map_or(&name[end..], |key| key.split_once("\"]").map_or("", |(_, rest)| rest));
         }
         module
     }
 
-    /// What a running fleet of machines was declared as, and what it will be. Values that are not known yet are null.
+    /// The fleet's declaration in the `converge` resource, before and after the plan. `None` for a new fleet. Values that are not
+    /// known yet are null.
     pub(super) fn converged(&self) -> Option<[&Value; 2]> {
         let is_converge = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "converge";
         let change = &self.resource_changes.iter().find(is_converge)?.change;

@@ -47,7 +47,7 @@ pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
     let regions = plan.variable("regions").as_object().into_iter().flatten();
     let mut wished: BTreeMap<String, u64> =
         regions.filter_map(|(code, region)| Some((code.clone(), region["derp_region_id"].as_u64()?))).collect();
-    // An operator's own root may have neither that variable nor that output.
+    // Also read the `converge` resource, because a custom root module may lack the `regions` variable and the DERP map output.
     if let Some([before, after]) = plan.converged() {
         is.extend(numbers_declared(before));
         wished.extend(numbers_declared(after));
@@ -67,7 +67,7 @@ pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
 
 fn numbers_declared(fleet: &Value) -> impl Iterator<Item = (String, u64)> {
     fleet["nodes"].as_object().into_iter().flatten().filter_map(|(name, node)| {
-        // Release 0.5.0 has the whole configuration.
+        // The modules of release 0.5.0 store the whole configuration instead of `region.id`, so accept both.
         let id = node["region.id"].as_u64().or_else(|| node["config"]["region"]["id"].as_u64())?;
         Some((name.rsplit_once('-')?.0.to_owned(), id))
     })
@@ -195,7 +195,8 @@ pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-/// A new machine refuses clients until the fleet has its policy, which is applied once all machines exist.
+/// Refuses a new machine in the plan that adds the fleet's first policy. The machine would refuse clients until the policy is
+/// applied, which happens only once all machines exist.
 pub(super) fn first_policy(plan: &Plan) -> Vec<String> {
     let is_policy = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "first_policy";
     let is_added = plan.resource_changes.iter().filter(is_policy).any(|policy| policy.change.creates());

@@ -22,7 +22,7 @@ pub(crate) struct Detached {
     pub(crate) process_file: PathBuf,
     /// Holds the supervisor's identity.
     pub(crate) supervisor_file: PathBuf,
-    /// The supervisor's lock. It is also the node's leash: the node exits when it is released.
+    /// The file that the supervisor locks while it runs. The node watches it (`--leash`), and exits when the lock is released.
     pub(crate) lock: PathBuf,
 }
 

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-/// Makes the next start discard the node's identity, and join again.
+/// A marker file in the data directory. If it exists, the node discards its identity at its next start, and joins again.
 pub(crate) const REJOIN_FILE: &str = "identity/rejoin";
 
 pub(crate) fn is_recorded(data_dir: &Path) -> bool {
     data_dir.join("identity/evicted").exists()
 }
 
-/// Fails if the node would only exit again.
+/// Fails if the node was evicted and is not marked to rejoin, because it would exit again at once.
 pub(crate) fn check_may_start(data_dir: &Path) -> anyhow::Result<()> {
     let rejoin = data_dir.join(REJOIN_FILE);
     ensure!(

@@ -18,7 +18,7 @@ use crate::publish::headscale::local::is_same_file;
 
 pub(crate) struct Foreground {
     config: PathBuf,
-    /// It logs only warnings, which leaves the next steps on the screen.
+    /// Whether the node logs only warnings, so that the instructions printed by the command stay on the screen.
     is_quiet: bool,
     started: Option<Started>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Foreground {
 struct Started {
     child: Child,
     process: Identity,
-    /// The node exits when the lock is released, so also if this process is killed.
+    /// The lock on the node's `--leash` file. The node exits when it is released, even if this process is killed.
     _leash: (FileLock, TempDir),
 }
 

@@ -1,5 +1,7 @@
-//! The leash: a file that the process running a fleet locks exclusively. When that process exits, for any reason, the kernel
-//! releases the lock, and every process that watches the file exits too.
+//! Ties the lifetime of nodes to the process that runs them, through a lock file: the "leash" of the `--leash` option.
+//!
+//! That process locks the file exclusively. When it exits, for any reason, the kernel releases the lock, and every process that
+//! watches the file exits too.
 
 use std::path::Path;
 
@@ -10,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::files::FileLock;
 
-/// Locks the leash. The fleet runs for as long as the returned lock is held.
+/// Locks the file exclusively. The processes that watch it run for as long as the returned lock is held.
 ///
 /// # Errors
 /// If another process holds it.
@@ -18,7 +20,7 @@ pub fn hold(path: &Path) -> anyhow::Result<FileLock> {
     FileLock::try_now(path)
 }
 
-/// Whether no process holds the leash. A missing file counts as free.
+/// Whether no process holds an exclusive lock on the file. A missing file counts as free.
 #[must_use]
 pub fn is_free(path: &Path) -> bool {
     input::open(path, input::SMALL).map_or(true, |file| rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared).is_ok())

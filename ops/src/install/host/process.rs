@@ -96,13 +96,14 @@ impl Identity {
         self.state().is_some_and(|state| !matches!(state, 'Z' | 'X'))
     }
 
-    /// The state of its main thread. That is a zombie while the other threads are still exiting, and hold its sockets and locks.
+    /// The state of the process's main thread. That thread can be a zombie while other threads are still exiting, and still hold
+    /// the process's sockets and locks.
     fn state(&self) -> Option<char> {
         let stat = stat(self.pid).filter(|stat| stat.start_time == self.start_time)?;
         boot_id().is_ok_and(|boot| boot == self.boot_id).then_some(stat.state)
     }
 
-    /// A handle on the process. Linux before 5.3 has none, and some containers filter the call.
+    /// Opens a pidfd for the process. Linux before 5.3 has no pidfds, and some containers block the system call.
     fn open(&self) -> Option<OwnedFd> {
         pidfd_open(self.raw_pid()?, PidfdFlags::empty()).ok()
     }

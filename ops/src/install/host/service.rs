@@ -31,10 +31,10 @@ const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/causeway.service";
 const OWN_UNIT: &str = "/etc/systemd/system/causeway.service";
 const OWN_ACCOUNT: &str = "/etc/sysusers.d/causeway.conf";
 
-/// The supervisor's own files.
+/// The directory for the built-in supervisor's state files.
 const RUN: &str = "/run/causeway";
 const LOG: &str = "/var/log/causeway.log";
-/// How much of the log an error shows.
+/// The number of log lines that an error shows.
 const LOG_LINES: &str = "12";
 
 /// The service manager that starts and restarts the node.

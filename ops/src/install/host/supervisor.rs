@@ -1,4 +1,4 @@
-//! The supervisor's main loop: keeps a node running until a signal arrives or the supervisor's own leash is released.
+//! The supervisor's main loop: keeps a node running until a signal arrives or the lock on its `--leash` file is released.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub const SUPERVISOR_GRACE: Duration = Duration::from_secs(15);
 pub struct Post<'a> {
     /// The node's name.
     pub node: &'a str,
-    /// The lock that the supervisor holds while it runs. It ensures one supervisor per node, and serves as the node's leash.
+    /// The file that the supervisor locks while it runs. The lock ensures one supervisor per node, and the node exits when it is
+    /// released.
     pub lock: &'a Path,
     /// The file to which the supervisor writes its process identity.
     pub identity: &'a Path,
@@ -93,7 +94,7 @@ fn eprint_line(text: &str) {
     drop(writeln!(std::io::stderr().lock(), "{text}"));
 }
 
-/// Cancelled by SIGTERM, SIGINT, or the leash.
+/// Returns a token that is cancelled on SIGTERM or SIGINT, or when the lock on the file `leash` is released.
 fn ending(leash: Option<&Path>, tasks: &TaskTracker) -> anyhow::Result<CancellationToken> {
     let ending = match leash {
         Some(leash) => leash::watch(leash)?,

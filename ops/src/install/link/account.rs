@@ -1,4 +1,4 @@
-//! The unprivileged account of the process that talks to the fleet.
+//! The unprivileged system account under which `causeway link` fetches the DERP map from the fleet.
 
 use anyhow::Context;
 use tokio::process::Command;

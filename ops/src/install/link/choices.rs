@@ -1,4 +1,4 @@
-//! Combines the flags of `link` with what an earlier run has stored.
+//! Combines the flags of `causeway link` with the choices that an earlier run has stored.
 
 use std::path::Path;
 
@@ -28,13 +28,13 @@ pub(super) struct Link {
     pub(super) dirs: Dirs,
     pub(super) files: Files,
     pub(super) publisher: Publisher,
-    /// `None` in the foreground.
+    /// The systemd units. `None` if the link runs in the foreground.
     pub(super) units: Option<Units>,
-    /// The manager's stored settings.
+    /// The stored settings of the manager, which restarts Headscale. `None` unless an earlier run used `--manage`.
     pub(super) managed: Option<Settings>,
     /// The names of the relays that run on this server.
     pub(super) local_relays: Vec<String>,
-    /// Their regions have nodes on other servers, which a failover map lists first.
+    /// Whether the regions of `local_relays` also have nodes on other servers, which a failover map lists first.
     pub(super) local_relays_have_neighbours: bool,
     is_rerun: bool,
 }
@@ -110,7 +110,8 @@ impl Link {
         self.headscale().with_debug_page(self.publisher.get(METRICS_VARIABLE)).await
     }
 
-    /// Publishes once. Returns a failure that the service will retry, such as an entry that is held back, as `Some`.
+    /// Publishes the map once. A failure that the service will retry, such as a map entry that is held back, is returned as
+    /// `Ok(Some(_))`.
     pub(super) async fn publish(&self, publisher: &Publisher) -> Result<Option<Failure>, Failure> {
         match publisher.run_once().await {
             Err(failure) if failure.code() == 2 || !(self.is_rerun || self.files.map.exists()) => Err(failure),
@@ -118,7 +119,8 @@ impl Link {
         }
     }
 
-    /// Decides where the machines' names come from. Fails only for `--names`.
+    /// Chooses the Headscale URL from which machine names are read. A failure is only a warning, unless the URL is from
+    /// `--names`.
     pub(super) async fn choose_names(&mut self, args: &LinkArgs) -> Result<(), Failure> {
         if let Some(url) = &args.names {
             return self.use_names(url).await;
@@ -157,7 +159,8 @@ impl Link {
         Ok(())
     }
 
-    /// Stores the URL once Headscale has accepted the key. Replaces a stored key that it rejects, as after its expiry.
+    /// Stores `url` as the source of machine names, once Headscale has accepted the API key. If Headscale rejects the stored key,
+    /// as after its expiry, creates a new one.
     async fn use_names(&mut self, url: &str) -> Result<(), Failure> {
         let api = |key: &str| Api::new(url, key, None, DEFAULT_TIMEOUT);
         let mut rejection = None;
@@ -229,7 +232,8 @@ fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
     Err(Failure::Usage(problem))
 }
 
-/// The files of the token's network, and the fleet's answer. A rerun finds the files even if the token's relays are gone.
+/// Fetches the map, and returns the link's files for the token's network with the fleet's response. A rerun finds the files even
+/// if the relays in the token are gone.
 async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<(Files, Answer), Failure> {
     let known = dirs.links().into_iter().find(|files| has_token(&Publisher::read(files), &fleet.ticket));
     if let Some(published) = known.as_ref().and_then(|files| link_file::read(&files.map).ok()) {
@@ -256,7 +260,7 @@ async fn other_link(stored: &Publisher, fleet: &TokenClient, is_tailscale: bool)
     let old = Ticket::parse(Kind::Link, stored.get(LINK_TOKEN_VARIABLE)?).ok()?;
     let relay = old.address().places().first()?;
     let server = if stored.is_tailscale { "Tailscale" } else { "Headscale" };
-    // A restored fleet has a new ID, but keeps its link tokens.
+    // Different fleet IDs are not conclusive: a restored fleet has a new ID, but still accepts its old link tokens.
     let is_same = stored.is_tailscale == is_tailscale
         && (old.address().digest == fleet.ticket.address().digest || fleet.accepts(&old).await);
     (!is_same).then(|| format!("the fleet at {relay} to {server}"))

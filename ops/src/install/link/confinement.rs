@@ -1,4 +1,5 @@
-//! Keeps the process that talks to the fleet away from Headscale's files, although both have the same user.
+//! Sandboxes the process that fetches the DERP map from the fleet, so that it cannot read Headscale's files although both run as
+//! the same user.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,11 +9,11 @@ use landlock::{ABI, Access, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, 
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_no_new_privs};
 use tokio::process::Child;
 
-/// An older kernel enforces the part that it knows.
+/// The Landlock ABI to request. An older kernel enforces the subset that it supports.
 const LANDLOCK: ABI = ABI::V9;
 
-/// What the program needs in order to load, resolve names, verify certificates and find its container's gateway.
-/// Landlock hides other processes' secrets in /proc.
+/// System paths that the sandbox may read, to load the program, resolve names, verify certificates and find the container's
+/// gateway. Landlock hides other processes' secrets in /proc.
 const SYSTEM: [&str; 19] = [
     "/.dockerenv",
     "/dev/null",
@@ -35,7 +36,7 @@ const SYSTEM: [&str; 19] = [
     "/usr/share/ca-certificates",
 ];
 
-/// Of this process's variables, which include Headscale's secrets, only these are inherited, in upper or lower case.
+/// The only environment variables that the child inherits, in upper or lower case. The others may hold Headscale's secrets.
 const INHERITED: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 pub(super) struct Started {
@@ -45,7 +46,7 @@ pub(super) struct Started {
     pub(super) is_confined: bool,
 }
 
-/// Starts `command` with access to these two directories.
+/// Starts `command` in a sandbox that can read the system paths and `readable`, and can write only to `writable`.
 pub(super) fn spawn(mut command: Command, readable: &Path, writable: &Path) -> anyhow::Result<Started> {
     for (name, _) in std::env::vars_os() {
         let is_set = command.get_envs().any(|(set, _)| set == name);
@@ -78,7 +79,7 @@ fn confine_thread(readable: &[PathBuf], writable: &Path) -> anyhow::Result<bool>
         .add_rules(path_beneath_rules(readable, AccessFs::from_read(LANDLOCK)))?
         .add_rules(path_beneath_rules([writable], AccessFs::from_all(LANDLOCK)))?
         .restrict_self()?;
-    // Root may need this one to pass through a volume of another user. It does not override Landlock.
+    // Keep only `CAP_DAC_OVERRIDE`, which root may need to traverse a volume of another user. It does not override Landlock.
     let kept = capabilities(None)?.effective & CapabilitySet::DAC_OVERRIDE;
     set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() })?;
     Ok(status.ruleset != RulesetStatus::NotEnforced)

@@ -1,4 +1,4 @@
-//! Where a link keeps its files.
+//! The paths of the settings, DERP maps and state files of `causeway link`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ pub(crate) fn has_link() -> bool {
 
 pub(super) struct Dirs {
     settings: PathBuf,
-    /// Belongs to the unprivileged account.
+    /// The directory of the published DERP maps. It belongs to the unprivileged account.
     pub(super) maps: PathBuf,
     manager: PathBuf,
 }
@@ -55,7 +55,7 @@ impl Dirs {
     }
 }
 
-/// Headscale and the link have their own users.
+/// Creates a world-readable directory, because Headscale and the link run as different users.
 fn make_public_dir(dir: &Path) -> anyhow::Result<()> {
     if dir.exists() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! `link --manage` and `link --unmanage`: a link together with Headscale's manager.
+//! `causeway link --manage` and `--unmanage`: set up and remove the manager, which edits Headscale's configuration and restarts
+//! it when the DERP map changes.
 
 use std::io::Write;
 use std::path::Path;
@@ -61,7 +62,8 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     link.publisher.set(MANAGER_VARIABLE, settings.status_file.display());
     link.dirs.create(true)?;
     use_account(&mut link, args).await?;
-    // --names can fail, so it comes before the edit. Otherwise no key is created until the edit has succeeded.
+    // An explicit `--names` can fail the command, so check it before Headscale's configuration is edited. Without that flag, an
+    // API key is created only after the edit has succeeded.
     if args.names.is_some() {
         link.choose_names(args).await?;
     }
@@ -99,7 +101,7 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
         summary::print(&link, &keeper, Some(&status), output)?;
         return run_in_foreground(&link, manager, &stop).await;
     };
-    // The service needs its lock.
+    // Release the manager's lock, so that its service can take it.
     drop(manager);
     units::start(&units.manager).await?;
     units::start(&units.link).await?;
@@ -110,7 +112,9 @@ pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<
     retried.map_or(Ok(()), Err)
 }
 
-/// As [`Link::publish`], with the `dropped` IDs in the map. They cannot be left to a retry, which would come after the restart.
+/// As [`Link::publish`], but keeps the IDs of the `dropped` public regions in the map.
+///
+/// Fails if they were not written, because the service would retry only after Headscale has restarted without them.
 async fn publish(link: &Link, dropped: &[RegionId]) -> Result<Option<Failure>, Failure> {
     if dropped.is_empty() {
         return link.publish(&link.publisher).await;
@@ -159,7 +163,8 @@ fn choose_settings(link: &Link, args: &LinkArgs, headscale: &Config) -> Result<S
     Ok(settings)
 }
 
-/// This command with the token on standard input. In the foreground it keeps running, and every user can see its arguments.
+/// Rebuilds this command so that it reads the token from standard input. In the foreground it keeps running, and every user can
+/// see its arguments.
 fn without_token(token: &str, args: &LinkArgs, choice: PublicRelays) -> anyhow::Result<Command> {
     let (reader, mut writer) = std::io::pipe()?;
     writer.write_all(token.trim().as_bytes())?;
@@ -220,7 +225,8 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
     use_account(&mut link, args).await?;
     link.publisher.unset(PUBLIC_MAP_VARIABLE);
     link.publisher.unset(NO_FAULT_RESTARTS_VARIABLE);
-    // This one is still managed, or it would take the manager's copy for another map.
+    // Copy the publisher before `MANAGER_VARIABLE` is unset. Without that variable, it would mistake the manager's copy of the
+    // map for an unrelated map.
     let mut plain = link.publisher.clone();
     plain.set(FAILOVER_VARIABLE, false);
     link.publisher.unset(MANAGER_VARIABLE);
@@ -246,7 +252,8 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
             summary::keeper(&link, false)
         }
         None => {
-            // This tells the fleet what Headscale serves now. It prints its own errors, and the change is made either way.
+            // Publish once, to report to the fleet what Headscale now serves. The result is ignored: the command prints its own
+            // errors, and the change is already made.
             drop(link.publisher.run_once().await);
             "Run `causeway link` to keep the map current.".to_owned()
         }

@@ -1,4 +1,4 @@
-//! `link --manage --public-relays`: asks for the choice, and stores it.
+//! `causeway link --manage --public-relays`: asks whether clients keep Tailscale's public relays, and stores the answer.
 
 use clap::ValueEnum;
 
@@ -54,14 +54,15 @@ pub(super) async fn choose(
 
 fn parse_answer(answer: &str) -> Option<PublicRelays> {
     match &*answer.to_lowercase() {
-        // Release 0.4.0 asked whether to drop them.
+        // Release 0.4.0 asked a yes/no question about dropping the public relays. Those answers keep their meaning.
         "y" | "yes" => Some(PublicRelays::Drop),
         "n" | "no" => Some(PublicRelays::Keep),
         word => PublicRelays::from_str(word, false).ok(),
     }
 }
 
-/// Call it once `settings` has the URLs that the edit removes.
+/// Stores the URL of the public DERP map if `choice` is `Fallback`, and clears it otherwise. `settings` must already list the
+/// URLs that are removed from Headscale's configuration.
 pub(super) fn store(choice: PublicRelays, settings: &Settings, publisher: &mut Publisher) {
     if choice == PublicRelays::Fallback {
         publisher.set(PUBLIC_MAP_VARIABLE, settings.removed_public_map().unwrap_or(DEFAULT_PUBLIC_MAP));

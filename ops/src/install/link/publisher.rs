@@ -1,4 +1,5 @@
-//! The link's `causeway derpmap sync`: its stored variables, and how it is run.
+//! The publisher: the `causeway derpmap sync` process that fetches the DERP map for `causeway link`. Stores its environment
+//! variables, and builds its command line.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -20,7 +21,7 @@ const OPTIONS_VARIABLE: &str = "OPTIONS";
 #[derive(Clone, Default)]
 pub(super) struct Publisher {
     pub(super) is_tailscale: bool,
-    /// Headscale's URL.
+    /// The URL of the Headscale server from which machine names are read.
     pub(super) names: Option<String>,
     /// The account that runs the command, if it is not this user.
     pub(super) account: Option<Account>,
@@ -74,14 +75,15 @@ impl Publisher {
         self.variables.remove(name);
     }
 
-    /// Keeps these IDs in the map, because Headscale loses their regions.
+    /// Keeps these region IDs in the published map, because Headscale is about to lose the regions and clients may use them as
+    /// their home.
     pub(super) fn keep_regions(&mut self, dropped: &[RegionId]) {
         if !dropped.is_empty() {
             self.set(DROPPED_REGIONS_VARIABLE, dropped.iter().map(RegionId::to_string).collect::<Vec<_>>().join(","));
         }
     }
 
-    /// Drops the options of the other kind of control server.
+    /// Selects Tailscale or Headscale as the control server. A switch discards the options for the previous one.
     pub(super) fn set_tailscale(&mut self, is_tailscale: bool) {
         if self.is_tailscale != is_tailscale {
             self.is_tailscale = is_tailscale;
@@ -90,7 +92,7 @@ impl Publisher {
         }
     }
 
-    /// The command prints its own errors.
+    /// Runs the publisher once. It prints its own errors, so a failure carries only the exit code.
     pub(super) async fn run_once(&self) -> Result<(), Failure> {
         let ended = tokio::process::Command::from(self.command()?).stdout(std::io::stderr()).status().await;
         outcome(ended.context("failed to run causeway")?)
@@ -104,7 +106,7 @@ impl Publisher {
 
     pub(super) fn command(&self) -> anyhow::Result<Command> {
         let program = std::env::current_exe().context("failed to find this executable")?;
-        // The account may have no access to the program's directory, and an upgrade may have replaced the file.
+        // Use /proc/self/exe if the account may lack access to the program's directory, or an upgrade has replaced the file.
         let mut command =
             Command::new(if self.account.is_some() || !program.exists() { Path::new("/proc/self/exe") } else { &program });
         if let Some(Account { uid, gid }) = self.account {
@@ -128,7 +130,7 @@ pub(super) fn outcome(ended: ExitStatus) -> Result<(), Failure> {
     if code == 0 { Ok(()) } else { Err(Failure::Other { code, text: String::new() }) }
 }
 
-/// Returns only on failure.
+/// Replaces this process with `command`. Returns only on failure.
 pub(super) fn exec(command: &mut Command) -> Failure {
     anyhow!("failed to run causeway: {}", command.exec()).into()
 }

@@ -1,4 +1,4 @@
-//! Updates this machine's links after the fleet's address or Headscale's URL has changed.
+//! Updates the `causeway link` installations on this machine after the fleet's address or Headscale's URL has changed.
 
 use std::path::Path;
 
@@ -26,7 +26,8 @@ impl LocalLinks {
         Ok(Self { dirs: Dirs::new(dir)?, dir_option: dir.map(|dir| format!(" --dir {}", quote::path(dir))).unwrap_or_default() })
     }
 
-    /// Puts `relays` into the token with this ID, and returns a message about that. `None` if no link here has that token.
+    /// Replaces the relay addresses in the stored token `id`, and returns a message for the operator. Returns `None` if no link
+    /// on this machine has that token.
     pub(crate) async fn follow_fleet(&self, id: &str, relays: &[Place]) -> anyhow::Result<Option<String>> {
         let Some((files, mut publisher, old)) = self.all().find(|(.., ticket)| token_id(&secret_hash(ticket.secret())) == id)
         else {
@@ -38,7 +39,8 @@ impl LocalLinks {
         self.save(&files, &publisher, "the new address").await.map(Some)
     }
 
-    /// Makes the fleet's links read the machines' names from Headscale's new URL, or says how. Both URLs end in `/verify`.
+    /// Points this machine's links at Headscale's new URL for machine names, and returns messages for the operator. `old` and
+    /// `new` both end in `/verify`.
     pub(crate) async fn follow_headscale(
         &self,
         fleet_id: &str,
@@ -48,7 +50,7 @@ impl LocalLinks {
     ) -> anyhow::Result<Vec<String>> {
         let old = old.trim_end_matches("/verify");
         let new = new.trim_end_matches("/verify");
-        // A link sends its API key to no other URL.
+        // A link sends its API key only over HTTPS or to a loopback address, so it cannot use any other URL.
         if web::secure_url(new).is_none() {
             return Ok(Vec::new());
         }

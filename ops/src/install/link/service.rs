@@ -1,4 +1,4 @@
-//! Sets up `causeway derpmap sync --watch` as a service.
+//! The entry point of `causeway link`, which sets up `causeway derpmap sync --watch` as a service.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::{LinkArgs, managed, summary, supervisor, units};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 
-/// A debug build has a few hundred megabytes.
+/// The size limit for the executable that `--copy-to` copies. A debug build takes a few hundred megabytes.
 const PROGRAM_LEN_MAX: usize = 1 << 30;
 
 pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     if link.units.is_some() { retried.map_or(Ok(()), Err) } else { Err(exec(&mut link.publisher.watch()?)) }
 }
 
-/// A link that runs from an equal copy is not disturbed.
+/// Copies this executable into `dir`. An identical copy is left alone, so that a link running from it is not disturbed.
 fn copy_program(dir: &Path) -> anyhow::Result<()> {
     let program = input::read("/proc/self/exe", PROGRAM_LEN_MAX).context("failed to read this program")?;
     let file = dir.join("causeway");

@@ -1,4 +1,4 @@
-//! What `link` prints at its end.
+//! The summary that `causeway link` prints when its setup is complete.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -92,7 +92,7 @@ fn shared_server(link: &Link) -> Option<String> {
     }
 }
 
-/// In how many regions of Headscale's maps clients can measure their address.
+/// Counts the regions in Headscale's DERP maps where clients can discover their public address with STUN.
 fn stun_regions(link: &Link, status: &ManagerStatus) -> usize {
     let ours = link_file::read(&link.files.map).unwrap_or_default().render();
     let regions = ours.regions.values().chain(status.other_regions.iter().map(|other| &other.region));

@@ -1,6 +1,8 @@
-//! `causeway link TOKEN -- headscale serve`: runs Headscale, its manager and the link in one container.
+//! `causeway link TOKEN -- headscale serve`: runs Headscale, the manager that restarts it, and the DERP map publisher in one
+//! container.
 //!
-//! Headscale comes first: no failure of the link or of the fleet keeps it from running. This process never talks to the fleet.
+//! Headscale has priority: it keeps running whatever happens to the publisher or the fleet. This process never talks to the
+//! fleet; only the sandboxed publisher does.
 
 mod publishing;
 
@@ -51,7 +53,7 @@ pub(super) async fn run(args: &LinkArgs, program: &OsStr, arguments: &[OsString]
         }
     };
     let run_to_exit = async {
-        // This also abandons a restart, so no new process starts after the signal.
+        // A stop signal also cancels any restart in progress, so no new Headscale process starts after it.
         tokio::select! {
             Some(signal) = stops.next() => headscale.signal(signal),
             () = run_link => {}
@@ -77,7 +79,8 @@ pub(super) async fn run(args: &LinkArgs, program: &OsStr, arguments: &[OsString]
     }
 }
 
-/// Returns Headscale's command in any case. There is no link for a command such as `headscale users list`.
+/// Prepares Headscale's command and the link. The command is returned even if the link cannot be set up. The link is `None` for a
+/// command such as `headscale users list`.
 async fn prepare<'a>(
     args: &'a LinkArgs,
     program: &'a OsStr,
@@ -96,7 +99,7 @@ async fn prepare<'a>(
         let managed = child(supervision::variables(&config, &mut settings)?);
         settings.child = Some(Arc::clone(&managed));
         let manager = open(&settings, &config).await;
-        // Even without the link, as on a full disk, Headscale needs the last map.
+        // Give Headscale the last stored map even if the link cannot start, as on a full disk.
         if settings.copy().exists() {
             headscale = managed;
         }
@@ -114,7 +117,7 @@ fn settings(args: &LinkArgs, config: &Config) -> anyhow::Result<Settings> {
         config: config.file.clone(),
         metrics_url: args.headscale_metrics.clone().filter(|url| !url.is_empty()),
         drops_public_relays: args.public_relays.is_some_and(|choice| choice != PublicRelays::Keep),
-        // The process that talks to the fleet may write to the first of these directories, and read the second.
+        // The sandboxed publisher may write to `link/`, and read `status/`.
         link_file: dir.join("link/map.yaml"),
         status_file: dir.join("status/status.json"),
         state_file: dir.join("state.json"),
@@ -123,7 +126,8 @@ fn settings(args: &LinkArgs, config: &Config) -> anyhow::Result<Settings> {
     })
 }
 
-/// Headscale's key is on a volume that it can write, or it would lose its clients with the container.
+/// The default state directory, beside Headscale's Noise key. That key must be on a writable volume, or Headscale would lose its
+/// clients whenever the container is replaced.
 fn default_dir(config: &Config) -> Option<PathBuf> {
     Some(atomic_file::parent(&config.file).join(config.text("noise.private_key_path")?).with_file_name("causeway"))
 }
@@ -151,7 +155,7 @@ impl Link<'_> {
         let starting = headscale.starting.lock().await;
         self.manager.await_start(&self.config).await;
         drop(starting);
-        // The first map depends on the status that this writes.
+        // Run the manager once before the publisher starts, because the first map depends on the manager's status file.
         self.manager.step().await;
         let never = CancellationToken::new();
         tokio::select! {

@@ -1,4 +1,4 @@
-//! A link's systemd units.
+//! The systemd units of `causeway link`: one publishes the DERP map, and the other manages Headscale.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub(super) struct Units {
 }
 
 impl Units {
-    /// `None` without systemd or the package.
+    /// The units for `network`. `None` unless this machine has systemd and the package's unit file.
     pub(super) fn of(network: &str) -> Option<Self> {
         let are_installed = Service::here() == Service::Systemd && Path::new(PACKAGED_UNIT).exists();
         are_installed.then(|| Self { link: format!("causeway-link@{network}"), manager: format!("causeway-manager@{network}") })
@@ -30,7 +30,7 @@ pub(super) async fn disable(unit: &str) -> anyhow::Result<()> {
     succeed("systemctl", &["disable", "--quiet", "--now", unit]).await
 }
 
-/// Stops the units for `change`. If that fails, they run again.
+/// Stops the running units, and then runs `change`. If `change` fails, starts them again.
 pub(super) async fn stop_for<T>(units: Option<&Units>, change: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut stopped = Vec::new();
     for unit in units.into_iter().flat_map(|units| [&units.manager, &units.link]) {

@@ -30,7 +30,7 @@ use crate::operate::mesh_key;
 use crate::operate::release::Release;
 use crate::operate::roster::Store;
 
-/// How often a start is attempted when an earlier, unfinished start displaces it.
+/// The maximum number of attempts to start a node when an earlier, unfinished start has launched a competing supervisor.
 const START_ATTEMPTS_MAX: u32 = 3;
 
 /// A node as `local list` and `local status` show it.
@@ -40,7 +40,7 @@ pub struct LocalNode {
     pub running: bool,
     /// Whether its supervisor runs.
     pub supervised: bool,
-    /// The rest, as in the ready file of `causeway dev`.
+    /// The remaining fields, which are those of the ready file of `causeway dev`.
     #[serde(flatten)]
     pub node: FleetNode,
 }

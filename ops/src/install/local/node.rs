@@ -44,8 +44,10 @@ pub fn spawn(program: &Path, node: &NodeDir, spec: &NodeSpec, leash: &Path) -> a
     launch(command, &node.process())
 }
 
-/// Makes a node trust the fleet's CA in its probes, and show results soon. These are variables, which releases without a prober
-/// ignore; they would refuse the same fields in their configuration.
+/// Settings that make a node's prober trust the fleet's CA and report results quickly.
+///
+/// They are passed as environment variables, which releases without a prober ignore. Those releases would reject the same
+/// settings in their configuration file.
 fn prober_defaults(node: &NodeDir) -> impl Iterator<Item = (&'static str, OsString)> {
     let ca = node.path().parent().and_then(|fleet| FleetDir::new(fleet).ok()).map(|fleet| fleet.ca());
     ca.map(|ca| ("CAUSEWAYD_PROBER_CA_FILE", ca.into())).into_iter().chain([("CAUSEWAYD_PROBER_INTERVAL_SECONDS", "5".into())])

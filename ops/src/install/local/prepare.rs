@@ -129,7 +129,8 @@ pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Resul
     let before = spec.clone();
     spec.pin_ports(ready)?;
     if spec != before {
-        // Leave the configuration as the process has read it. Otherwise it would refuse every later reload.
+        // Update only the specification. If the configuration file had other ports than the running node has read, the node would
+        // refuse every later reload.
         write_atomically(&node.spec(), &spec_json(&spec)?, 0o600)?;
     }
     publish_seeds(fleet, &FileLock::wait(&fleet.lock())?)

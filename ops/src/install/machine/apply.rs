@@ -1,10 +1,13 @@
 //! `causeway machine apply`, `diff` and `destroy`: compare a fleet of machines with what Terraform declares, and converge it.
 //!
-//! `survey` reads the servers, `ownership` and `plan` decide without I/O, `checks` tries what it can, `announce` says what will happen,
-//! `converge` orders the steps of `installer`, and `verify` confirms the result. `drift` only reports.
+//! `survey` reads the servers, `ownership` and `plan` decide what to do without I/O, and `checks` tests the plan on the servers.
+//! Then `announce` prints the plan, `converge` runs the steps of `installer` in order, and `verify` confirms the result. `drift`
+//! only reports differences.
 //!
-//! The servers hold all that one apply must know of an earlier one. A node's identity is the file `birth`, so the route to its server can
-//! change freely, and the `inventory` names the server's fleet and the routes to the other servers.
+//! All state that one apply needs from an earlier one is stored on the servers. The file `birth` holds a node's name and
+//! generation, so a node is recognised even if its server's "route" (its SSH host, port, user and host key) changes. The
+//! `inventory` file "marks" a server with the Terraform configuration that owns it, and lists the routes to the fleet's other
+//! servers.
 
 mod admission;
 mod adoption;

@@ -142,7 +142,8 @@ impl<'a> Fleet<'a> {
     }
 }
 
-/// Every machine has a copy, so the roster outlives any of them, and the computer that runs Terraform.
+/// Stores a copy of the roster on every machine, so that it survives the loss of any machine or of the computer that runs
+/// Terraform.
 impl Store for Fleet<'_> {
     async fn load(&self) -> Result<Option<Roster>, Failure> {
         let copies = try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.read(ROSTER).await)).await?;

@@ -68,7 +68,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
         ensure!(Path::new(BIRTH).exists(), "there is no node on this machine");
     }
     if is_enrolled() {
-        // The node cannot write that directory.
+        // Delete the nonce here, because the node cannot write to its directory.
         plan.remove(NONCE);
     }
     let mut current_key = input::read_string(key_file).ok();
@@ -90,10 +90,10 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let wait = Duration::from_millis(wanted.wait_ms);
     if Path::new(NONCE).exists() && !is_enrolled() {
         plan.apply()?;
-        // It does not serve until it has the mesh key.
+        // Do not wait for the node, which does not serve until it has the mesh key.
         service.restart().await?;
     } else if has_moved {
-        // The node is out of service anyway, and may reach no leader that could grant it a lease.
+        // Restart without the maintenance lease. The node is out of service anyway, and may be unable to reach the leader.
         plan.apply()?;
         explain(Host::system(service).restart(wait).await, service, wait).await?;
     } else {

@@ -24,7 +24,7 @@ const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
 /// The variable that holds the nonce of a new machine. An argument would be visible to all local users.
 const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
 
-/// The text of the file `birth`.
+/// The contents of the file `birth`, which identifies the node that Terraform has installed on a machine.
 pub(super) fn birth(name: &str, generation: u64) -> String {
     format!("{name} {generation}\n")
 }
@@ -78,7 +78,8 @@ pub(crate) async fn install(machine: &Machine, node: &NodeWanted, wait: Duration
     ssh.settle(&wanted).await.map(drop)
 }
 
-/// Installs `release` unless the machine has it. A package restarts the node at once, so this is not for one that serves.
+/// Installs `release` unless the machine has it. Do not use this while the node serves clients, because installing a package
+/// restarts it at once.
 async fn ensure_release(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
     if let Some(release) = release
         && !rollout::runs(&ssh.installed().await?, &release.version)
@@ -102,7 +103,7 @@ pub(crate) async fn stage(machines: &[Machine], release: &Release) -> Result<(),
             staging::check(&ssh, release).await
         };
         match staged.await {
-            // The rollout decides whether it can do without the node.
+            // Only warn: the rollout decides whether it can proceed without this node.
             Err(Failure::Unreachable(why)) => note(&format!("warning: {why}")),
             staged => staged?,
         }

@@ -21,9 +21,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a server that is to be removed may be silent before it counts as gone.
 pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
-/// Names the machines, separated by commas, that the operator knows to be gone. A destroy provisioner takes no new arguments.
+/// The environment variable that lists, separated by commas, the machines that the operator knows to be gone. It is not a flag,
+/// because a Terraform destroy provisioner cannot be given new arguments.
 const GONE_VARIABLE: &str = "CAUSEWAY_GONE";
-/// The node's DERP and mesh ports, separated by commas, if they are not [`DEFAULT_PORTS`].
+/// The environment variable that lists the node's DERP and mesh ports, separated by commas. Defaults to [`DEFAULT_PORTS`].
 const PORTS_VARIABLE: &str = "CAUSEWAY_NODE_PORTS";
 const DEFAULT_PORTS: &str = "443,7443";
 
@@ -31,7 +32,7 @@ pub(crate) enum Removal {
     Uninstalled,
     /// The machine was not reached.
     Skipped,
-    /// Its node is not the one of that name that Terraform has installed or adopted.
+    /// The machine has another node than the one that Terraform installed or adopted under this name.
     Foreign,
 }
 
@@ -40,7 +41,8 @@ pub(crate) fn ports_of_environment() -> Vec<u16> {
     list(PORTS_VARIABLE, DEFAULT_PORTS).iter().filter_map(|port| port.parse().ok()).collect()
 }
 
-/// Lets the node leave its fleet, and cleans the machine. Skips a machine that is gone, and so is silent on the node's `ports` too.
+/// Makes the node leave its fleet, and uninstalls it. Skips a machine that is gone, meaning that it answers neither SSH nor on
+/// the node's `ports`.
 pub(crate) async fn remove(
     machine: &Machine,
     ports: &[u16],
@@ -98,7 +100,8 @@ pub(crate) async fn remove(
     .await
 }
 
-/// Stops the node at once, and removes it with its programs. A server that never got the programs may still have been marked.
+/// Stops the node at once, and removes it with its programs. On a server that never got the programs, removes only the inventory
+/// file.
 pub(super) async fn uninstall(ssh: &Ssh<'_>) -> Result<(), Failure> {
     if ssh.causeway(&["machine", "here", "remove"]).await?.is_none() {
         ssh.script(r#"rm -f "$1"; rmdir "${1%/*}" 2>/dev/null || true"#, &[INVENTORY]).await?;
@@ -116,7 +119,7 @@ pub(super) fn patience(machine: &Machine, failure: &Failure) -> Duration {
 
 /// Fails if [`remove`] would leave a node of `machines` running. Changes nothing.
 ///
-/// In a teardown all nodes go at once, so afterwards none is left to ask.
+/// This must be checked beforehand: a teardown removes all nodes at once, which leaves none to report a survivor.
 pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure> {
     let mut reached = Vec::new();
     let mut skipped = Vec::new();
@@ -141,7 +144,7 @@ pub(crate) async fn check_removable(machines: &[Machine]) -> Result<(), Failure>
     }
     let deadline = Instant::now() + SILENCE_WAIT;
     for (witness, ssh) in reached {
-        // A machine whose own node is down knows nothing.
+        // Skip a machine whose own node is down, because it cannot report which nodes are reachable.
         let Ok(tunnel) = ssh.operator().await else { continue };
         let node = Asked { name: witness.name.clone(), socket: tunnel.socket.clone() };
         poll(RETRY_PAUSE, async || {
@@ -186,13 +189,15 @@ async fn check_ssh_is_silent(machine: &Machine, why: &str, cause: SshFailure) ->
     let is_silent = match cause {
         SshFailure::Unanswered => true,
         SshFailure::NoGreeting if Ssh::has_working_jump_host(machine).await => true,
-        // One whose first boot has failed accepts the login, but cannot vouch for its key.
+        // A cloud machine counts as silent after any failure. If its first boot has failed, it accepts the login but cannot prove
+        // its host key.
         _ => machine.is_in_cloud(),
     };
     if is_silent { Ok(()) } else { Err(refusal(machine, why, cause)) }
 }
 
-/// For a machine whose SSH connection has failed with `why`: fails unless it is gone. `witness` is a node that still reaches its node.
+/// Fails unless a machine whose SSH connection has failed with `why` is gone. `witness` names a fleet member that can still reach
+/// the machine's node, if there is one.
 pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&str>, ports: &[u16]) -> Result<(), Failure> {
     let (cause, is_declared_gone) = (SshFailure::of(why), is_declared_gone(machine));
     if !is_declared_gone {
@@ -212,7 +217,7 @@ pub(super) async fn check_gone(machine: &Machine, why: &str, witness: Option<&st
     }
 }
 
-/// The `failure` to read a declared machine, with the variable that describes it.
+/// Formats a failure to read a declared machine, and adds the Terraform variable that the operator should check.
 pub(super) fn with_remedy(machine: &Machine, failure: &Failure) -> String {
     match failure {
         _ if machine.is_in_cloud() => failure.to_string(),

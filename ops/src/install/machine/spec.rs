@@ -143,7 +143,7 @@ impl Access {
 }
 
 impl Machine {
-    /// Terraform creates and deletes such a machine itself.
+    /// Whether this is a cloud machine, which Terraform creates and deletes itself.
     pub(super) const fn is_in_cloud(&self) -> bool {
         matches!(self.ssh.host_key, HostKey::Vouched { .. })
     }

@@ -39,21 +39,24 @@ const NO_WAY: i32 = 255;
 /// The exit code of a shell that cannot find a program.
 const NO_PROGRAM: i32 = 127;
 const NO_CLIENT: &str = "failed to run ssh: check that the OpenSSH client is installed";
-/// These override what the user has configured for interactive sessions.
+/// Options for every `ssh` call. They override what the user has configured for interactive sessions.
 const OPTIONS: [&str; 7] = ["-T", "-o", "RemoteCommand=none", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=15"];
 
-/// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
-/// After that code, a second call shows whether sudo itself has failed, and exits with [`NO_SUDO`].
+/// A script that runs its arguments as root.
+///
+/// The inner shell preserves the exit code of a missing program, which sudo would turn into 1. After exit code 1, a second sudo
+/// call tests whether sudo itself has failed. If so, the script exits with [`NO_SUDO`].
 const AS_ROOT: &str = concat!(
     r#"[ "$(id -u)" = 0 ] && exec "$@"; root() { sudo -n sh -c 'exec "$@"' sh "$@"; }; "#,
     r#"root "$@"; code=$?; [ $code -ne 1 ] || root true 2>/dev/null || code=125; exit $code"#
 );
 const NO_SUDO: i32 = 125;
-/// `ufw limit ssh` rejects the sixth connection in 30 s.
+/// The pause before another connection attempt. It avoids triggering `ufw limit ssh`, which rejects the sixth connection in 30 s.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(7);
 const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
-/// Leaves room for the directory, the socket and ssh's temporary suffix within the 104 bytes of a socket's path.
+/// The maximum length of the temporary directory's path. A socket's path is limited to 104 bytes, which must also hold a
+/// subdirectory, the socket's name and ssh's temporary suffix.
 const TEMP_DIR_LEN_MAX: usize = 60;
 
 /// A directory for the socket and the host key. It is in `/tmp` if `preferred` is too long, or if ssh would split or expand it.
@@ -93,7 +96,7 @@ pub struct Ssh<'a> {
     /// The destination for `ssh`.
     host: &'a str,
     dir: TempDir,
-    /// The wrapper keeps the auto traits of this released type.
+    /// `AssertUnwindSafe` keeps `Ssh` unwind-safe, because its auto traits are part of the released API.
     login: AssertUnwindSafe<Arc<Login>>,
 }
 
@@ -156,7 +159,7 @@ impl<'a> Ssh<'a> {
         Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, login })
     }
 
-    /// Connects as `ssh DESTINATION` would. Within [`sharing_logins`], all values for one destination share a login.
+    /// Connects as `ssh DESTINATION` would. Within [`sharing_logins`], all connections to one destination share a login.
     pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
         Ok(Self { machine: None, name: destination, host: destination, dir, login: AssertUnwindSafe(Login::to(destination)) })
@@ -346,7 +349,8 @@ impl<'a> Ssh<'a> {
         Bridge::open(Arc::clone(&self.login), self.name, &self.local_socket(), remote).await
     }
 
-    /// Runs `work` with settings that lead to the operator socket there, or to `socket`. Reconnects when ssh exits.
+    /// Runs `work` with settings that connect to the remote node's operator socket, or to the remote path `socket`. Reconnects
+    /// when ssh exits.
     pub(crate) async fn connected<T>(
         &self,
         socket: Option<&Path>,
@@ -395,7 +399,8 @@ impl<'a> Ssh<'a> {
     async fn forward(&self, remote: Option<&Path>) -> Result<Child, Failure> {
         let socket = self.local_socket();
         remove_file(&socket)?;
-        // sshd opens the remote socket as the user, who may not open the node's own.
+        // sshd opens the remote socket as the login user, who may lack access to the node's socket. In that case,
+        // `machine here forward` runs under sudo and provides a socket that this user can open.
         let forwarded = format!("/run/causeway-operator-{:016x}.sock", rand::random::<u64>());
         let (remote_socket, remote_command) = if remote.is_none() && self.needs_sudo().await? {
             (forwarded.as_str(), self.as_root(&["/usr/bin/causeway", "machine", "here", "forward", &forwarded])?)
@@ -404,7 +409,7 @@ impl<'a> Ssh<'a> {
         };
         let mut command = self.login.command();
         command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
-        // It ends with its standard input, so also if this program is killed.
+        // The remote command exits when its standard input closes, so the forwarding ends even if this program is killed.
         command.args(["--", self.host, &remote_command]).stdin(Stdio::piped());
         let mut ssh = command.spawn().context(NO_CLIENT)?;
         // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.

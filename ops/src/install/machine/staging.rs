@@ -7,15 +7,19 @@ use crate::base::failure::Failure;
 use crate::install::paths::CONFIG;
 use crate::operate::release::{INSTALL, Release};
 
-/// Holds both programs, and the file as `release`. It is not in /tmp, which may forbid execution.
+/// The staging directory on the server. It holds both programs, and the release's file under the name `release`. It is not in
+/// /tmp, which may forbid execution.
 pub(super) const DIR: &str = "/var/lib/causeway-release";
 
 const KEEP_IF_SAME: &str = r#"if echo "$2  $1/release" | sha256sum -c >/dev/null 2>&1; then echo same; else rm -rf "$1"; fi"#;
-/// A shell reports a missing loader with the code of a missing program.
+/// Prints the staged version. Any failure becomes exit code 1, because a shell reports a missing dynamic loader with the code for
+/// a missing program.
 const VERSION: &str = r#""$1/causewayd" --version || exit 1"#;
 const CHECK: &str = r#"[ ! -e "$2" ] || "$1/causewayd" --config "$2" --check"#;
-/// Reads the configuration from standard input, and puts it beside the real one, because paths in it may be relative. Unless `$3` is
-/// `true`, stand-ins replace the node's data and the files that its installation writes. Prints the keys that need a restart.
+/// Checks the configuration on standard input, and prints the changed keys that need a restart.
+///
+/// The candidate file is put beside the real one, because paths in it may be relative. Unless `$3` is `true`, placeholders
+/// replace the node's data directory and the files that its installation writes.
 const CHECK_CANDIDATE: &str = r#"
 umask 077
 dir=$(mktemp -d)
@@ -30,7 +34,7 @@ fi
 [ ! -x "$1/causewayd" ] || "$1/causewayd" --config "$candidate" --check
 [ "$3" != true ] || "$1/causewayd" --config "$2" --restart-for "$candidate" 2>/dev/null || true
 "#;
-/// If `$4` is `true`, restarts the node, unless the package has done so.
+/// Installs the staged release. If `$4` is `true`, also restarts the node, unless the package has already done so.
 const INSTALL_STAGED: &str = r#"
 process() { systemctl show --property=InvocationID --value causeway 2>/dev/null || true; }
 before=$(process)
@@ -63,8 +67,8 @@ pub(crate) async fn check(ssh: &Ssh<'_>, release: &Release) -> Result<(), Failur
 
 /// Checks that a node would start with `config`, under the staged release or else the installed one.
 ///
-/// Returns the changed keys for which the present node must restart. `None` if that release, before 0.6.0, cannot report
-/// them.
+/// Returns the changed keys for which the current node must restart, or `None` if the release is older than 0.6.0 and cannot
+/// report them.
 pub(super) async fn check_config(
     ssh: &Ssh<'_>,
     is_staged: bool,
@@ -93,7 +97,7 @@ async fn stage_and_install(ssh: &Ssh<'_>, release: &Release, restarts: bool) -> 
     ssh.script(INSTALL_STAGED, &[DIR, &release.sha256, INSTALL, &restarts.to_string()]).await.map(drop)
 }
 
-/// Removes the staged release. If that fails, the next one replaces it.
+/// Removes the staged release. A failure is ignored, because staging the next release replaces it.
 pub(crate) async fn discard(ssh: &Ssh<'_>) {
     drop(ssh.script(r#"rm -rf "$1""#, &[DIR]).await);
 }

@@ -15,7 +15,8 @@ use crate::install::config::{Config, key};
 const CANDIDATES_MAX: usize = 4;
 /// Public DNS has no hosts in these top-level domains.
 const PRIVATE_DOMAINS: [&str; 9] = ["arpa", "corp", "example", "home", "internal", "lan", "local", "localdomain", "test"];
-/// Documentation addresses, which only a default route covers.
+/// Addresses for testing whether this machine has a default route. They are reserved for documentation, so no other route covers
+/// them.
 const ELSEWHERE: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), ELSEWHERE_IPV6];
 pub(super) const ELSEWHERE_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1));
 
@@ -82,8 +83,9 @@ pub(super) async fn publish(
         note(&format!("clients will dial {name} at {address}; an address that changes needs --dynamic-dns"));
     }
     let is_aaaa_stale = ipv6.is_none() && !ipv6_candidates.is_empty() && !ipv6_candidates.into_iter().any(is_own_address);
-    // Any other family without an address is left to DNS, which clients behind NAT64 need. They dial both families at once.
-    // In a container, a failed test proves nothing: Docker's default network has no IPv6.
+    // Disable IPv6 only for a stale AAAA record. Otherwise a family without a verified address is left to DNS, which clients
+    // behind NAT64 need; clients dial both families at once. In a container, a failed test proves nothing, because Docker's
+    // default network has no IPv6.
     if is_aaaa_stale && node.certificate != Certificate::Proxy && !node.is_bridged {
         config.explain(key::ADVERTISE_IPV6, "none", "the name's AAAA record does not lead here");
     }

@@ -12,7 +12,8 @@ use crate::operate::mesh_key;
 /// The key files in the data directory. A standalone node has the first one once it has created a join token.
 const KEY_FILES: [&str; 2] = ["mesh.key", "standalone.key"];
 
-/// If the volume has such a node, makes its name and its region ID the defaults of `node`.
+/// If the volume holds a node that was configured from container variables, makes its name and region ID the defaults of `node`,
+/// and keeps its mesh key.
 pub(crate) fn prepare(installation: &mut Installation, node: &mut Options) {
     let volume = &installation.data_dir;
     if !installation.is_in_volume || installation.has_left() || !volume.join(GENERATED_DIR).exists() {

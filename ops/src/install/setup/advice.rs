@@ -1,4 +1,4 @@
-//! Adds to a failed setup what the operator must know about Headscale's URL and Let's Encrypt.
+//! Adds advice about Headscale's URL and Let's Encrypt's rate limits to the error of a failed setup.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::install::config::{Config, key};
 
 const REDIRECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Names `url`, which the node keeps out of its messages, and where it redirects.
+/// Adds the admission URL to `failure`, with its redirect target if it has one. The node omits this URL from its own messages.
 pub(super) async fn with_verify_url(failure: Failure, url: &Url) -> Failure {
     let advice = match redirect_of(url).await {
         Some(target) => format!(

@@ -59,9 +59,9 @@ pub(crate) struct Request<'a> {
     pub(crate) node: &'a Options,
     /// `None` leaves admission as it is.
     pub(crate) admission: Option<&'a Admission>,
-    /// The previous command had the same `admission`, so a policy that differs is the operator's own edit.
+    /// Whether the previous command had the same `admission`. If so, a policy that differs was edited by the operator.
     pub(crate) repeats_admission: bool,
-    /// What the configuration records as its command afterwards.
+    /// The command line to record in the configuration file after the change.
     pub(crate) origin: String,
     pub(crate) links: LocalLinks,
     pub(crate) wait: Duration,
@@ -77,14 +77,15 @@ pub(crate) struct Change<'a> {
     before: Option<NodeStatus>,
     /// `None` until the node has a quorum.
     policy: Option<PolicyChange>,
-    /// This machine reached itself at an old address.
+    /// Whether this machine could reach itself at an address of the old configuration.
     was_reachable: bool,
-    /// Only a new address leads here, so the old configuration is of no use.
+    /// Whether only a new address reaches this machine, which makes the old configuration useless.
     has_moved: bool,
     stage: Stage,
-    /// Makes the node keep publishing its previous entry. After a failure, it lasts until the change is undone.
+    /// A lock that makes the node keep publishing its old DERP map entry while a new reverse proxy is tested. After a failure, it
+    /// is held until the change is undone.
     proxy_trial: Option<Signal>,
-    /// Makes the node keep its previous ports, also when the change is undone.
+    /// A lock that makes the node keep its old DERP and STUN ports open, including when the change is undone.
     port_change: Option<Signal>,
 }
 
@@ -162,7 +163,7 @@ impl<'a> Change<'a> {
         !renamed.has_same_values(&self.new)
     }
 
-    /// Undoes the change unless the relay passes its checks.
+    /// Applies the change, and undoes it if the relay does not pass its checks.
     pub(crate) async fn apply(mut self, installation: &mut Installation, stop: &CancellationToken) -> Result<Changed, Failure> {
         let failure = match self.attempt(installation, stop).await {
             Ok(relay) => {
@@ -200,7 +201,8 @@ impl<'a> Change<'a> {
         self.stage = Stage::Written;
         let is_reloaded = host::reload(&installation.host.socket).await.is_ok_and(|outcome| outcome.problems.is_empty());
         if !is_reloaded {
-            // The file may have an edit that the running node has not applied.
+            // Check the configuration even if this command changes nothing in it: the file may have a manual edit that the
+            // running node has not applied.
             check(&self.new.to_string(), false)?;
             unless_stopped(stop, self.await_turn(installation)).await?;
             if is_proxied(&self.new) && !is_proxied(&self.old) {
@@ -229,21 +231,21 @@ impl<'a> Change<'a> {
             }
             policy.apply(&mut operator).await?;
         }
-        // A change that passes its checks at once is never reported as unfinished.
+        // Start with an empty step, so that `causeway status` does not report an unfinished setup if the checks pass at once.
         let step = Step::begin(&installation.host.socket, "");
         unless_stopped(stop, self.verify(&mut operator, &step)).await
     }
 
     async fn await_turn(&self, installation: &Installation) -> Result<(), Failure> {
         match installation.host.operator().await {
-            // A node that clients cannot reach is out of service anyway.
+            // Skip the maintenance lease if the address has moved: a node that clients cannot reach is out of service anyway.
             Some(mut operator) if !self.has_moved => maintenance::await_turn(&mut operator, self.request.wait).await,
             _ => Ok(()),
         }
     }
 
     async fn verify(&self, operator: &mut Operator, step: &Step) -> Result<Relay, Failure> {
-        // The next steps deal with these.
+        // Do not print these warnings, because the next steps that the command prints cover them.
         let expected = [Code::PolicyUnmatched, Code::PreviousEntryLost, Code::PreviousEntryServed];
         let run = if self.new.has_same_values(&self.old) { Run::Unchanged } else { Run::NewOrChanged };
         let relay = verify_with(operator, run, self.request.wait, &expected, Some(step)).await?;
@@ -270,7 +272,7 @@ impl<'a> Change<'a> {
         if let Some(policy) = &self.policy {
             policy.undo(installation).await?;
         }
-        // Undoing the policy starts the node.
+        // Stop the node again, because undoing the policy starts it.
         if is_edited && self.before.is_none() {
             installation.stop().await?;
         }
@@ -278,7 +280,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// As [`with_arguments`], for the installed node.
+/// As [`with_arguments`], but fails if the arguments would change one of the installed node's `FIXED_KEYS`.
 async fn edit(node: &Options, installation: &Installation, old: &Config, reach: &Reach<'_>) -> Result<Config, Failure> {
     let new = with_arguments(old, node, &installation.origin().unwrap_or_default(), reach).await?;
     if let Some(fixed) = FIXED_KEYS.into_iter().find(|name| !new.has_same_value(old, name)) {
@@ -290,7 +292,8 @@ async fn edit(node: &Options, installation: &Installation, old: &Config, reach: 
     Ok(new)
 }
 
-/// The configuration with the arguments applied. What they do not mention stays. `origin` is the previous command.
+/// Applies the command's arguments to `old`, and keeps the settings that they do not mention. `origin` is the command line that
+/// was recorded in the configuration file.
 pub(super) async fn with_arguments(old: &Config, node: &Options, origin: &str, reach: &Reach<'_>) -> Result<Config, Failure> {
     let mut new = old.clone();
     if let Some(name) = &node.name {
@@ -306,7 +309,7 @@ pub(super) async fn with_arguments(old: &Config, node: &Options, origin: &str, r
     Ok(comments::keep(old, new))
 }
 
-/// Keeps the file's mode, and leaves it readable for the running node.
+/// Replaces the configuration file. It keeps its mode, and stays readable for the running node.
 fn write(installation: &Installation, text: &str) -> anyhow::Result<()> {
     let file = &installation.file;
     let mode = file.metadata().with_context(|| file.display().to_string())?.permissions().mode();

@@ -192,12 +192,13 @@ impl Work<'_> {
     }
 }
 
-/// derper refuses a certificate for another name. What cannot be parsed here is left to `causewayd --check`.
+/// Rejects a certificate that is not valid for `host`, as derper does. A file that cannot be parsed here is left to
+/// `causewayd --check`.
 fn check_name(file: &Path, host: &str) -> Result<(), String> {
     let chain = text::read_pem::<CertificateDer<'_>>(file, "a certificate").unwrap_or_default();
     let parsed: Vec<_> = chain.iter().filter_map(|certificate| ParsedCertificate::try_from(certificate).ok()).collect();
     let Ok(name) = ServerName::try_from(host.trim_end_matches('.')) else { return Ok(()) };
-    // A node accepts the chain in any order.
+    // Any certificate may match, because a node accepts the chain in any order.
     if parsed.is_empty()
         || parsed.len() < chain.len()
         || parsed.iter().any(|certificate| verify_server_name(certificate, &name).is_ok())

@@ -27,7 +27,7 @@ impl Work<'_> {
             self.differs("-c", &format!("cannot read {}: the node generates a key when it first starts", path.display()));
             return Ok(());
         }
-        // The file's text never goes into a message.
+        // Discard the parser's error, because it could quote the private key.
         let file: KeyFile = serde_json::from_str(&read(&path, "-c")?)
             .map_err(|_| format!("-c: {}: expected {{\"PrivateKey\":\"privkey:…\"}}", path.display()))?;
         let key: NodePrivate = file.private_key.parse().map_err(|error| format!("-c: {}: {error}", path.display()))?;

@@ -199,7 +199,7 @@ impl Work<'_> {
     }
 }
 
-/// Parses `url` as the node does, which does not normalise a host such as `127.1`.
+/// Whether `url` names a loopback host. Uses the same parser as the node, which does not normalise a host such as `127.1`.
 fn is_this_machine(url: &str) -> bool {
     let Ok(url) = url.parse::<http::Uri>() else { return false };
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);

@@ -1,4 +1,4 @@
-//! Keeps a container's certificate in derper's certificate directory, which is often its only lasting volume.
+//! Keeps a container's certificate in derper's certificate directory, which is often its only persistent volume.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ use crate::base::text;
 use crate::install::config::key;
 
 impl Work<'_> {
-    /// CAs limit how often a certificate is issued, so an existing cache stays where it is.
+    /// Puts the ACME cache in `cert_dir` if that is a writable volume. An existing cache is not moved, because CAs limit how
+    /// often they issue a certificate.
     pub(super) fn keep_acme_cache(&mut self, cert_dir: &Path) {
         let cache = cert_dir.join("causeway");
         if !is_writable_volume(cert_dir) {
@@ -23,7 +24,8 @@ impl Work<'_> {
         }
     }
 
-    /// Keeps a copy of the self-signed certificate, so that either volume preserves the pin. The node's own file wins.
+    /// Keeps the self-signed certificate, whose hash clients pin, in both the data directory and `cert_dir`, so that either
+    /// volume preserves it. If the two differ, the data directory's file wins.
     pub(super) fn keep_pin(&mut self, cert_dir: &Path, host: &str) -> anyhow::Result<()> {
         let host = (self.environment)("CAUSEWAYD_ADVERTISE_HOST_NAME").unwrap_or_else(|| host.trim_end_matches('.').to_owned());
         let own = self.options.data_dir.join("tls").join(format!("{host}.pem"));
@@ -32,10 +34,11 @@ impl Work<'_> {
         if !own.exists() && copy.exists() {
             write(&own, &read(&copy)?)?;
         } else if !own.exists() && is_writable {
-            // The node would generate it only after this process has been replaced.
+            // Generate the certificate now, so that it can be copied. The node would do so only after it has replaced this
+            // process.
             write(&own, &generate(&host)?)?;
         }
-        // The node reports a damaged file, which must not replace the copy.
+        // A damaged file must not overwrite the copy. The read error is ignored here, because the node reports it.
         let is_copied = read(&own)
             .is_ok_and(|pem| read(&copy).is_ok_and(|copied| copied == pem) || (is_writable && write(&copy, &pem).is_ok()));
         if !is_copied {
@@ -54,7 +57,8 @@ impl Work<'_> {
     }
 }
 
-/// The image's own directory is writable too, but is deleted with the container.
+/// Whether `dir` is writable and on a mounted volume. A directory of the image is writable too, but is deleted with the
+/// container.
 fn is_writable_volume(dir: &Path) -> bool {
     let Ok(dir) = dir.canonicalize() else { return false };
     let mounts = input::read_string("/proc/self/mounts").unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Keeps the process that talks to the fleet running, with the current token and an API key.
+//! Keeps the DERP map publisher running in Headscale's container, and supplies it with the current link token and a Headscale API
+//! key.
 
 use std::convert::Infallible;
 use std::ffi::OsStr;
@@ -62,9 +63,9 @@ impl<'a> Publishing<'a> {
         publisher.set(FAILOVER_VARIABLE, !args.no_failover);
         publisher.set(MANAGER_VARIABLE, settings.status_file.display());
         publisher.set(IN_CONTAINER_VARIABLE, true);
-        // Headscale's own listener works even while its proxy has no route to it.
+        // Without TLS, use Headscale's listen address, which works even while its reverse proxy has no route to it.
         let url = if config.has_tls() { config.url() } else { config.address().map(|address| format!("http://{address}")) };
-        // The link would exit with an invalid URL, and deliver no map either.
+        // Drop an invalid URL with a warning. The publisher would exit on it, and then deliver no map either.
         let url = args.names.clone().or(url).filter(|_| !args.no_names).filter(|url| {
             let checked = Api::new(url, "any key", None, KEY_TEST_TIMEOUT).and_then(|api| api.check_address());
             checked.inspect_err(|failure| note(&format!("warning: clients will have no names: {failure}"))).is_ok()
@@ -113,7 +114,7 @@ impl<'a> Publishing<'a> {
         }
     }
 
-    /// Returns whether there is a new token. The previous one stays while its file is missing or invalid.
+    /// Loads the token, and returns whether it has changed. The previous token is kept while its file is missing or invalid.
     fn update_token(&mut self) -> bool {
         let current = self.publisher.get(LINK_TOKEN_VARIABLE);
         if current.is_some() && !self.token.starts_with('@') {
@@ -132,7 +133,7 @@ impl<'a> Publishing<'a> {
         }
     }
 
-    /// Returns whether the names have just become available.
+    /// Tries to get an API key for reading machine names, if one is still needed. Returns whether this call got one.
     async fn update_names(&mut self) -> bool {
         let Some(url) = self.pending_names.clone().filter(|_| Instant::now() >= self.next_key_attempt) else { return false };
         if let Err(error) = self.provide_key(&url).await {
@@ -161,7 +162,7 @@ impl<'a> Publishing<'a> {
     }
 }
 
-/// A key can expire, or be missing from a restored database.
+/// Whether Headscale rejects the API key, which may have expired or be missing from a restored database.
 async fn is_rejected(url: &str, key: &str) -> bool {
     let listed = async { Api::new(url, key, None, KEY_TEST_TIMEOUT)?.machines().await };
     matches!(listed.await, Err(Failure::Usage(_)))

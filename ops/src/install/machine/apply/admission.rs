@@ -9,7 +9,8 @@ use crate::install::paths::CONFIG;
 /// The only admission source of a node that still applies when the fleet has a policy.
 const DENY_FILE: &str = "deny_file";
 
-/// Every source must admit a client, so one that was added by hand has withdrawn access.
+/// Returns an error message if the apply would remove an admission source that was added by hand. Every source must admit a
+/// client, so removing one would restore access.
 pub(super) fn undone_edit(desired: &Desired, task: &Task<'_>, survey: &Survey) -> Option<String> {
     let wanted = admission_sources(&task.config(true).ok()?);
     let was_declared = |source: &String| survey.inventory.as_ref().is_some_and(|inventory| inventory.sources.contains(source));

@@ -1,4 +1,5 @@
-//! Takes over a node that `init` or `join` has installed. It keeps the configuration that it had as the base of the declared one.
+//! Lets Terraform adopt a node that `causeway init` or `causeway join` has installed. The declared settings are merged into the
+//! node's existing configuration.
 
 use std::path::PathBuf;
 
@@ -44,7 +45,7 @@ pub(super) fn check(config: &str, wanted: &NodeWanted) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A rollback must be a change of `release`, not the side effect of an adoption.
+/// Refuses to adopt a node that runs a newer release than the declared one. A rollback must be an explicit change of `release`.
 pub(super) fn check_release(running: &str, wanted: &str) -> anyhow::Result<()> {
     if let (Ok(own), Ok(declared)) = (Version::parse(running), Version::parse(wanted)) {
         ensure!(own.cmp_precedence(&declared).is_le(), "it runs {running}, but `release` is the older {wanted}");
@@ -67,7 +68,7 @@ pub(super) fn config(base: &str, wanted: &NodeWanted) -> anyhow::Result<String> 
     let mut sections: Value = toml::from_str(base).context("the adopted configuration")?;
     merge(&mut sections, declared);
     let mut config = Config::from_sections(&sections)?;
-    // `init ADDRESS` makes the address its host name too.
+    // After `causeway init ADDRESS`, the host name is that IP address, so it must follow a change of the advertised address.
     if let Some(old) = config.get(key::ADVERTISE_HOST_NAME).and_then(|host| host.parse().ok())
         && let Some(new) = config.address(key::advertised(old))
     {

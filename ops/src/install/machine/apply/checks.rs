@@ -1,4 +1,5 @@
-//! Checks on a server that its step will work, before anything is changed.
+//! Preflight checks for `causeway machine apply`: verify on each server that its planned step will work, before anything is
+//! changed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(super) enum Reconfiguration {
     Reload,
     /// A restart, because these keys change.
     Restart(Vec<String>),
-    /// Its release cannot report in advance whether it needs a restart.
+    /// The node's release cannot report in advance whether it needs a restart.
     Unknown,
 }
 
@@ -53,11 +54,11 @@ pub(super) struct Checked {
     pub(super) reconfiguration: Reconfiguration,
     /// An interrupted apply has drained the node in order to remove it.
     pub(super) is_leaving: bool,
-    /// A setting changes that is part of its entry in the DERP map.
+    /// Whether a changed setting is part of the node's entry in the DERP map.
     pub(super) changes_entry: bool,
 }
 
-/// The declared node must be able to start on the declared server: its ports are free, and its release runs there and accepts its
+/// Checks that the declared node can start on its server: the ports are free, and the release runs there and accepts the
 /// configuration.
 pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -> Result<Checked, Failure> {
     let (name, found) = (task.name(), &task.server.found);
@@ -92,7 +93,7 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
     let restart_keys = staging::check_config(&ssh, staged != Staged::Nothing, has_data, &text).await?;
     let Some(node) = task.server.asked().filter(|_| !task.is_new()) else { return Ok(Checked { staged, ..Checked::default() }) };
     let mut operator = node.open(DEFAULT_TIMEOUT).await?;
-    // Release 0.1.0 cannot drain.
+    // An error counts as not draining, because release 0.1.0 does not support this call.
     let drain = operator.drain_status("").await;
     let is_leaving = drain.is_ok_and(|drain| drain.stage() != v1::DrainStage::Serving && drain.reason().is_permanent());
     let changes_entry = running.as_ref().is_some_and(|running| {
@@ -129,7 +130,8 @@ fn ports(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// A node that has left cannot return, so a server that takes over must exchange mesh connections with `other`, and be open to clients.
+/// Checks that a new server can exchange mesh connections with `other`, and that clients can reach it. This must be known before
+/// an old node leaves, because that cannot be undone.
 async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server) -> anyhow::Result<()> {
     let other_ssh = Ssh::to(&other.machine).await?;
     let mesh = |config: &Config| public_address(config, key::MESH_LISTEN).filter(|_| config.get(key::ADVERTISE_MESH).is_none());
@@ -149,7 +151,7 @@ async fn check_firewalls(ssh: &Ssh<'_>, wanted: &Config, other: &Server) -> anyh
     }
     let is_unmapped = |at: &SocketAddr| wanted.get(key::ADVERTISE_DERP_PORT).is_none_or(|port| port == 0 || port == at.port());
     if let Some(address) = public_address(wanted, key::DERP_LISTEN).filter(is_unmapped) {
-        // A firewall may admit only some networks.
+        // Try from both this machine and the other server, because a firewall may admit only some networks.
         let from_either = async { if answers(address).await { Ok(Dialled::Connected) } else { dial(&other_ssh, address).await } };
         ensure!(
             is_open(ssh, address, from_either).await?,

@@ -40,7 +40,7 @@ pub(crate) struct Converged {
     pub(crate) warnings: String,
 }
 
-/// `submit` applies a policy file through the given node, as `policy apply --yes` does.
+/// Runs the apply. `submit` applies a policy file through the given node, as `policy apply --yes` does.
 pub(crate) async fn run(
     desired: &Desired,
     settings: &Settings,
@@ -57,7 +57,7 @@ pub(crate) async fn run(
     try_join_all(plan.tasks.iter().map(authorize)).await?;
     let (Some(keys), []) = (&plan.keys, &plan.problems[..]) else {
         let outcome = enforcer.despite_problems(&plan.policy_servers()).await;
-        // The next apply may not name these servers.
+        // Delete the uploads from servers without a node now, because the next apply may no longer declare those servers.
         let unused = survey.servers.iter().filter(|server| server.found.is_empty());
         join_all(unused.map(|server| installer::discard_uploads(&server.machine))).await;
         return Err(anyhow!("{}\n{outcome}", plan.problems.join("\n")).into());
@@ -74,14 +74,15 @@ pub(crate) async fn run(
     Apply { desired, plan: &plan, checked, link, enforcer }.converge(keys, has_policy, output).await
 }
 
-/// Adds to the problems of `plan`. If it has none afterwards, the first result has an entry for each task.
+/// Runs all preflight checks, and adds their failures to `plan.problems`. If there are no problems afterwards, the returned list
+/// has one entry for each task.
 async fn check_all(desired: &Desired, plan: &mut Plan<'_>) -> (Vec<Checked>, link::Checked) {
     let (scope, survey) = (desired.scope(), plan.survey);
     let check_gone = async |server @ Unreached { machine, failure }: &Unreached| {
         if !desired.declares(&machine.name) {
             return survey.check_gone(&scope, server).await.err();
         }
-        // Its node is declared elsewhere, so it is enough that the old one has stopped.
+        // The node is now declared on another server, so it is enough that no other node still reaches the old one.
         Some(removal::still_reached(&machine.name, &failure.to_string(), survey.witness_of(&machine.name)?))
     };
     let not_gone = join_all(survey.former_unreached.iter().map(check_gone)).await;
@@ -181,7 +182,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         Ok(inventory)
     }
 
-    /// The routes to the nodes that run once the first `replaced` replacements are done, under those nodes' names.
+    /// The servers whose nodes are running after the first `replaced` replacements, each named after the node that it runs.
     fn running(&self, replaced: usize) -> Vec<Machine> {
         let waiting: Vec<_> = self.plan.tasks(&[Step::Replace]).skip(replaced).collect();
         let done = self.plan.tasks.iter().filter(|task| waiting.iter().all(|other| other.name() != task.name()));
@@ -223,7 +224,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         rollout::run_with(args, install, "the earlier `release`", &self.enforcer.through_voter(&fleet.asked).await?, output).await
     }
 
-    /// Has Headscale serve the map, and then removes what is no longer declared. All declared nodes run.
+    /// Publishes the DERP map to Headscale, and then removes what is no longer declared. All declared nodes are running by now.
     async fn finish(&self, inventory: &Inventory) -> Result<Converged, Failure> {
         let (desired, plan, scope) = (self.desired, self.plan, self.desired.scope());
         let fleet = Fleet::reach(&scope.machines).await?;
@@ -254,7 +255,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         Ok(Converged { status: fleet.status_of(&health).await, warnings: verify::warnings(&health) })
     }
 
-    /// Sets the map's settings, waits for the declared nodes, and installs the link.
+    /// Applies the DERP map settings, waits for the declared nodes, and installs `causeway link` on Headscale's server.
     async fn publish(&self, fleet: &Fleet<'_>) -> Result<(), Failure> {
         let desired = self.desired;
         let mut operator = self.enforcer.voter(&fleet.asked).await?;

@@ -118,7 +118,7 @@ impl DesiredNode {
         &self.machine.name
     }
 
-    /// Terraform creates and replaces such a machine itself.
+    /// Whether the node runs on a cloud machine, which Terraform creates and replaces itself.
     pub(super) const fn is_in_cloud(&self) -> bool {
         self.node.enrol_at.is_some()
     }

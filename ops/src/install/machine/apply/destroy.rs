@@ -1,4 +1,5 @@
-//! `causeway machine destroy`: checks every server, undoes the link, and removes the nodes of a whole fleet. Safe to interrupt and rerun.
+//! `causeway machine destroy`: checks every server, uninstalls `causeway link`, and removes all nodes of a fleet. Safe to
+//! interrupt and rerun.
 
 use std::path::PathBuf;
 
@@ -41,7 +42,8 @@ impl Kept {
     }
 }
 
-/// Returns the names of the nodes that it has removed. Those on a cloud's machines are left to their own destroy provisioners.
+/// Destroys the fleet, and returns the names of the removed nodes. Nodes on cloud machines are left to their own destroy
+/// provisioners.
 pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status_file }: Kept) -> Result<Vec<String>, Failure> {
     let scope =
         Scope { owner: Owner { name, state }, machines, seeds, ports, may_take_over: false, formed_host_names: Vec::new() };
@@ -69,7 +71,7 @@ pub(crate) async fn run(Kept { name, state, machines, seeds, ports, link, status
         );
     }
     let mut removed = Vec::new();
-    // Only the declared servers have the routes to the former ones, so clean the declared ones last.
+    // Clean the declared servers last, because only their inventory records how to reach the servers that are no longer declared.
     for servers in [&survey.former, &survey.servers] {
         let outcomes =
             join_all(servers.iter().filter(|server| !server.machine.is_in_cloud()).map(|server| clean(&scope, server)));
@@ -98,7 +100,7 @@ async fn check(scope: &Scope, survey: &Survey) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the name of the node that it has removed.
+/// Uninstalls the node on `server` if it belongs to this fleet, and returns its name.
 async fn clean(scope: &Scope, server: &Server) -> Result<Option<String>, Failure> {
     if holds_fleet(scope, server) {
         if !matches!(installer::remove(server, false, &scope.ports).await?, Removal::Uninstalled) {

@@ -1,4 +1,5 @@
-//! Applies the declared policy. Nothing else in an apply may hold up a revocation, so this also runs in one that is refused.
+//! Applies the declared fleet policy. This also runs when the apply's other checks fail, because nothing may delay a revocation
+//! of access.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::operate::members;
 const ELECTION_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The end of an apply that stops because its policy has failed.
+/// The final message of an apply that stops because the policy could not be applied.
 pub(super) fn not_applied(failure: &Failure) -> String {
     format!("The policy was NOT applied: {failure}\nNo node was changed.")
 }
@@ -92,7 +93,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
         } else if let Some(headscale) = headscale {
             settings::admit_only(&mut self.voter(nodes).await?, headscale).await?;
         }
-        // Without the record, a later apply is only more careful. One that succeeds ends by writing it again.
+        // A failure is only a warning. A missing record just makes a later apply stricter, and a successful apply writes the
+        // record again at its end.
         if let Err(failure) = self.record(nodes, servers).await {
             note(&format!("warning: the policy is in force, but was not recorded: {failure}"));
         }

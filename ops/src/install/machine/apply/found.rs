@@ -38,11 +38,11 @@ field cat "$8"
 field cat "$9"
 "#;
 
-/// The files of a server. A text is empty if its file is missing.
+/// What was found on a server. A text field is empty if its file is missing.
 #[derive(Default)]
 pub(crate) struct Found {
     pub(super) release: String,
-    /// `NAME GENERATION`.
+    /// The node's identity, as `NAME GENERATION`.
     pub(super) birth: String,
     pub(super) config: String,
     /// The configuration with which the node was adopted.

@@ -1,4 +1,4 @@
-//! Carries out a step on one server.
+//! Carries out the planned step of an apply on one server: installs, adopts, starts, reconfigures or removes its node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,14 +43,15 @@ impl<'a> Installer<'a> {
     pub(super) fn new(desired: &'a Desired, plan: &Plan<'_>, keys: &Keys, inventory: &'a Inventory) -> Self {
         let key = keys.current.clone().unwrap_or_else(MeshKey::generate);
         let history = if keys.history.is_empty() { key_history::digest(&key) } else { keys.history.join("\n") };
-        // An adopted node may have another mesh port, and one that has yet to move or to be removed another address.
+        // Add the mesh addresses of the reachable members to the declared seeds. An adopted node may use another mesh port, and a
+        // node that has yet to move or be removed is still at an undeclared address.
         let heard = plan.survey.all().flat_map(Server::heard).map(|member| member.mesh_addr.clone());
         let seeds: BTreeSet<String> = desired.seeds.iter().cloned().chain(heard).filter(|seed| !seed.is_empty()).collect();
         Self { desired, inventory, key, history, seeds: seeds.into_iter().collect() }
     }
 
-    /// Does the part of `task` that needs no maintenance lease. Afterwards either its node runs, or the node that it
-    /// will replace.
+    /// Does the part of `task` that needs no maintenance lease. Afterwards either the declared node is running, or the old node
+    /// that it will replace still is.
     pub(super) async fn prepare(&self, task: &Task<'_>, checked: &Checked, has_policy: bool) -> Result<(), Failure> {
         let (name, found, release) = (task.name(), &task.server.found, self.desired.release.as_ref());
         match task.step {
@@ -96,7 +97,8 @@ impl<'a> Installer<'a> {
             self.inventory.save(machine).await?;
             ssh.script(r#"rm -f "$1""#, &[ADOPTED]).await?;
             programs::ensure(&ssh, &machine.name, self.desired.release.as_ref()).await?;
-            // Only now, so that a node that moves keeps serving if its new server cannot take the package.
+            // On an empty server, install the programs before removing the old node, so that a node that moves keeps serving if
+            // that installation fails.
             if is_empty {
                 self.make_room(task).await?;
             }
@@ -104,7 +106,8 @@ impl<'a> Installer<'a> {
             ssh.settle(&Wanted { mesh_key: Some(self.key.expose_hex()), ..wanted }).await
         };
         if let Err(failure) = installed.await {
-            // The next apply may not name this server, which would keep the mesh key and a service that retries.
+            // Uninstall the failed node now. If the next apply no longer declared this server, it would keep the mesh key and a
+            // service that keeps restarting.
             if let Err(why) = removal::uninstall(&ssh).await {
                 note(&format!("warning: the failed node is still installed: {why}"));
             }

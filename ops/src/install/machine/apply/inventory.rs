@@ -1,6 +1,7 @@
-//! The inventory: a file in which every server records its owner, and how to reach the other servers of its fleet.
+//! The inventory: a file in which every server records the Terraform configuration that owns it, and the SSH routes to the other
+//! servers of its fleet.
 //!
-//! It complements `roster.json`, which has only node IDs. That one cannot grow, because earlier releases rewrite it.
+//! It complements `roster.json`, which has only node IDs and cannot gain fields, because earlier releases rewrite it.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +23,12 @@ pub(crate) struct Inventory {
     pub(super) owner: Owner,
     /// The version of the inventory. Of two copies, the one with the higher number wins.
     pub(super) serial: u64,
-    /// Each server that may have a node, under that node's name. While a node moves, it has two. A cloud's machines are not listed,
-    /// because Terraform removes them.
+    /// Each server that may have a node, named after that node. A node that is moving is listed with both servers. Cloud machines
+    /// are not listed, because Terraform removes them.
     pub(super) servers: Vec<Machine>,
-    /// Each server that may have the link.
+    /// Each server on which `causeway link` may be installed.
     pub(super) links: Vec<Machine>,
-    /// The admission sources that were declared in `config`. A node has any other one from a hand edit.
+    /// The admission sources that were declared in `config`. Any other source on a node was added by hand.
     pub(super) sources: BTreeSet<String>,
 }
 
@@ -91,7 +92,8 @@ fn routes<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Vec<Machine> {
     machines.into_iter().filter(|machine| !machine.is_in_cloud()).map(route).collect()
 }
 
-/// A server must not make the operator's machine read a file, or run a command through the `ProxyCommand` of its SSH configuration.
+/// Validates a route that was read from a server. A server must not be able to make the operator's machine read a file, or run a
+/// command through the `ProxyCommand` of its SSH configuration.
 fn check_route(machine: &Machine) -> anyhow::Result<()> {
     machine.check()?;
     let Access { host, user, host_key, key_file, .. } = &machine.ssh;

@@ -21,9 +21,9 @@ pub(super) struct Keys {
     /// The key for new nodes. `None` for a new fleet without a key file.
     pub(super) current: Option<MeshKey>,
     pub(super) needs_rotation: bool,
-    /// Some node has the wanted key already, so it reaches the others only after the rotation.
+    /// Whether only some nodes have the declared key. They cannot reach the other nodes until the rotation is complete.
     pub(super) is_split: bool,
-    /// Ends with the key that the fleet has after this apply.
+    /// The key digests, oldest first, ending with the key that the fleet has after this apply.
     pub(super) history: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Installs and removes the managed link on Headscale's server, by running `causeway link` there.
+//! Installs and removes `causeway link --manage`, which delivers the DERP map to Headscale, on Headscale's server.
 
 use std::time::Duration;
 
@@ -31,11 +31,14 @@ use crate::operate::{members, tokens};
 use crate::publish::names::NOT_UPDATED;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a link whose map is served may take to report failover, before that counts as lasting.
+/// How long to wait for the link to report failover once Headscale serves its map. After that, the apply reports that there is
+/// none.
 const FAILOVER_WAIT: Duration = Duration::from_secs(10);
-/// Enough for a restart of Headscale, and for a second one that corrects the order of its entries.
+/// The pause before a failed `causeway link` is retried. It allows for a restart of Headscale, and for a second one that corrects
+/// the order of its map entries.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
-/// The first release whose link keeps the server's programs when its node is removed, and has every choice of `public_relays`.
+/// The oldest release that can be used for the link. It is the first that keeps the link's programs when a node on the same
+/// server is removed, and that supports every value of `public_relays`.
 const RELEASE_MIN: (u64, u64) = (0, 5);
 
 /// Prints the fields of [`Installed`], one per line.
@@ -51,7 +54,8 @@ flag test -e "$2"
 flag sh -c 'systemctl is-active causeway-link@default && systemctl is-active causeway-manager@default'
 "#;
 
-/// Reads the token from standard input. Without its unit, `link` would stay in the foreground.
+/// Installs the link, with the token on standard input. Fails without the systemd unit, because `causeway link` would then stay
+/// in the foreground.
 const INSTALL: &str = r#"
 dir=$1 fleet=$2 state=$3
 shift 3
@@ -63,7 +67,7 @@ said=$(/usr/bin/causeway link - --manage "$@" 2>&1) || { echo "$said" >&2; exit 
 echo "$said" | sed 's/^causeway: //'
 "#;
 
-/// The published map stays, because Headscale does not start without a file that it lists.
+/// Uninstalls the link. The published map file stays, because Headscale does not start if a file in its configuration is missing.
 const REMOVE: &str = r#"
 [ ! -e "$1/default.manager.json" ] || /usr/bin/causeway link - --unmanage >&2
 [ ! -e "$1/default.env" ] || systemctl disable --quiet --now causeway-link@default
@@ -104,7 +108,8 @@ impl Installed {
         self.token.as_ref().map(|token| token_id(&secret_hash(token.secret())))
     }
 
-    /// Whether `owner` has installed the link, if only under a state that is lost. `fleet_id` is empty if no node answers.
+    /// Whether `owner` has installed the link, possibly under a Terraform state that has since been lost. `fleet_id` is empty if
+    /// no node answers.
     fn belongs_to(&self, owner: &Owner, fleet_id: &str) -> bool {
         let is_of_fleet = self.token.as_ref().is_some_and(|token| token.is_of_fleet(fleet_id));
         !self.owner.name.is_empty() && (owner.has_marked(&self.owner) || (is_of_fleet && self.owner.name == owner.name))
@@ -199,7 +204,7 @@ pub(super) async fn check(desired: &Desired, survey: &Survey) -> Result<Checked,
     }
     for machine in former_routes(&scope, survey, desired.link_machine()) {
         let installed = find(&scope.owner, fleet_id, &machine).await.map_err(|failure| failure.to_string())?;
-        // One server may have two routes that have nothing in common.
+        // Skip a server that has the declared link's token: it is the same server, under another address and host key.
         if let Some(installed) = installed.filter(|installed| token_id.is_none() || installed.token_id() != token_id) {
             let restart = if installed.is_managed { ", which restarts Headscale" } else { "" };
             checked.actions.push(format!("{}: undo the link on {}{restart}, last", machine.name, machine.ssh.host));
@@ -242,7 +247,7 @@ pub(super) async fn install(
     let token = match installed.valid_token(operator).await? {
         Some(token) => token,
         None => {
-            // The token of a link that moves is revoked with it.
+            // Do not warn if the link is moving to another server, because its old token is revoked when the old link is removed.
             let is_left_over = |network: &str| network == DEFAULT_NETWORK && checked.former.is_empty();
             for earlier in operator.tokens().await?.tokens.iter().filter(|token| is_left_over(&token.network)) {
                 note(&format!("warning: if the link with the token {0} is gone, run `causeway token revoke {0}`", earlier.id));
@@ -259,18 +264,19 @@ pub(super) async fn install(
     arguments.push("--replace");
     let mut outcome = ssh.script_reading(INSTALL, &arguments, &token.token).await;
     if outcome.is_err() && installed.is_managed {
-        // `link` gives up if the running manager restarts Headscale meanwhile, as for the map that this apply has changed.
+        // Retry once. `causeway link` fails if the running manager restarts Headscale at the same time, which happens when this
+        // apply has changed the map.
         sleep(RESTART_WAIT).await;
         outcome = ssh.script_reading(INSTALL, &arguments, &token.token).await;
     }
     match outcome {
-        // A rerun would repeat its whole summary.
+        // On a rerun, print only the warnings and what was created, instead of the whole summary.
         Ok(said) if installed.is_managed => {
             said.lines().filter(|line| line.to_lowercase().contains("warning") || line.starts_with("created")).for_each(note);
         }
         Ok(said) => note(said.trim_end()),
         Err(failure) => {
-            // Otherwise every failed attempt would leave a token.
+            // Revoke the token unless the server has stored it. Otherwise every failed attempt would leave a valid token behind.
             if Installed::on(machine).await.is_ok_and(|now| now.token_id().as_ref() != Some(&token.id)) {
                 drop(operator.change_tokens(Action::Revoke(token.id)).await);
             }
@@ -311,7 +317,7 @@ async fn wait_served(operator: &mut Operator, token_id: &str, needs_names: bool,
     .await
 }
 
-/// Gives Headscale its own settings back, and removes the link, if `owner` has installed it. Returns whether it had.
+/// Restores Headscale's own settings and removes the link, if `owner` has installed it. Returns whether a link was removed.
 pub(crate) async fn remove(owner: &Owner, fleet_id: &str, machine: &Machine, nodes: &[Machine]) -> Result<bool, Failure> {
     let Some(installed) = find(owner, fleet_id, machine).await? else { return Ok(false) };
     let token = installed.token.as_ref().map(Ticket::expose_text).unwrap_or_default();

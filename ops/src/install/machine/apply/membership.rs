@@ -1,4 +1,4 @@
-//! Forms the fleet, evicts the nodes that are gone, and gives the declared voters their votes.
+//! Forms the fleet, evicts the nodes that are gone, and makes the declared nodes Raft voters.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::install::machine::fleet::Fleet;
 use crate::operate::formation::Init;
 use crate::operate::members;
 
-/// The fleet gives votes to further nodes until it has this many voters.
+/// The fleet promotes nodes to voters by itself until it has this many.
 const AUTOMATIC_VOTERS: usize = 3;
 
 pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), F
         let request = Init { voters, nodes: fleet.asked.len(), operator_ca_der: Vec::new(), wait: desired.wait };
         return members::provision(&fleet.asked, &present, fleet, request, true).await;
     }
-    // The fleet would only give these votes back.
+    // Keep the voters that the fleet has promoted by itself. If they were demoted, it would promote them again.
     let is_automatic = voting.len() == AUTOMATIC_VOTERS && voting.is_superset(&present.voters);
     if is_automatic && voting.is_subset(&present.present) {
         present.voters = voting;
@@ -44,7 +44,8 @@ pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), F
     Err(failure)
 }
 
-/// The `declared` voters. While some of them have yet to replace another node, those that are `voting` stand in, and then any.
+/// Chooses as many voters as are `declared`. A declared voter that is not `present` yet is substituted by a current voter
+/// (`voting`) or, failing that, by any present node.
 fn choose_voters(declared: &[String], voting: &[&str], present: &[&str]) -> Vec<String> {
     let mut chosen: Vec<String> = Vec::new();
     for name in declared.iter().map(String::as_str).chain(voting.iter().chain(present).copied()) {

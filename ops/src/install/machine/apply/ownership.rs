@@ -1,8 +1,8 @@
 //! Decides which of the declared servers belong to this fleet. No I/O.
 //!
-//! A server that an apply has marked records its owner. An unmarked node counts only if it is in the same fleet as the marked
-//! servers or, if there are none, if the variables describe its whole fleet. That covers earlier releases, adoption, and a lost
-//! state.
+//! An apply marks each server by recording its owner in the inventory file. A node on an unmarked server is accepted only if it
+//! is in the same fleet as the marked servers or, if none is marked, if the Terraform variables describe its whole fleet. That
+//! rule covers nodes installed by earlier releases, adoption, and a lost Terraform state.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,10 @@ pub(super) fn objection(scope: &Scope, server: &Server, declared: &[Server], unr
     (!known.iter().any(is_in_same_fleet)).then(|| format!("its server has a node of another fleet: {correct_it}"))
 }
 
-/// Whether an earlier release of this state has evidently installed the node. Its fleet then gets the policy even if a route is unknown.
+/// Whether the server is unmarked but has a declared host name, which shows that this Terraform state installed it with an
+/// earlier release.
+///
+/// Its fleet then gets the policy even if the route to one of its servers is unknown.
 fn has_declared_host_name(scope: &Scope, server: &Server) -> bool {
     let host_name = server.found.config.parse::<Config>().ok().and_then(|config| config.get(key::ADVERTISE_HOST_NAME));
     server.found.inventory.is_none() && host_name.is_some_and(|host_name| scope.formed_host_names.contains(&host_name))
@@ -103,13 +106,14 @@ pub(super) fn unaccounted<'a>(scope: &Scope, servers: &[&'a Server], unreached: 
     };
     let is_found = |member: &v1::NodeRecord| {
         let mut namesakes = servers.iter().filter(|server| !server.found.is_empty() && server.name() == member.name);
-        // A node that was replaced while it was cut off has the same name, and may not know yet.
+        // Compare node IDs, because a node that was replaced while it was cut off has the same name, and may not know of its
+        // eviction.
         namesakes.any(|server| match server.fleet() {
             Some(_) => server.heard().any(|known| known.node_id == member.node_id),
             None => !server.found.is_evicted,
         })
     };
-    // In a fleet that may be another one, the name alone proves nothing.
+    // Match an unreachable server by name only if the fleet is known to be ours, or the mesh address is declared too.
     let may_be_unreached = |member: &v1::NodeRecord| {
         unreached.iter().any(|server| server.machine.name == member.name)
             && (is_marked || scope.seeds.contains(&member.mesh_addr))

@@ -1,4 +1,4 @@
-//! Decides what happens to each server, and what stands in the way. No I/O.
+//! Plans a `causeway machine apply`: decides the step for each server, and lists the problems that prevent the apply. No I/O.
 
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
@@ -18,13 +18,13 @@ use crate::operate::{leave, members};
 pub(super) enum Step {
     /// The declared node runs.
     Keep,
-    /// A node of `init` or `join` runs.
+    /// A node that `causeway init` or `causeway join` has installed is running.
     Adopt,
     /// The declared node is there, but does not run.
     Start,
     /// A new node is wanted, and no running one is in its way.
     Install,
-    /// A node runs that must leave for the new one, because it has its name or its server.
+    /// A running node has the new node's name or its server, and must leave first.
     Replace,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Plan<'a> {
     pub(super) retiring: Vec<&'a Server>,
     /// `None` if there is a problem with the key file.
     pub(super) keys: Option<Keys>,
-    /// Any of these stops the apply. Each has its remedy.
+    /// The problems that stop the apply. Each message includes its remedy.
     pub(super) problems: Vec<String>,
     pub(super) survey: &'a Survey,
 }
@@ -97,7 +97,7 @@ impl<'a> Plan<'a> {
                 Err(problem) => plan.problems.push(format!("{}: {problem}", node.name())),
             }
         }
-        // A server that has a problem may still have its node.
+        // Check for a lost fleet or quorum only if all servers are in order, because one with a problem may still have its node.
         if plan.problems.is_empty() {
             plan.problems.extend(plan.lost_fleet(desired).or_else(|| plan.lost_quorum()));
         }
@@ -142,7 +142,8 @@ impl<'a> Plan<'a> {
         !member.heard && !live.any(|server| member.node.as_ref().is_some_and(|record| record.name == server.name()))
     }
 
-    /// A new fleet would leave the existing one running, with no route to its servers.
+    /// Reports a problem if no declared server holds the existing fleet. Forming a new fleet would leave the old one running,
+    /// with no known route to its servers.
     fn lost_fleet(&self, desired: &Desired) -> Option<String> {
         let scope = desired.scope();
         let is_held = self.survey.servers.iter().any(|server| holds_fleet(&scope, server) || !server.found.is_empty());
@@ -154,7 +155,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// New nodes cannot join a fleet whose majority of voters is permanently lost.
+    /// Reports a problem if the fleet has permanently lost its quorum, because new nodes then cannot join.
     fn lost_quorum(&self) -> Option<String> {
         let (server, fleet) = self.survey.all().find_map(|server| Some((server, server.fleet()?)))?;
         let votes = |member: &&v1::NodeSummary| member.node.as_ref().is_some_and(|record| fleet.voters.contains(&record.node_id));
@@ -174,7 +175,8 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// A linked fleet must not lose all of its nodes at once.
+    /// Reports a problem if the plan replaces the only node of a fleet that `causeway link` publishes, leaving clients without a
+    /// relay.
     fn outage(&self) -> Option<String> {
         let ([task], Some(fleet)) = (&self.tasks[..], self.survey.fleet()) else { return None };
         let is_linked = fleet.health.as_ref().is_some_and(|health| !health.map_links.is_empty());
@@ -202,7 +204,7 @@ fn moves(desired: &Desired, former: &Server) -> bool {
 fn survey_problems(desired: &Desired, survey: &Survey) -> Vec<String> {
     let unreached = survey.unreached.iter().map(|server| removal::with_remedy(&server.machine, &server.failure));
     let foreign = survey.foreign.iter().map(|(server, why)| format!("{}: {why}", server.machine.name));
-    // A node may be on any server that was not read.
+    // Report nodes on unknown servers only if every declared server was read, because they could be on an unreachable one.
     let unaccounted = if survey.unreached.is_empty() { survey.unaccounted(&desired.scope()) } else { Vec::new() };
     let unaccounted = unaccounted.into_iter().map(|v1::NodeRecord { name, mesh_addr, .. }| {
         format!(
@@ -258,7 +260,8 @@ mod tests {
     use super::super::server::tests::{empty, node_id, running, stopped};
     use super::*;
 
-    /// The step of `a-1` or the first problem, beside a running `b-1` that hears `heard`.
+    /// Returns the step for `a-1`, or the first problem. The fleet also has a running `b-1`, which reaches the node named
+    /// `heard`.
     fn decide(first: Server, former: Option<Server>, heard: &str) -> Result<Step, String> {
         let desired = desired(&["a-1", "b-1"]);
         let servers = vec![first, running("b-1", "one", &["b-1", heard])];

@@ -1,4 +1,5 @@
-//! Whether a server has the declared release. Its digest decides, because two builds may have one version.
+//! Checks whether a server has the declared release, and installs it. Releases are compared by digest, because two builds may
+//! have the same version.
 
 use crate::base::failure::Failure;
 use crate::base::output::note;
@@ -34,9 +35,9 @@ pub(super) struct Programs {
 pub(super) enum Comparison {
     Same,
     Other,
-    /// The programs were not installed by an apply of this release of the CLI.
+    /// No record says which release the programs are from: they were installed by hand or by an older CLI.
     Unrecorded,
-    /// They have changed since.
+    /// The programs have changed since an apply recorded them.
     Replaced,
 }
 
@@ -86,7 +87,7 @@ pub(super) enum Staged {
     /// The server has the release, or none is declared.
     #[default]
     Nothing,
-    /// It has the same programs, which only need to be recorded.
+    /// The installed programs equal those of the release, so only the record is missing.
     Identical,
     Different,
 }
@@ -124,7 +125,8 @@ pub(super) async fn complete(ssh: &Ssh<'_>, name: &str, release: Option<&Release
     }
 }
 
-/// Installs `release` unless the server is known to have it. A package restarts the node at once, so this is not for one that serves.
+/// Installs `release` unless the server is known to have it. Do not use this while the node serves clients, because installing a
+/// package restarts it at once.
 pub(super) async fn ensure(ssh: &Ssh<'_>, name: &str, release: Option<&Release>) -> Result<(), Failure> {
     let Some(release) = release else { return Ok(()) };
     if Programs::on(ssh).await?.compare(release) != Comparison::Same {

@@ -16,7 +16,7 @@ use crate::install::paths::DECLARED_ACCESS;
 use crate::operate::policy::access::Access;
 
 const VERSION: u32 = 1;
-/// Ends the sentence that offers a remedy.
+/// The end of an error message, which says how to override the check.
 pub(super) const OVERRIDE: &str = "set the variable `overwrite_revocations` to true for one apply";
 const IS_SAME: &str = r#"if echo "$2  $1" | sha256sum -c >/dev/null 2>&1; then echo same; fi"#;
 
@@ -37,7 +37,7 @@ pub(super) async fn undone(current: &Revision, declared: &Access, servers: &[Mac
     }
     let (before, cause) = match load(servers).await {
         Some(before) => (before, "was withdrawn by hand"),
-        // The first revision has replaced none, so only its deny lists can have withdrawn anything.
+        // The first revision did not replace an earlier policy, so only its deny lists can have withdrawn access.
         None if current.number == 1 => (now.clone().without_denials(), "may have been withdrawn by hand"),
         None => {
             (declared.clone(), "may have been withdrawn by hand, since the servers have no record of the last declared policy")
@@ -52,7 +52,7 @@ pub(super) async fn undone(current: &Revision, declared: &Access, servers: &[Mac
     })
 }
 
-/// A copy that cannot be read counts as missing, which can only make an apply more careful.
+/// Loads the newest record from the servers. An unreadable copy counts as missing, which can only make an apply stricter.
 async fn load(servers: &[Machine]) -> Option<Access> {
     let read = async |machine| {
         let text = Ssh::to(machine).await.ok()?.read(DECLARED_ACCESS).await.ok()?;

@@ -11,13 +11,13 @@ use crate::install::machine::spec::{Access, Machine};
 pub(crate) struct Owner {
     /// `fleet.name`.
     pub(crate) name: String,
-    /// An ID that lasts as long as its state. It distinguishes a renamed fleet from a copy of the variables. Modules before
-    /// 0.6.0 have none.
+    /// An ID that lasts as long as the Terraform state. It distinguishes a renamed fleet from another deployment that copies its
+    /// variables. Modules before 0.6.0 have none.
     pub(crate) state: Option<String>,
 }
 
 impl Owner {
-    /// Whether `mark`, which was found on a server, is this owner's.
+    /// Whether `mark`, the owner recorded in a server's inventory, is this owner.
     pub(super) fn has_marked(&self, mark: &Self) -> bool {
         match (&self.state, &mark.state) {
             (Some(own), Some(marked)) => own == marked,
@@ -25,7 +25,7 @@ impl Owner {
         }
     }
 
-    /// Whether `mark` is certainly that of another state.
+    /// Whether `mark` certainly belongs to another Terraform state.
     pub(super) fn is_other_state(&self, mark: &Self) -> bool {
         self.state.is_some() && mark.state.is_some() && self.state != mark.state
     }
@@ -37,11 +37,12 @@ pub(super) struct Scope {
     pub(super) machines: Vec<Machine>,
     /// The mesh addresses of the nodes.
     pub(super) seeds: Vec<String>,
-    /// Their DERP and mesh ports.
+    /// The DERP and mesh ports of the nodes.
     pub(super) ports: Vec<u16>,
-    /// Whether it may take over servers that another state of the same name has marked. A destroy may not.
+    /// Whether the command may take over servers that another Terraform state with the same fleet name owns. A destroy may not.
     pub(super) may_take_over: bool,
-    /// Their host names, if this state is known to have formed a fleet. A copy of the variables has not.
+    /// The nodes' host names, if this Terraform state is known to have formed a fleet. Empty for a new state, even one that
+    /// copies the variables of another.
     pub(super) formed_host_names: Vec<String>,
 }
 

@@ -63,7 +63,7 @@ impl Server {
         self.cluster.as_ref().filter(|cluster| !cluster.fleet_id.is_empty())
     }
 
-    /// The members of that fleet that its node reaches.
+    /// The fleet members that this server's node can reach.
     pub(super) fn heard(&self) -> impl Iterator<Item = &v1::NodeRecord> {
         let members = self.fleet().into_iter().flat_map(|fleet| &fleet.nodes);
         members.filter(|summary| summary.heard).filter_map(|summary| summary.node.as_ref())

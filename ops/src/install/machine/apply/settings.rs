@@ -1,4 +1,4 @@
-//! The declared settings that the fleet replicates: its policy and those of its DERP map.
+//! Compares and applies the declared fleet-wide settings: the policy and the DERP map settings.
 
 use anyhow::anyhow;
 use causeway_rpc::wire::policy::{Draft, Revision};
@@ -44,7 +44,7 @@ pub(super) async fn admit_only(operator: &mut Operator, headscale: &Headscale) -
     Ok(())
 }
 
-/// `document` with a source that asks `headscale`.
+/// Adds an admission source to `document` that verifies clients with `headscale`.
 fn asking(mut document: Document, headscale: &Headscale) -> Result<Document, Failure> {
     document.ensure_admission();
     match document.set_verify_url(&url_of(headscale)?, headscale.allow_http) {
@@ -56,7 +56,7 @@ fn asking(mut document: Document, headscale: &Headscale) -> Result<Document, Fai
     }
 }
 
-/// `None` if the fleet asks that Headscale already.
+/// Plans the policy change that makes the fleet verify clients with `headscale`. Returns `None` if it already does.
 async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Option<(Draft, Preview)>, Failure> {
     let current = operator.policy(false).await?;
     let unedited = Document::of_revision(&current)?;
@@ -68,8 +68,8 @@ async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Op
     Ok(preview.changed.then_some((draft, preview)))
 }
 
-/// The clients that the fleet admits once an apply has replaced the policy `current`. `None` if the variables leave
-/// that open.
+/// The clients that the fleet admits once an apply has replaced the policy `current`. `None` if the Terraform variables set
+/// neither `policy` nor `headscale`.
 pub(super) fn access_after(desired: &Desired, current: &Revision) -> Result<Option<Access>, Failure> {
     let old = current.content.clone().unwrap_or_default();
     let document = match (&desired.policy, &desired.headscale) {
@@ -86,7 +86,7 @@ pub(super) fn access_after(desired: &Desired, current: &Revision) -> Result<Opti
     Ok(Access::of(&content))
 }
 
-/// As [`access_after`], but without the hand edits that `headscale` alone leaves in place.
+/// As [`access_after`], but ignores manual edits to the policy, which an apply keeps if only `headscale` is declared.
 pub(super) fn declared_access(desired: &Desired, current: &Revision) -> Result<Option<Access>, Failure> {
     if desired.policy.is_some() { access_after(desired, current) } else { access_after(desired, &Revision::default()) }
 }

@@ -23,13 +23,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct Survey {
     /// The declared servers that are empty or this fleet's.
     pub(super) servers: Vec<Server>,
-    /// The declared servers with a node that is not, and why.
+    /// The declared servers whose node belongs to another fleet, each with the reason.
     pub(super) foreign: Vec<(Server, String)>,
     pub(super) unreached: Vec<Unreached>,
     /// This fleet's servers that are no longer declared.
     pub(super) former: Vec<Server>,
     pub(super) former_unreached: Vec<Unreached>,
-    /// The newest copy.
+    /// The newest inventory among this fleet's declared servers.
     pub(super) inventory: Option<Inventory>,
 }
 
@@ -48,7 +48,9 @@ impl Survey {
         let copies = survey.servers.iter().filter(|server| holds_fleet(scope, server));
         survey.inventory = copies.filter_map(|server| server.found.inventory.clone()).max_by_key(|copy| copy.serial);
 
-        // A declared server that has a route's node is that route's server under a new address, unless its node is a leftover.
+        // A recorded route leads to a declared server if the address matches, or if a declared server has the route's node and
+        // has merely changed its address. A stopped node does not count if the fleet still reaches a node of that name: it is
+        // only a leftover.
         let holder = |name: &str| survey.servers.iter().find(|server| server.found.live_owner() == Some(name));
         let is_declared = |route: &&Machine| {
             scope.machines.iter().any(|machine| machine.has_address_of(route))
@@ -57,7 +59,7 @@ impl Survey {
         let routes = survey.inventory.iter().flat_map(|inventory| &inventory.servers).filter(|route| !is_declared(route));
         let (mut former, former_unreached) = read_all(routes.map(|route| scope.with_key(route))).await;
         former.retain(|server| server.found.is_running || holder(&server.machine.name).is_none());
-        // Since then it may have been reinstalled, or given to another fleet.
+        // Ignore a server that has been reinstalled or given to another fleet since the inventory was written.
         former.retain(|server| {
             holds_fleet(scope, server)
                 && server.name() == server.machine.name
@@ -102,7 +104,8 @@ impl Survey {
 
     /// The name of a node that reaches the node `name`.
     pub(super) fn witness_of(&self, name: &str) -> Option<&str> {
-        // A node that is merely unreachable by SSH makes its fleet look like another one.
+        // Also ask the nodes on unmarked `foreign` servers. If one node is unreachable only by SSH, the others of its fleet can
+        // be mistaken for another fleet.
         let unmarked = self.foreign.iter().map(|(server, _)| server).filter(|server| server.found.inventory.is_none());
         self.all().chain(unmarked).find(|server| server.heard().any(|member| member.name == name)).map(Server::name)
     }

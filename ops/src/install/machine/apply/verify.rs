@@ -18,9 +18,9 @@ use crate::observe::health::links::failover_notes;
 use crate::observe::health::{Summary, causes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this time, a wait says what it is waiting for.
+/// How long to wait silently before printing what is still missing.
 const QUIET_WAIT: Duration = Duration::from_secs(10);
-/// How long to wait for probes. It is enough for two whose checks time out.
+/// How long to wait until the nodes have been probed. This allows for two probes whose checks time out.
 const PROBE_WAIT: Duration = Duration::from_secs(25);
 
 /// Calls `missing` until it returns nothing. Each of its sentences names one thing that is not as declared yet.
@@ -70,7 +70,8 @@ pub(super) async fn wait_serving(nodes: &[Asked], wait: Duration) -> Result<(), 
     wait_for("the declared nodes to serve, before any is removed", wait, missing).await
 }
 
-/// Waits until each node that orders its certificate has it. A running node serves its previous one until then, and is healthy.
+/// Waits until each node that uses ACME has its certificate. Health does not show this, because a running node serves its
+/// previous certificate until then.
 pub(super) async fn wait_certificates(plan: &Plan<'_>, operator: &Operator, wait: Duration) -> Result<(), Failure> {
     let mut host_names = Vec::new();
     for task in &plan.tasks {
@@ -104,15 +105,15 @@ pub(super) async fn wait_certificates(plan: &Plan<'_>, operator: &Operator, wait
     if host_names.is_empty() { Ok(()) } else { wait_for("certificates from ACME", wait, missing).await }
 }
 
-/// Waits a little until every node has been probed. A fleet is healthy before that, and a check that fails is reported only after a
-/// second attempt.
+/// Waits briefly until every node has been probed. Health does not show this: a fleet counts as healthy before the first probe,
+/// and a failed check is reported only after a second attempt.
 pub(super) async fn wait_probed(plan: &Plan<'_>, operator: &mut Operator) -> Result<(), Failure> {
     let is_probed = |task: &&Task<'_>| task.desired.node.config["prober"]["enabled"] != false;
     let names: Vec<&str> = plan.tasks.iter().filter(is_probed).map(Task::name).collect();
     let deadline = Instant::now() + PROBE_WAIT;
     let unprobed = poll::<_, Failure>(POLL_INTERVAL, async || {
         let mut waiting = operator.cluster_status().await?.nodes;
-        // Releases before 0.3.0 have no verdict.
+        // Nodes before 0.3.0 report no verdict, so they are not waited for.
         waiting.retain(|node| node.verdict() >= v1::Verdict::Unverified && !node.proofs().any(|proof| proof == v1::Proof::Dns));
         let waiting: Vec<String> = waiting.into_iter().filter_map(|node| node.node).map(|record| record.name).collect();
         let name = waiting.into_iter().find(|name| names.contains(&name.as_str()));

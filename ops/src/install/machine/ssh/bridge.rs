@@ -1,4 +1,5 @@
-//! Carries each connection to the operator API over the standard input and output of a remote command, which needs no forwarding.
+//! Carries each connection to the operator API over the standard input and output of a remote command, so that the SSH server
+//! need not allow socket forwarding.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +23,7 @@ use crate::client::connection::DEFAULT_SOCKET;
 const SCRIPT: &str = include_str!("bridge.sh");
 /// The remote command's exit code if nothing listens. It prints the socket and the cause.
 const NO_NODE: u8 = 4;
-/// Its exit code if the user may not open the socket.
+/// The remote command's exit code if the user may not open the socket.
 const NO_PERMISSION: u8 = 77;
 const CONNECTIONS_MAX: usize = 32;
 
@@ -62,7 +63,7 @@ impl Bridge {
         let bridge = Self { login, name: name.to_owned(), line };
         remove_file(local)?;
         let clients = listen(local).with_context(|| format!("--ssh: failed to listen at {}", local.display()))?;
-        // This session reports any failure, and then serves the first client.
+        // Open the first session now, to report any failure to the caller. It then serves the first client.
         let (mut first, no_node) = match bridge.connect().await? {
             Attempt::Connected(session) => (Some(*session), None),
             Attempt::NoNode(failure) => (None, Some(failure)),
@@ -73,7 +74,7 @@ impl Bridge {
         Ok(Some(Open { task: AbortOnDropHandle::new(TaskTracker::new().spawn(serve)), no_node }))
     }
 
-    /// The client sees a failure as a closed connection.
+    /// Copies data between one client and the node. After a failure, the client just sees its connection close.
     async fn serve(&self, client: io::Result<impl AsyncRead + AsyncWrite>, mut session: Option<Session>) {
         let Ok(client) = client else { return };
         if !session.as_mut().is_some_and(Session::is_open) {
@@ -91,7 +92,8 @@ impl Bridge {
     async fn connect(&self) -> Result<Attempt, Failure> {
         let Self { login, name, line } = self;
         let mut command = login.session(name).await?;
-        // Ctrl-C must not cut off a command that cleans up. In a group of its own, ssh cannot prompt.
+        // Run ssh in its own process group, so that Ctrl-C does not cut off a command that is cleaning up. It cannot prompt
+        // there, hence `BatchMode`.
         #[cfg(unix)]
         command.process_group(0).args(["-o", "BatchMode=yes"]);
         let mut ssh = command.args(["--", &login.destination, line]).stdin(Stdio::piped()).spawn().context(NO_CLIENT)?;
@@ -149,13 +151,14 @@ fn listen(_: &Path) -> io::Result<futures::stream::Empty<io::Result<tokio::net::
     Err(io::Error::other("this needs Linux, macOS or WSL"))
 }
 
-/// The server's end: joins `socket` to standard input and output, until either closes. Other releases rely on its marker and codes.
+/// The server's end of the bridge: connects `socket` to standard input and output until either closes. Other releases rely on the
+/// marker that it prints and on its exit codes.
 #[cfg(target_os = "linux")]
 pub(crate) async fn connect_stdio(socket: &Path) -> anyhow::Result<()> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let mut node = tokio::net::UnixStream::connect(socket).await.map_err(|error| match error.kind() {
-        // The script tries again with sudo.
+        // On this exit code, `bridge.sh` tries again with sudo.
         io::ErrorKind::PermissionDenied => Failure::Other { code: NO_PERMISSION, text: String::new() },
         _ => Failure::Other { code: NO_NODE, text: format!("{} ({error})", socket.display()) },
     })?;

@@ -23,16 +23,19 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::install::machine::spec::Access;
 
-/// Runs ssh until standard input closes, so it also ends if this program is killed, and then removes the directory `$0`.
-/// It outlasts Ctrl-C, after which a command may still have to clean up on the server.
+/// A script that runs ssh until standard input closes, and then removes the directory `$0`.
+///
+/// ssh therefore exits even if this program is killed. It ignores Ctrl-C, after which a command may still have to clean up on the
+/// server.
 const UNTIL_INPUT_CLOSES: &str = r#"trap '' INT; exec 3<&0
 (trap '' HUP TERM; cat <&3; kill $$; rm -rf "$0") >/dev/null 2>&1 &
 exec ssh "$@" </dev/null 3<&-"#;
-/// The files of a master: its control socket and its standard error.
+/// The file names of an ssh control master's socket and standard error.
 const SOCKET: &str = "mux";
 const LOG: &str = "log";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A slower login may be waiting for the user, so its messages are shown: Tailscale SSH prints a URL to visit.
+/// How long a login may take before ssh's messages are shown. A slow login may be waiting for the user: Tailscale SSH prints a
+/// URL to visit.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const LOGOUT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -53,14 +56,14 @@ pub(crate) async fn sharing_logins<T>(command: impl Future<Output = T>) -> T {
 #[derive(Debug)]
 pub(super) struct Login {
     pub(super) destination: String,
-    /// `None` leaves everything to the user's configuration.
+    /// The options that pin the host key and the user. `None` leaves everything to the user's SSH configuration.
     pinned: Option<Pinned>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 enum State {
-    /// This program holds no connection. The user's own master may.
+    /// This program holds no connection, although the user's own ssh control master may.
     #[default]
     Closed,
     Open(Box<Master>),
@@ -71,7 +74,7 @@ enum State {
 }
 
 impl Login {
-    /// Makes no connection yet.
+    /// Returns the shared login for `destination`, without connecting yet.
     pub(super) fn to(destination: &str) -> Arc<Self> {
         Self { destination: destination.to_owned(), pinned: None, state: Mutex::default() }.shared_as(destination.to_owned())
     }
@@ -136,7 +139,7 @@ impl Login {
             return Err(self.failure(name, messages));
         }
         *state = State::Closed;
-        // The user's own master has not checked a pinned key.
+        // With a pinned host key, do not reuse the user's own control master, which has not verified that key.
         let may_use_own_master = self.pinned.is_none();
         if may_use_own_master && self.query(&["-O", "check"]).await?.status.success() {
             return Ok(None);
@@ -172,7 +175,7 @@ impl Login {
         let log_out = async {
             let state = std::mem::take(&mut *self.state.lock().await);
             if let State::Open(mut master) = state {
-                // Waiting closes its input.
+                // `wait` closes the master's standard input, which makes it exit.
                 drop(master.ssh.wait().await);
             }
         };
@@ -180,7 +183,7 @@ impl Login {
     }
 }
 
-/// The process that logs in. It ends on drop.
+/// The ssh control master: the process that logs in and holds the shared connection. It exits when this is dropped.
 #[derive(Debug)]
 struct Master {
     ssh: Child,

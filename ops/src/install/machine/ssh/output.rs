@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use causeway_proto::text::{abridged, one_line};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Ends the last line that is not the command's own.
+/// Printed just before the remote command starts. All output up to the end of its line comes from the login shell.
 pub(super) const MARKER: &str = "causeway-output-follows";
 const GREETING_LEN_MAX: usize = 1 << 20;
 
@@ -30,7 +30,8 @@ pub(super) fn not_started(name: &str, stdout: &[u8], stderr: &[u8]) -> String {
     format!("{name}: the server did not run the command, which needs a shell: {}", abridged(&one_line(answer.trim())))
 }
 
-/// Reads up to the end of the marker's line. The error is what came instead.
+/// Reads and discards the output up to the end of the marker's line. If the marker does not arrive, the error holds what was
+/// read.
 pub(super) async fn skip_greeting(stdout: &mut (impl AsyncRead + Unpin)) -> Result<(), Vec<u8>> {
     let line = format!("{MARKER}\n");
     let mut greeting = Vec::new();

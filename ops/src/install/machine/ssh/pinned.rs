@@ -8,7 +8,7 @@ use super::private_dir;
 use crate::base::reported::SshFailure;
 use crate::install::machine::spec::Access;
 
-/// The server's name in its own `known_hosts`.
+/// The name under which the server's key is stored in the temporary `known_hosts` file.
 const ALIAS: &str = "causeway-machine";
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Pinned {
         for (option, value) in [
             ("BatchMode", "yes"),
             ("StrictHostKeyChecking", if host_key.is_some() { "yes" } else { "accept-new" }),
-            // Only `-S` overrides this. The user's own master has not checked the key.
+            // Do not use the user's own control master, which has not verified the pinned key. Only `-S` overrides this option.
             ("ControlPath", "none"),
             ("ForwardAgent", "no"),
             ("UserKnownHostsFile", &known_hosts.display().to_string()),
@@ -42,7 +42,8 @@ impl Pinned {
             options.extend(["-o".into(), format!("{option}={value}").into()]);
         }
         if let Some(key) = access.key_path() {
-            // Terraform's state may have the path of another checkout. ssh then warns, and tries the agent's keys.
+            // The file may be missing, because Terraform's state can hold a path from another checkout. Without `IdentitiesOnly`,
+            // ssh then warns and tries the agent's keys.
             if key.exists() {
                 options.extend(["-o", "IdentitiesOnly=yes"].map(OsString::from));
             }
@@ -52,7 +53,8 @@ impl Pinned {
         Ok(Self { options, _dir: dir })
     }
 
-    /// Shortens what ssh prints about another host key, because it advises editing the temporary file. A jump host's message stays.
+    /// Replaces ssh's warning about a changed host key, which advises editing the temporary `known_hosts`. A warning about a jump
+    /// host's key is kept.
     pub(super) fn without_banner(messages: &str) -> &str {
         if SshFailure::of(messages) == SshFailure::OtherHostKey && messages.contains(ALIAS) {
             "Host key verification failed: the server has another key than the declared one."
