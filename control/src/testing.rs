@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, UdpSocket};
 /// The zone that the test server serves.
 pub const ZONE: &str = "test.";
 
-/// The idle timeout of a TCP connection. The constant below limits its pending answers.
+/// The idle timeout of a TCP connection to the DNS server.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 const TCP_ANSWERS_MAX: usize = 16;
 
@@ -90,7 +90,7 @@ impl DnsServer {
         self.set(service, ttl_seconds, data.collect()).await;
     }
 
-    /// Replaces all records of a name; none means that the name is gone.
+    /// Replaces all records of a name. Empty `data` removes the name.
     async fn set(&self, of: &str, ttl_seconds: u32, data: Vec<RData>) {
         let of = name(of);
         let lower = LowerName::new(&of);

@@ -1,4 +1,6 @@
-//! Manages all files of a Raft group: opens them, and moves them to another [`History`] while Raft is stopped.
+//! Manages all files of a Raft group: opens them, and switches them to another [`History`] while Raft is stopped.
+//!
+//! A history is one line of descent of the log. Each recovery from a lost quorum begins a new one.
 
 mod salvage;
 
@@ -35,7 +37,7 @@ pub(super) struct Opened {
     pub(super) history: History,
 }
 
-/// What a change of history needs to know of the state that was applied last.
+/// The parts of the last applied state that are needed to switch to another history.
 #[derive(Debug, Default)]
 pub(super) struct LastState {
     pub(super) applied: Option<super::types::LogId>,
@@ -83,8 +85,11 @@ impl Storage {
         DiskLog::exists(&self.log_dir())
     }
 
-    /// A voter that has forgotten its votes and entries could help elect a leader that lacks committed entries. So could a
-    /// former or an only voter: a node that missed the change of voters, or its own eviction, still asks for that vote.
+    /// Fails if this node has ever voted but its log is missing.
+    ///
+    /// A voter that has forgotten its votes and entries could help elect a leader that lacks committed entries. That also holds
+    /// for a former voter and for a sole voter: a node that missed the change of voters, or its own eviction, still asks for that
+    /// vote.
     fn refuse_deleted_log(&self) -> Result<(), OpenError> {
         if self.voter_marker.exists() && !self.has_log() {
             return Err(OpenError::Raft(format!(
@@ -103,7 +108,9 @@ impl Storage {
         })
     }
 
-    /// The recovery that gave up this node, if it has met one. A damaged file is reported when the log is opened.
+    /// The recovery that declared this node lost, if the node has learned of one.
+    ///
+    /// A damaged history file yields `None` here, and is reported when the log is opened.
     pub(super) fn given_up_by(&self) -> Option<History> {
         self.read_history().ok()?.given_up_by
     }
@@ -155,7 +162,9 @@ impl Storage {
         Ok(Opened { log, snapshots, history })
     }
 
-    /// Records that the next [`Self::open`] begins a recovery. If the log `has_forked`, its IDs say nothing about the logs of other nodes.
+    /// Records that the next [`Self::open`] begins a recovery.
+    ///
+    /// If `has_forked` is set, this log has diverged, so its log IDs cannot be compared with those of other nodes.
     pub(super) fn request_recovery(
         &self,
         history: &History,
@@ -166,7 +175,8 @@ impl Storage {
     ) -> io::Result<()> {
         // An earlier recovery may not have got as far as evicting its lost voters.
         lost.extend(history.lost.iter().filter(|node| !state.evicted.contains(node)));
-        // Voters that were given up earlier may still run, and must not mistake this history for one that they can follow.
+        // Voters that an earlier recovery declared lost may still run, and must not mistake this history for one that they can
+        // follow.
         lost.extend(&state.given_up);
         lost.sort_unstable();
         lost.dedup();
@@ -183,7 +193,9 @@ impl Storage {
         })
     }
 
-    /// Moves to `newer`, if it is newer. Returns whether log and snapshot had to be deleted, because they hold entries that it does not have.
+    /// Switches to the history `newer`, unless the stored one is at least as new.
+    ///
+    /// Returns whether the log and the snapshot had to be deleted, because they held entries that `newer` does not have.
     pub(super) async fn adopt(&self, newer: &History, state: &LastState) -> Result<bool, OpenError> {
         let ours = self.read_history()?.history.unwrap_or_default().id();
         if newer.id() <= ours {
@@ -191,7 +203,8 @@ impl Storage {
         }
         self.refuse_deleted_log()?;
         let committed = DiskLog::open(&self.log_dir())?.read_committed().await.map_err(self.failed())?.max(state.applied);
-        // Releases before 0.2.0 follow a recovery without recording it.
+        // Releases before 0.2.0 followed a recovery without recording it. Recognise that case, so that the log is kept after an
+        // upgrade.
         let has_followed = ours == (0, 0)
             && !newer.lost.is_empty()
             && newer.lost.iter().all(|node| state.evicted.contains(node))
@@ -205,7 +218,7 @@ impl Storage {
         Ok(conflicts)
     }
 
-    /// Deletes log and snapshot, and moves to `newer`, in which this node has never voted.
+    /// Deletes the log and the snapshot, and switches to the history `newer`, in which this node has never voted.
     pub(super) fn discard_for(&self, newer: &History) -> Result<(), LogError> {
         // In this order, a crash leaves either a node of the old history or an empty one.
         for path in [&self.voter_marker, &self.log_dir(), &self.snapshot_dir()] {
@@ -226,7 +239,7 @@ impl Storage {
     }
 }
 
-/// The history that begins at the end of this log.
+/// Creates the new history of a recovery, which begins at the end of this log.
 async fn fork(log: &mut DiskLog, own: NodeId, requested: peer::Recovery, parent: &History) -> io::Result<History> {
     let base = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("there is no log to recover from"))?;
     let voted_term = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
@@ -252,7 +265,9 @@ async fn append_missing(log: &mut DiskLog, history: &History) -> io::Result<()> 
     log.append_alone(missing).await
 }
 
-/// Release 1405f52 deferred a recovery to the next start, by which time the lost voters may long be back.
+/// Deletes a recovery request left by release 1405f52, which deferred recoveries to the next start.
+///
+/// Running it now would be unsafe, because the lost voters may have returned long ago.
 fn discard_deferred_recovery(dir: &Path) -> io::Result<()> {
     let file = dir.join("recover");
     if file.exists() {

@@ -59,7 +59,8 @@ impl fmt::Display for Command {
 pub(crate) enum Reply {
     /// A blank entry or a change of members.
     Nothing,
-    /// The command took effect, now or earlier. For an owner log, `seq` is the table's last sequence number.
+    /// The command took effect, now or earlier. For an owner log (one node's log of presence changes), `seq` is the last sequence
+    /// number in the presence table.
     Applied {
         /// 0 for commands without a sequence.
         seq: u64,
@@ -74,11 +75,11 @@ pub(crate) enum Reply {
         /// The lowest sequence number that the reset may have.
         at_least_seq: u64,
     },
-    /// A higher epoch of the owner, or the same one of another process, has been seen.
+    /// The table has already seen a higher epoch of the owning node, or the same epoch from another process.
     Superseded {
         /// The highest epoch seen.
         epoch: Epoch,
-        /// Its process.
+        /// The process that has that epoch.
         boot_id: BootId,
     },
     /// The command was refused, for the given reason.
@@ -103,7 +104,7 @@ pub(crate) fn settings(profile: RaftProfile) -> Result<Arc<Config>, ConfigError>
         enable_pre_vote: Some(true),
         // At least twice the longest election, so that a leader in a partial partition steps down but a slow one does not.
         quorum_loss_probe_interval: Some(election_max * 5 / 2),
-        // The table is in memory: a restarted leader must be elected again before it answers.
+        // The presence table is kept in memory, so a restarted leader must be elected again before it answers.
         enable_leader_restore: Some(false),
         // Resend the log to a follower whose disk was restored from an older copy. Otherwise that follower would stop
         // the leader.

@@ -1,4 +1,4 @@
-//! The data directories that released programs wrote: `control/tests/released`.
+//! Test fixtures: the data directories that earlier releases wrote, which are kept in `control/tests/released`.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! What the simulation and the benchmarks need beyond [`Handles`].
+//! Hooks into the control plane for the simulation and the benchmarks, beyond what [`Handles`] offers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub fn state_checksum(handles: &Handles) -> u32 {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Side {
     pub fleet_id: String,
-    /// Generation and origin.
+    /// The history's ID: its generation, and the node whose recovery began it.
     pub history: (u64, u64),
 }
 
@@ -97,10 +97,10 @@ pub struct Side {
 #[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Replica {
-    /// `None` in no fleet, and between two histories.
+    /// `None` while the node is in no fleet, or is switching between two histories.
     pub side: Option<Side>,
     pub members: Vec<NodeId>,
-    /// Evicted, or given up by a recovery.
+    /// The nodes that were evicted, or that a recovery declared lost.
     pub removed: Vec<NodeId>,
 }
 

@@ -1,5 +1,5 @@
-//! The client side of watch: dials a peer, resumes its log, validates each message and applies it to the view, and tracks
-//! liveness.
+//! The client side of a watch stream: dials a peer, resumes reading its log of presence changes, validates each message, applies
+//! it to the presence view, and tracks the peer's liveness.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl From<IngestError> for CloseReason {
 struct Stream {
     messages: Streaming<v1::WatchMessage>,
     epoch: Epoch,
-    /// The sequence number and the claims so far of an incomplete snapshot.
+    /// The snapshot that is being received: its sequence number, and the claims that have arrived so far.
     snapshot: Option<(u64, Vec<LogOp>)>,
     heartbeats: Received,
     bucket: OpsBucket,
@@ -166,7 +166,7 @@ impl Follower {
         Self { levels, ..self }
     }
 
-    /// Calls `on_report` with the health report of each heartbeat that has one, and the peer's wall clock.
+    /// Calls `on_report` for each heartbeat that has a health report, with that report and the peer's wall-clock time.
     pub(crate) fn with_reports(self, on_report: impl Fn(Report, u64) + Send + Sync + 'static) -> Self {
         Self { on_report: Box::new(on_report), ..self }
     }
@@ -237,8 +237,10 @@ impl Task<'_> {
         }
     }
 
-    /// Counts and logs the close. After a rejection or timeout the peer is down. After a connection error it stays live until the
-    /// redial fails or 3 s have passed.
+    /// Counts and logs the end of a stream.
+    ///
+    /// After a rejection or timeout the peer is down. After a connection error it stays live until the redial fails or 3 s have
+    /// passed.
     fn handle_close(&mut self, close: &CloseReason) {
         match close {
             CloseReason::Refused { reason, .. } => {
@@ -356,7 +358,7 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// Waits for the next message until the liveness timeout, and marks the stream late on the way.
+    /// Waits for the next message until the liveness timeout. Marks the stream as late if the message is overdue.
     async fn next(
         &self,
         messages: &mut Streaming<v1::WatchMessage>,

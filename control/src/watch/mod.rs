@@ -1,4 +1,5 @@
-//! Watch, the fast path of presence: every node streams its owner log to its peers over gRPC (`architecture.md` section 1).
+//! Watch streams, the fast path of presence: every node streams its owner log, which records the keys that it claims and
+//! releases, to its peers over gRPC (`architecture.md` section 1).
 //!
 //! [`WatchService`] serves this node's log; one [`Follower`] task per peer feeds the [`PresenceView`](crate::presence::PresenceView).
 
@@ -30,7 +31,7 @@ pub const WATCH_OPS_BYTES_MAX: usize = 1 << 20;
 /// Maximum message size in either direction: the operations and their envelope.
 pub const WATCH_MESSAGE_SIZE_MAX: usize = WATCH_OPS_BYTES_MAX + (64 << 10);
 
-/// Converts wall time to the unit of ranks: microseconds since the Unix epoch.
+/// Converts wall-clock time to microseconds since the Unix epoch, the unit of the timestamps that rank claims.
 #[must_use]
 pub fn micros(time: SystemTime) -> u64 {
     causeway_proto::time::unix_us(time)

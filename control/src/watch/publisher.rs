@@ -1,7 +1,7 @@
 //! Produces one follower's stream of this node's owner log.
 //!
-//! Messages are built only when the transport polls for them. A slow follower therefore costs only its position in the log, and
-//! operations are batched exactly while it is busy.
+//! Messages are built only when the transport polls for them. A slow follower therefore needs no queue, only its position in the
+//! log, and operations are batched only while the follower is busy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +29,10 @@ const DELTA_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of the claims in one chunk of a snapshot.
 const CHUNK_BYTES_MAX: usize = WATCH_OPS_BYTES_MAX / PACKED_OP_LEN * PACKED_OP_LEN;
 
-/// The least time between heartbeats, for each live peer. A change at one node changes the lists of all others, so without it a fleet
-/// that forms or is overloaded sends a number of messages that is cubic in its size.
+/// Minimum time between heartbeats that report a change, multiplied by the number of live peers.
+///
+/// A change at one node changes every other node's list of live peers. Without this limit, a fleet that is forming or overloaded
+/// would send a number of messages that is cubic in its size.
 const SPACING_PER_PEER: Duration = Duration::from_millis(15);
 
 /// What comes next on the stream.
@@ -46,7 +48,7 @@ pub(super) struct Publisher {
     live: watch::Receiver<Arc<[NodeId]>>,
     usability: watch::Receiver<Arc<SelfReport>>,
     health: watch::Receiver<Option<Arc<Known>>>,
-    /// The follower understands heartbeats that omit what is in `last`.
+    /// Whether the follower accepts heartbeats that omit what is unchanged since `last`.
     changes_only: bool,
     last: Option<State>,
     clock: WallClock,
@@ -57,7 +59,7 @@ pub(super) struct Publisher {
     next_seq: u64,
     ticker: Ticker,
     heartbeat_due: Instant,
-    /// The earliest time for a heartbeat about peers or health.
+    /// The earliest time at which a change of the live peers or of the health report may trigger a heartbeat.
     news_due: Instant,
 }
 

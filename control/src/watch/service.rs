@@ -146,7 +146,8 @@ impl Watch for WatchService {
         };
         let own = self.inner.log.identity();
         if cursor.epoch > own.epoch {
-            // One peer's report must not stop the process, or any node could stop all others. Raft has to confirm it.
+            // Only warn. If one peer's word could stop this process, any node could stop all others, so Raft has to confirm the
+            // higher epoch.
             tracing::warn!(%follower, known = %cursor.epoch, own = %own.epoch, "a peer knows a higher epoch of this node");
         }
         let open = self.open(follower)?;

@@ -57,9 +57,10 @@ impl Storage {
         }
     }
 
-    /// Whether the checkpoint may replace the log, because no other node has a part in it.
+    /// Whether the log may be rebuilt from the checkpoint, which requires that this node is the fleet's only member.
     fn can_rebuild(&self, own: NodeId, checkpoint: &Checkpoint) -> bool {
-        // Otherwise the checkpoint predates the other nodes.
+        // The voter marker shows that the fleet once had other nodes. If the checkpoint records no eviction, it predates those
+        // nodes.
         let explains_marker = !self.voter_marker.exists() || !checkpoint.fleet.evicted.is_empty();
         checkpoint.has_only(own) && explains_marker
     }
