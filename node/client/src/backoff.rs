@@ -1,4 +1,4 @@
-//! The delays of everything that reconnects: DERP clients, watches and tx3 targets.
+//! Reconnection delays, shared by DERP clients, watches and tx3 targets.
 
 use std::time::Duration;
 

@@ -21,7 +21,9 @@ use crate::region::{connect_region, find_region};
 use crate::tls::Trust;
 use crate::turbo::Tunnel;
 
-/// A node treats a client without an app name as Tailscale, which chooses its connections differently.
+/// The app name that is sent unless the caller sets one.
+///
+/// A node assumes that a client without an app name is Tailscale, which chooses its connections differently.
 const DEFAULT_APP_NAME: &str = "causeway-client";
 
 /// The server that a client connects to.

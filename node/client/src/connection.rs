@@ -199,7 +199,7 @@ pub struct Receiver {
     session: ClientSession,
     read: ReadHalf<DerpStream>,
     buffer: BytesMut,
-    /// Fires at the earliest moment the connection could be dead; re-armed then, not at every read.
+    /// The read timeout. It is re-armed only when it fires, rather than at every read.
     silence: Pin<Box<Sleep>>,
     last_read: Instant,
 }

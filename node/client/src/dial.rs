@@ -27,7 +27,7 @@ const ADDRESSES_PER_FAMILY_MAX: usize = 4;
 /// The proxy and the TLS trust with which servers are reached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Route {
-    /// `None`: the system's roots.
+    /// The certificates to trust, or `None` for the system's roots.
     pub(crate) trust: Option<Trust>,
     pub(crate) proxy: Option<Arc<Proxy>>,
 }
@@ -72,17 +72,19 @@ pub const fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-/// A TCP connection within [`NODE_DIAL_TIMEOUT`]. Both families are tried at the same time, each with its own look-up; the first that
-/// connects wins and the other is dropped.
+/// Opens a TCP connection within [`NODE_DIAL_TIMEOUT`]. IPv4 and IPv6 are tried concurrently, each with its own lookup, and the
+/// first that connects wins.
 async fn dial(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
-    // Every caller's future would contain this large one, and overflow the stack of a debug build.
+    // Boxed, because otherwise every caller's future would contain this large one, and overflow the stack of a debug build.
     timeout(NODE_DIAL_TIMEOUT, Box::pin(race_with_shortcut(endpoint))).await.unwrap_or_else(|_| {
         let node = endpoint.name.clone();
         Err(ConnectError::DialTimeout { node, limit: NODE_DIAL_TIMEOUT })
     })
 }
 
-/// Another container of the same stack is tried first. The error is that of the public address.
+/// Connects to the endpoint, but first tries the address that `CAUSEWAY_CONNECT_TO` maps it to, such as another container.
+///
+/// If both fail, returns the error of the public address.
 async fn race_with_shortcut(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
     let Some((host, port)) = causeway_dial::shortcut::to(&endpoint.host_name, endpoint.port) else { return race(endpoint).await };
     let direct =
@@ -95,7 +97,7 @@ async fn race_with_shortcut(endpoint: &Endpoint) -> Result<(TcpStream, SocketAdd
 async fn race(endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), ConnectError> {
     let v4 = one_after_the_other(endpoint, endpoint.ipv4, SocketAddr::is_ipv4);
     let v6 = one_after_the_other(endpoint, endpoint.ipv6, SocketAddr::is_ipv6);
-    // IPv6 has a head start where it is as likely to work; a fixed IPv4 address does not wait for DNS.
+    // IPv6 gets a head start, unless it needs a DNS lookup while the IPv4 address is fixed.
     let head_start = match (endpoint.ipv4, endpoint.ipv6) {
         (NodeAddress::Disabled, NodeAddress::Disabled) => return Err(ConnectError::NoFamily(endpoint.name.clone())),
         (_, NodeAddress::Disabled) => return v4.await,

@@ -1,4 +1,4 @@
-//! Lets a node attribute outgoing TCP connections to itself, however briefly they last.
+//! A hook that reports each outgoing TCP connection, so that a node can count its traffic however briefly it lasts.
 
 use std::sync::OnceLock;
 

@@ -218,7 +218,7 @@ pub enum Phase {
 impl Phase {
     const fn hint_on_close(self) -> &'static str {
         match self {
-            // A server that does not admit a client says nothing (`derp.md` section 4.1).
+            // A server that rejects a client closes the connection without a response (`derp.md` section 4.1).
             Self::Login => ": the server may have rejected this client",
             Self::Carrier => ": there may be no Turbo Tunnel listener on this port",
             Self::Dial | Self::Tls | Self::Upgrade => "",
@@ -356,7 +356,7 @@ pub enum MapError {
     },
 }
 
-/// rustls prints a verifier's own error in its debug form.
+/// Formats a TLS error. Unwraps the error of a custom certificate verifier, which rustls would print in its debug form.
 fn tls_cause(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(cause))) => {

@@ -39,12 +39,12 @@ pub(crate) struct Login {
     pub(crate) key: NodePrivate,
     pub(crate) info: ClientInfo,
     pub(crate) route: Route,
-    /// If set, it is used instead of `route`.
+    /// The tunnel to connect through. If it is set, `route` is not used.
     pub(crate) tunnel: Option<Tunnel>,
     /// The only key that the server may have.
     pub(crate) server_key: Option<NodePublic>,
     pub(crate) preferred: bool,
-    /// Asks for all clients of the node right after the login; needs the mesh key.
+    /// Whether to subscribe to the node's client list right after the login. This needs the mesh key.
     pub(crate) watch: bool,
 }
 
@@ -107,8 +107,8 @@ pub(crate) async fn log_in(
     Ok(LoggedIn { transport: greeter.transport, buffer: greeter.buffer, session, info })
 }
 
-/// The server's key if it is known in advance, from the configuration or from the server's MetaCert. The two must
-/// agree.
+/// Returns the server's key if it is known before the login, from the configuration or from the MetaCert, an extra TLS
+/// certificate that carries the key. Fails if the two differ.
 fn known_key(addr: SocketAddr, expected: Option<NodePublic>, meta: Option<MetaCert>) -> Result<Option<NodePublic>, ConnectError> {
     let shown = meta.map(|meta| meta.server_key);
     match (expected, shown) {
@@ -154,7 +154,8 @@ impl Greeter {
                 let (client_info, waiting) = handshake.fast_start(server_key).map_err(|e| self.handshake(e))?;
                 // One write, one TLS record: the server reads the login together with the request.
                 self.send(Phase::Upgrade, &[&request[..], &client_info[..]].concat()).await?;
-                // HTTP servers such as hyper cannot upgrade without a response. No first frame starts with `H`.
+                // A fast start normally gets no HTTP response, but servers such as hyper cannot upgrade without sending one. No
+                // first DERP frame starts with `H`, so that byte identifies it.
                 self.receive(Phase::Login).await?;
                 if self.buffer.starts_with(b"H") {
                     self.read_switch().await?;

@@ -39,7 +39,7 @@ pub async fn measure_regions(map: &DerpMap, trust: Option<&Trust>) -> Report {
     measure_with(map, plan, &sockets, &Route { trust: trust.cloned(), ..Route::default() }).await
 }
 
-/// Measures what `plan` says, and over HTTPS if no UDP answer comes.
+/// Sends the STUN probes of `plan`, and falls back to HTTPS if none is answered.
 async fn measure_with(map: &DerpMap, plan: Plan, sockets: &Sockets, route: &Route) -> Report {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let mut report = StunRun::new(map, plan, sockets).run().await;
@@ -50,7 +50,7 @@ async fn measure_with(map: &DerpMap, plan: Plan, sockets: &Sockets, route: &Rout
     report
 }
 
-/// As [`measure_regions`], but only the regions that matter if `last` is known: the fastest and the home.
+/// Like [`measure_regions`], but if there is a `last` report, measures only the fastest regions and the home region.
 pub(crate) async fn measure_again(map: &DerpMap, last: Option<&Report>, home: Option<RegionId>, route: &Route) -> Report {
     let sockets = Sockets::open().await;
     let plan = match last {
@@ -124,7 +124,7 @@ impl<'a> StunRun<'a> {
                 sending.push(send(self.sockets, node, probe));
             }
             let wake = self.probes.poll_timeout().map_or_else(Instant::now, |(at, _)| at.into());
-            // None of these loses anything when it is dropped: `recv` leaves the datagram, the set keeps its futures.
+            // All branches are cancel safe: `recv` leaves the datagram in the socket, and `sending` keeps its futures.
             let (step, buf) = tokio::select! {
                 Some((probe, sent)) = sending.next() => (Step::Sent(probe, sent), &buf4),
                 len = recv(self.sockets.v4.as_ref(), &mut buf4) => (Step::Datagram(len), &buf4),

@@ -12,7 +12,8 @@ use tokio::sync::Notify;
 
 use crate::error::ConnectionError;
 
-/// Most bytes of packets that wait for the writer. Several of the largest packets fit, and a stalled socket holds little that is stale.
+/// Maximum bytes of packets queued for the writer. Several of the largest packets fit, yet little stale data builds up behind a
+/// stalled socket.
 pub(crate) const OUTBOX_LEN_MAX: usize = 256 * 1024;
 
 /// Extra space above [`OUTBOX_LEN_MAX`] for control frames such as pings and pongs, so that a full queue does not block
@@ -22,7 +23,7 @@ pub(crate) const OUTBOX_CONTROL_LEN: usize = 4 * 1024;
 /// Why a frame was not queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// Wait for [`Outbox::room`].
+    /// The queue is full. Wait for [`Outbox::room`].
     Full,
     /// Above the rate that the server announced.
     OverRate,

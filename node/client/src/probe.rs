@@ -59,7 +59,9 @@ pub fn load_or_make_key(path: &Path) -> Result<NodePrivate, ConfigError> {
 /// The app name in the logins of `causeway doctor`.
 pub const DOCTOR_APP_NAME: &str = "causeway-doctor";
 
-/// The name of a lock file in a node's data directory. A node that starts while a command holds the lock keeps the
-/// ports of its last run.
+/// The name of a lock file in a node's data directory. `causeway init` and `join` hold the lock while they change the node's
+/// ports.
+///
+/// A node that starts during that time also keeps the ports of its last run open.
 #[doc(hidden)]
 pub const PORT_CHANGE_LOCK_FILE: &str = "port-change.lock";

@@ -27,7 +27,7 @@ const BYPASS_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 pub struct Proxy {
     endpoint: Endpoint,
     over_tls: bool,
-    /// `Proxy-Authorization`: a secret.
+    /// The value of the `Proxy-Authorization` header, which is a secret.
     authorization: Option<String>,
     bypass: Vec<Bypass>,
 }
@@ -111,7 +111,7 @@ impl Proxy {
         &self.endpoint
     }
 
-    /// Whether a server is behind the proxy.
+    /// Whether connections to this server go through the proxy.
     pub(crate) fn is_for(&self, host: &str, port: u16) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         !self.bypass.iter().any(|bypass| bypass.holds(&host, port))
@@ -188,7 +188,7 @@ fn percent_decode(text: &str) -> Option<Vec<u8>> {
     Some(decoded)
 }
 
-/// Servers that are not behind the proxy.
+/// A rule for servers that are reached without the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Bypass {
     All,

@@ -24,7 +24,7 @@ use crate::turbo::GIVE_UP_AFTER;
 /// The time after which a connection is closed if no data can be written to it.
 pub const WRITE_STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Time for the last bytes of a connection that we close.
+/// How long a closing connection may take to write its last bytes.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sending half of a [`Connection`](crate::Connection). Clones share one queue of bounded size.
@@ -124,7 +124,7 @@ impl Sender {
         let (answered, answer) = oneshot::channel();
         {
             let mut pings = self.shared.pings.lock().unwrap_or_else(PoisonError::into_inner);
-            // Forget those whose caller is gone.
+            // Remove the pings whose callers have stopped waiting.
             pings.retain(|_, waiting| !waiting.is_closed());
             if pings.len() >= PINGS_OUTSTANDING_MAX {
                 return Err(SendError::TooManyPings(pings.len()).into());
@@ -215,7 +215,7 @@ pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<Derp
     let mut batch = BytesMut::new();
     let mut cancelled = false;
     loop {
-        // `take` loses nothing when it is dropped.
+        // `take` is cancel safe.
         let taken = tokio::select! {
             biased;
             () = shared.over.cancelled(), if !cancelled => {

@@ -39,7 +39,7 @@ type Pings = HashMap<PingData, oneshot::Sender<()>>;
 pub(crate) struct Shared {
     pub(crate) outbox: Outbox,
     pub(crate) pings: Mutex<Pings>,
-    /// Packets dropped because the server announced a rate.
+    /// The number of packets dropped because they exceeded the server's rate limit.
     pub(crate) rate_limited: AtomicU64,
     pub(crate) is_mesh_peer: bool,
     /// Cancelled when the connection closes, or by the caller that opened it.

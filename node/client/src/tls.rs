@@ -29,7 +29,7 @@ pub(crate) const PIN_PREFIX: &str = "sha256-raw:";
 pub struct Trust {
     provider: Arc<CryptoProvider>,
     anchor: Anchor,
-    /// For servers that neither pin nor rename their certificate: nearly all.
+    /// The shared configuration for servers that have no `CertName` in the DERP map, which is nearly all of them.
     config: Arc<ClientConfig>,
 }
 
@@ -43,8 +43,8 @@ enum Anchor {
 #[derive(Debug, Clone)]
 struct Roots {
     verifier: Arc<WebPkiServerVerifier>,
-    /// The roots themselves. `openssl req -x509` creates server certificates that are their own CA, which the verifier
-    /// rejects.
+    /// The root certificates themselves, to accept a server that presents one of them. `openssl req -x509` creates server
+    /// certificates that are their own CA, which `verifier` rejects.
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
@@ -63,9 +63,10 @@ impl Trust {
         Ok(SYSTEM.get_or_init(|| trust).clone())
     }
 
-    /// The system's roots, unless `cert_name` pins the certificate: that also works on a machine without any.
+    /// Returns the default trust for a server: the system's roots, unless `cert_name` pins the certificate. A pin thus also works
+    /// on a machine without root certificates.
     pub(crate) fn default_for(cert_name: &str) -> Result<Self, ConfigError> {
-        // `config_for` replaces the anchor with the pin.
+        // This does not disable verification: `config_for` checks the certificate against the pin.
         if cert_name.starts_with(PIN_PREFIX) { Self::insecure_for_tests() } else { Self::system() }
     }
 
@@ -200,7 +201,7 @@ fn client_config(provider: &Arc<CryptoProvider>, rule: Rule) -> Result<Arc<Clien
     Ok(Arc::new(config))
 }
 
-/// For a server that proves who it is by other means than its certificate.
+/// Returns a configuration that accepts any certificate, for a server that proves its identity by other means.
 pub(crate) fn config_for_anybody() -> Result<ClientConfig, ConfigError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     client_config(&provider, Rule::Anybody).map(Arc::unwrap_or_clone)
@@ -223,7 +224,7 @@ fn parse_pin(hex: &str) -> Option<[u8; 32]> {
     Some(hash)
 }
 
-/// The server's key, if one of its certificates is a usable MetaCert. Its validity is never checked.
+/// Finds the MetaCert, an extra certificate in which a DERP server sends its public key. Its validity is never checked.
 pub(crate) fn find_meta_cert(certificates: &[CertificateDer<'_>]) -> Option<MetaCert> {
     certificates.iter().find_map(|der| {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;

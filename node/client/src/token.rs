@@ -1,6 +1,7 @@
-//! The connection between the holder of a join or link token and a node (`docs/protocols/enrolment.md`).
+//! The connection between a node and the holder of a token for `causeway join` or `causeway link`
+//! (`docs/protocols/enrolment.md`).
 //!
-//! It is enrolment's TLS inside a WebSocket, so it passes proxies and depends on no certificate.
+//! It runs the enrolment protocol's TLS inside a WebSocket, so it passes through proxies and depends on no certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::{Endpoint, Trust};
 
 /// The longest message before both sides are authenticated.
 const GREETING_LEN_MAX: u32 = 32;
-/// The longest request or answer. It holds a network's names.
+/// The longest request or response. It must fit the list of all machine names of a network.
 const MESSAGE_LEN_MAX: u32 = 64 << 20;
 
 /// A connection on which both sides have proved that they know the token.
@@ -55,7 +56,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Session<Io> {
         Ok(session)
     }
 
-    /// Takes the node's side, and returns the holder's secret. `hash_of` looks up a token by its ID.
+    /// Performs the node's side of the authentication, and returns the token's secret. `hash_of` returns the hash of the secret
+    /// for a token ID.
     ///
     /// # Errors
     /// [`io::ErrorKind::PermissionDenied`] if the peer has none of the tokens.
@@ -65,7 +67,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Session<Io> {
         hash_of: impl FnOnce(&str) -> Option<[u8; 32]>,
     ) -> io::Result<(Self, Zeroizing<Vec<u8>>)> {
         let mut session = Self(TlsAcceptor::from(tls).accept(io).await?.into());
-        // An unknown ID gets a proof too, so that IDs cannot be guessed.
+        // An unknown ID gets a proof too, made from a random hash, so that the response does not reveal which IDs exist.
         let hash = hash_of(&String::from_utf8_lossy(&session.read(GREETING_LEN_MAX).await?)).unwrap_or_else(rand::random);
         let proof = session.proof(&hash)?;
         session.send(&proof.0).await?;

@@ -1,4 +1,4 @@
-//! Who is connected to a node: the watch loop of mesh peers and monitoring (`clients.md` section 4).
+//! Subscribes to the list of clients that are connected to a DERP server, as mesh peers and monitors do (`clients.md` section 4).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -169,7 +169,7 @@ impl Watch {
 
     async fn next(&mut self) -> Option<WatchEvent> {
         loop {
-            // Each future stays in its state when this is dropped.
+            // Cancel safe: each pending future is stored in `self.state`.
             match &mut self.state {
                 State::Connecting(connecting) => {
                     return Some(match connecting.await {

@@ -82,7 +82,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<Io> {
             buf.set_filled(before + len);
             if let Some(ping) = this.decoder.take_pong() {
                 put_client_pong(&ping, rand::random(), &mut this.out);
-                // One task reads and writes, so it is woken for either. What fails here fails again on the next write.
+                // Try to send the pong now. One task both reads and writes, so it is woken for either. An error is ignored,
+                // because the next write fails again.
                 if let Poll::Ready(Ok(())) = this.poll_out(cx) {
                     drop(Pin::new(&mut this.io).poll_flush(cx));
                 }
@@ -100,7 +101,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for WebSocket<Io> {
         ready!(self.poll_out(cx))?;
         let payload = &payload[..payload.len().min(MESSAGE_LEN_MAX)];
         put_client_message(payload, rand::random(), &mut self.out);
-        // The rest goes with the next write or flush.
+        // Bytes that cannot be written now stay in `out` until the next write or flush.
         if let Poll::Ready(Err(error)) = self.poll_out(cx) {
             return Poll::Ready(Err(error));
         }

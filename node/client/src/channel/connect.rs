@@ -32,7 +32,7 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     match SockRef::from(&stream).peek(&mut [std::mem::MaybeUninit::uninit()]) {
         Ok(_) => Ok(stream),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(stream),
-        // The attempt has failed at once, for example without a route.
+        // `connect` failed immediately, for example for lack of a route, so report its error.
         Err(error) if error.kind() == io::ErrorKind::NotConnected => started.and(Err(error)),
         Err(error) => Err(error),
     }

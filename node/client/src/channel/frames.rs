@@ -1,4 +1,6 @@
 //! Reads and writes the frames of a checked stream (`tunnels.md` section 2).
+//!
+//! A checked stream marks and acknowledges its end, so that a cut connection cannot be mistaken for a complete transfer.
 
 use std::io;
 
@@ -33,7 +35,7 @@ impl PeerReset {
     }
 }
 
-/// The receiving half of a checked stream.
+/// The receiving half of a framed stream.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     io: R,
@@ -73,7 +75,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Names the cause of an unexpected end of input.
+/// Replaces an unexpected-EOF error with one that says that the connection was cut.
 pub(crate) fn cut(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the connection was cut before the end of the stream"),
@@ -85,7 +87,7 @@ pub(super) fn invalid() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the peer sent an invalid frame")
 }
 
-/// The sending half of a checked stream.
+/// The sending half of a framed stream.
 #[derive(Debug)]
 pub struct FrameWriter<W> {
     io: W,
@@ -114,7 +116,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.io.flush().await
     }
 
-    /// Closes this direction, after a reset frame if there is a `failure`. Errors are ignored: the peer then sees a cut.
+    /// Closes this direction, after sending a reset frame if there is a `failure`. Errors are ignored, because the peer then sees
+    /// the stream as cut.
     pub async fn close(&mut self, failure: Option<&str>) {
         if let Some(reason) = failure {
             self.push(Kind::Reset, &reason.as_bytes()[..reason.floor_char_boundary(REASON_LEN_MAX)]);

@@ -22,34 +22,35 @@ use self::socket::{LINGER_MAX, Socket};
 /// How long the last frame may take to reach the peer.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// On a supervised stream: the interval of keepalive frames, and how long the peer may be silent.
+/// The interval between keepalive frames on a `Channel::Supervised` stream.
 pub const KEEPALIVE: Duration = Duration::from_secs(2);
+/// How long the peer of a `Channel::Supervised` stream may be silent before the stream fails.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The size of reads on a supervised stream, which has a connection to itself.
+/// The read size on a `Channel::Supervised` stream, which does not share its connection with other streams.
 const BULK_LEN: usize = 4 * PAYLOAD_LEN_MAX;
 
-/// How long a plain stream stays open after a failure. Cutting it would destroy the data in flight, which its peer does
-/// not acknowledge.
+/// How long a `Channel::Plain` stream stays open after a failure. Closing it at once would destroy the data in flight, which its
+/// peer does not acknowledge.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// A tunnel stream, and the framing that both ends have agreed on.
 #[derive(Debug)]
 pub enum Channel<S> {
-    /// With frames that mark and acknowledge its end.
+    /// A framed stream that marks and acknowledges its end.
     Checked(S),
-    /// The same with keepalives, for a connection that is replaced when it goes silent.
+    /// A framed stream that also has keepalives, for a connection that is replaced when it goes silent.
     Supervised(S),
-    /// Bare bytes, for upstream programs and older releases.
+    /// Unframed bytes, for the original tx3, kcp-go and smux programs and for older releases.
     Plain(S),
 }
 
 /// The kind of local input and output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Local {
-    /// When the output fails, the input ends too, after the data that it has already received.
+    /// A TCP socket. When writing to it fails, reading ends too, after the data that it has already received.
     Socket,
-    /// The input may stay open when the output fails.
+    /// A separate input and output. The input may stay open when the output fails.
     Pipes,
 }
 
@@ -62,8 +63,10 @@ enum Failed {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
-    /// Forwards until both directions have ended. On any other outcome the socket is reset, after the data that preceded a reset
-    /// at the other end. Dropping this future resets it too, unless the peer's data is complete.
+    /// Forwards between the tunnel and `stream` until both directions have ended.
+    ///
+    /// On any other outcome the socket is reset. If the other end was reset, the data that preceded that reset is delivered
+    /// first. Dropping this future resets the socket too, unless the peer's data is complete.
     ///
     /// # Errors
     /// The socket, the tunnel or the peer's local connection has failed.
@@ -124,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
         }
     }
 
-    /// Fails the stream. The peer learns the reason if the stream is checked.
+    /// Fails the stream. The peer receives `reason`, unless the stream is unframed.
     pub async fn reset(self, reason: &str) {
         if let Self::Checked(stream) | Self::Supervised(stream) = self {
             let (from, to) = split(stream);
@@ -151,7 +154,8 @@ async fn forward_checked(
             let frame = if len == Some(0) { Frame::End } else { Frame::Data(&buffer[..len.unwrap_or(0)]) };
             let sent = writer.lock().await.send(frame).await;
             if sent.is_err() && is_supervised {
-                // The peer's reason may still be unread.
+                // The peer's reset frame may still be unread. Give `receive` time to report its reason instead of this write
+                // error.
                 sleep(SILENCE_MAX).await;
             }
             sent.map_err(Failed::Tunnel)?;
@@ -211,14 +215,14 @@ async fn forward_checked(
     failure.map_or(Ok(()), Err)
 }
 
-/// Sends what a failed socket has already received, such as an early reply.
+/// Lets `send` forward the data that a failed socket had already received, such as an early reply.
 async fn finish(send: impl FusedFuture) {
     if !send.is_terminated() {
         send.await;
     }
 }
 
-/// Waits for `done` for a limited time, and runs `meanwhile`.
+/// Waits up to `LINGER_MAX` for `done`, and polls `meanwhile` during that time.
 async fn linger(done: impl Future, meanwhile: impl Future) {
     tokio::select! {
         _ = timeout(LINGER_MAX, done) => {}

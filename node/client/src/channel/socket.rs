@@ -1,4 +1,4 @@
-//! The TCP connection at the local end of a stream. Its close or reset follows the data that was written to it.
+//! The local TCP connection of a tunnel stream. A close or reset is delayed until the data written before it has been sent.
 
 use std::future::pending;
 use std::io;
@@ -14,20 +14,22 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How long the data that precedes a reset may wait for its reader.
+/// How long a reset is delayed at most, so that the local program can read the data that precedes it.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(600);
 
-/// How long that reader may keep writing meanwhile. It may never read.
+/// How long the local program's writes are discarded during that delay. The limit is needed because the program may never read.
 const DISCARD_MAX: Duration = Duration::from_secs(20);
 
-/// The time between the last data and a reset: many programs do not read a reply once a write has failed. Only Linux reports
-/// when the data has been sent, so elsewhere this must cover that too.
+/// The delay between the last data and a reset, because many programs do not read a reply once a write has failed.
+///
+/// Only Linux reports when the data has been sent, so on other systems the delay must also cover the sending.
 const RESET_DELAY: Duration = Duration::from_millis(if cfg!(target_os = "linux") { 100 } else { 1000 });
 
 /// A connection that is reset when it is dropped, unless its output is complete.
 pub(super) struct Socket<'a> {
     stream: &'a TcpStream,
-    /// The kernel reports a reset only once. After a write has seen it, reads end as if the input were complete.
+    /// Set when a write has seen a reset. The kernel reports a reset only once, so later reads would end as if the input were
+    /// complete.
     is_input_cut: AtomicBool,
     output_complete: CancellationToken,
 }
@@ -39,7 +41,9 @@ impl<'a> Socket<'a> {
         Ok(Self { stream, is_input_cut: AtomicBool::new(false), output_complete: CancellationToken::new() })
     }
 
-    /// Sends the FIN once the output is complete and sent: a queued FIN would defeat [`all_sent`]. Never returns.
+    /// Sends the FIN once the output is complete and sent. Never returns.
+    ///
+    /// An earlier FIN would make [`all_sent`] return while data is still queued.
     pub(super) async fn half_close_when_sent<T>(&self) -> T {
         self.output_complete.cancelled().await;
         drop(all_sent(self.stream).await);
@@ -67,7 +71,7 @@ impl<'a> Socket<'a> {
 
     /// Unblocks a program that reads only after it has written everything. Returns if that takes too long.
     async fn discard_input(mut self: &Self) {
-        // If the output is sent by then, the blocked write fails, as it should.
+        // Wait first: if all output is sent within this time, the reset makes the program's blocked write fail, as it should.
         sleep(RESET_DELAY).await;
         let deadline = Instant::now() + DISCARD_MAX;
         let mut buffer = vec![0; 32 * 1024];
@@ -85,7 +89,7 @@ impl<'a> Socket<'a> {
 async fn all_sent(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_notsent_lowat(1)?;
-    // Tokio has cached the readiness of the original descriptor.
+    // Wait on a duplicate, because tokio has cached the readiness of the original descriptor.
     TcpStream::from_std(socket.try_clone()?.into())?.writable().await
 }
 
@@ -129,7 +133,10 @@ impl AsyncWrite for &Socket<'_> {
         Poll::Ready(Ok(()))
     }
 
-    /// The peer is about to get its acknowledgement, so the kernel must deliver the rest even if this process exits.
+    /// Marks the output as complete, and turns off the reset on close.
+    ///
+    /// The tunnel's peer is about to get its acknowledgement, so the kernel must deliver the remaining data even if this process
+    /// exits.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.output_complete.cancel();
         Poll::Ready(SockRef::from(self.stream).set_linger(None))

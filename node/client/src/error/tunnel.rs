@@ -1,4 +1,4 @@
-//! The error of a Turbo Tunnel. It and [`ConnectError`] contain each other. Its public path is `turbo::TunnelError`.
+//! The error type of Turbo Tunnel, exported as `turbo::TunnelError`. It and [`ConnectError`] can each wrap the other.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A node's addresses, and whether its DERP port answers on each.
+//! Resolves a node's addresses, and checks that its DERP port answers on each.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use causeway_secret_file::input;
 
-/// Docker and Podman create these in each container.
+/// Files that show that the process runs in a container. Docker and Podman each create one of them.
 const MARKERS: [&str; 2] = ["/.dockerenv", "/run/.containerenv"];
 
 /// The host's addresses on this container's bridge. Empty outside a container, and with host networking. Read once.

@@ -36,7 +36,7 @@ pub enum Status {
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
-    /// Empty for the map.
+    /// The name of the node that was checked. Empty for a check of the DERP map itself.
     pub node: String,
     pub step: Step,
     pub status: Status,

@@ -35,7 +35,8 @@ pub async fn records(name: &str) -> Vec<IpAddr> {
     found
 }
 
-/// The servers behind systemd-resolved, which itself answers from /etc/hosts and for the machine's name.
+/// A resolver that queries the DNS servers behind systemd-resolved directly, because systemd-resolved itself answers from
+/// /etc/hosts and for the machine's own name.
 #[cfg(target_os = "linux")]
 fn upstream_resolver() -> Option<ResolverBuilder<TokioRuntimeProvider>> {
     let text = causeway_secret_file::input::read_string("/run/systemd/resolve/resolv.conf").ok()?;
@@ -57,7 +58,7 @@ async fn query(resolver: Option<ResolverBuilder<TokioRuntimeProvider>>, name: &s
     Some(answer.iter().collect())
 }
 
-/// False for an address that works only on this machine, on its link, or inside a tailnet.
+/// Whether `address` belongs in a DERP map. It does not if it works only on this machine, on its local link, or inside a tailnet.
 #[must_use]
 pub const fn is_publishable(address: IpAddr) -> bool {
     let is_local = match address {

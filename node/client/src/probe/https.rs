@@ -1,4 +1,4 @@
-//! The certificate, the HTTP upgrade through any reverse proxy, and the server's clock.
+//! Checks a DERP server's certificate, the HTTP upgrade through any reverse proxy, and the server's clock.
 
 use std::io;
 use std::ops::Range;
@@ -23,7 +23,8 @@ use crate::tls::{PIN_PREFIX, server_name};
 use crate::transport::secure;
 use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, Trust, http};
 
-/// The `Date` header has whole seconds, and a response takes time.
+/// The largest clock difference that passes. It allows for the `Date` header's resolution of one second, and for the response
+/// time.
 const SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// A certificate is overdue once it has less than this left, and less than a sixth of its life. ACME renews with a third left.
@@ -77,8 +78,10 @@ pub async fn check_https(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<Che
     checks
 }
 
-/// Checks the port and the certificate with one complete request. The certificate is verified afterwards, so that the server does not
-/// count a rejection as a client's.
+/// Checks the port and the certificate with one complete request.
+///
+/// The certificate is verified after the handshake, so that the server does not count a failure as a real client rejecting its
+/// certificate.
 pub async fn check_certificate(client: &ClientBuilder, endpoint: &Endpoint) -> Check {
     let (lenient, unverified) = without_verification(client, endpoint);
     let checked = async {
@@ -117,10 +120,10 @@ pub fn needs_trusted_ca(endpoint: &Endpoint) -> bool {
     !endpoint.insecure_for_tests && !endpoint.cert_name.starts_with(PIN_PREFIX)
 }
 
-/// Fails as the handshake of `client` would.
+/// Verifies `chain` after the handshake, with the result that `client` would have got during it.
 fn verify(client: &ClientBuilder, endpoint: &Endpoint, chain: &[CertificateDer<'_>]) -> Result<(), ConnectError> {
     let trust = match &client.login.route.trust {
-        // A pin is checked with any trust.
+        // A pinned certificate is checked against its hash whatever the trust, so no roots are needed.
         _ if !needs_trusted_ca(endpoint) => Trust::insecure_for_tests()?,
         Some(trust) => trust.clone(),
         None => Trust::system()?,
@@ -129,7 +132,8 @@ fn verify(client: &ClientBuilder, endpoint: &Endpoint, chain: &[CertificateDer<'
     let leaf = chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
     let chain = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented);
     let verified = chain.and_then(|(leaf, rest)| verifier.verify_server_cert(leaf, rest, &name, &[], UnixTime::now()));
-    // The verifier stops at an unknown CA. Clients may know that CA, but none accepts another name.
+    // The verifier stops at an unknown CA, before it checks the name. Report a wrong name in preference: other clients may trust
+    // that CA, but none accepts a wrong name.
     let expected = if endpoint.cert_name.is_empty() { Ok(name) } else { server_name(&endpoint.cert_name) };
     let verified = verified.map_err(|error| match (leaf, expected) {
         (Some(leaf), Ok(name)) if needs_trusted_ca(endpoint) => verify_server_name(&leaf, &name).err().unwrap_or(error),
@@ -160,7 +164,8 @@ pub(super) async fn open(
     Ok((stream, certificate))
 }
 
-/// The server's certificate and its time, from a connection of its own: a response that switches protocols has no date.
+/// Fetches the server's certificate and its time. This needs a separate connection, because the response to an upgrade has no
+/// `Date` header.
 async fn visit(client: &ClientBuilder, endpoint: &Endpoint) -> Option<(Option<Certificate>, Option<SystemTime>)> {
     let (stream, certificate) = open(client, endpoint).await.ok()?;
     let response = request_probe(stream, endpoint).await.ok();

@@ -3,13 +3,15 @@
 use super::https::{exchange, open, without_verification};
 use crate::{ClientBuilder, Endpoint};
 
-/// Marks the request, where its value is the original `Host`, and the node's response.
+/// The header that marks the check's request and the node's response. In the request, its value is the original `Host`.
 pub const CHECK_HEADER: &str = "Causeway-Proxy-Check";
-/// Lists the parts of the request that have not arrived.
+/// The response header in which the node lists the parts of the request that did not reach it.
 pub const MISSING_HEADER: &str = "Causeway-Proxy-Missing";
-/// The only part that clients can do without.
+/// The name of the `Host` header in that list. It is the only part of the request that clients can do without.
 pub const HOST: &str = "Host";
-/// In a node's data directory. While a command holds a lock on it, the node keeps its previous entry in the DERP map.
+/// The name of a lock file in a node's data directory. `causeway init` and `join` hold the lock while they test a new proxy.
+///
+/// During that time, the DERP map keeps the entry that the node had before the change.
 pub const LOCK_FILE: &str = "proxy-check.lock";
 
 /// The outcome of the request.
@@ -19,7 +21,7 @@ pub enum Outcome {
     Complete,
     /// The request reached a node without the listed parts.
     Missing(String),
-    /// Anything else answered with this status, such as the proxy, or a node without one.
+    /// Something else answered with this HTTP status, such as the proxy itself, or a node that is not behind a proxy.
     Other(u16),
     /// The connection failed.
     NoResponse,

@@ -1,4 +1,4 @@
-//! STUN over IPv4 and IPv6.
+//! Checks that a node answers STUN over IPv4 and IPv6.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,13 +15,13 @@ use super::addresses::udp_socket_to;
 use super::{Check, Status, Step, bridge_gateways};
 use crate::dial::is_private;
 
-/// Starts the transaction IDs of checks, so that a node does not take them for clients behind a proxy.
+/// The prefix of a check's STUN transaction ID. It lets a node distinguish checks from clients that reach it through a proxy.
 pub const STUN_PREFIX: [u8; 4] = *b"cway";
 
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A family without an answer is only a warning if the other one has one.
+/// Checks STUN over IPv4 and IPv6. If only one family is answered, the other's failure is only a warning.
 pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
     let check = async |step: Step| {
         let Some(port) = port else { return step.skipped("it has no STUN port") };
@@ -52,8 +52,10 @@ pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
     )
 }
 
-/// A second socket on the port of `socket`, which receives from `peer`. When a container sends to a published port of its own host,
-/// `docker-proxy` answers from the gateway's address. A single unconnected socket would not notice a closed port.
+/// Binds a second socket to the port of `socket`, to receive from `peer`.
+///
+/// When a container sends to a published port of its own host, `docker-proxy` answers from the gateway's address. A single
+/// unconnected socket would receive that answer too, but would not notice a closed port.
 fn share_port(socket: &UdpSocket, peer: SocketAddr) -> io::Result<UdpSocket> {
     SockRef::from(socket).set_reuse_address(true)?;
     let second = Socket::new(Domain::for_address(peer), Type::DGRAM, None)?;

@@ -9,10 +9,10 @@ use tokio_util::sync::DropGuard;
 use super::STEP_TIMEOUT;
 use crate::{CancellationToken, ClientBuilder, ConnectError, Connection, Event, NodePublic, Phase, TaskTracker};
 
-/// A full WireGuard packet.
+/// The size of a test packet, which is that of a full WireGuard packet.
 pub const PACKET_LEN: usize = 1_400;
 
-/// A packet is sent again after this long: another node may not have known its receiver yet.
+/// The interval at which a test packet is resent, because the sender's node may not have learned yet where the receiver is.
 pub const RESEND_PAUSE: Duration = Duration::from_millis(500);
 
 /// A client that is logged in until it is dropped.
@@ -38,7 +38,8 @@ impl Visitor {
         Ok(Self { key: client.login.key.public(), problem: String::new(), connection, _stop: stop.drop_guard() })
     }
 
-    /// Sends a packet that starts with `number`. A failure shows as its loss.
+    /// Sends a packet of `len` bytes that starts with `number`. Errors are ignored, because the caller sees them as a lost
+    /// packet.
     pub async fn send(&self, to: NodePublic, number: u64, len: usize) {
         let mut payload = number.to_be_bytes().to_vec();
         payload.resize(len, 0);

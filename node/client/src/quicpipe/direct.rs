@@ -34,7 +34,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(2);
 const SEARCH_MIN: Duration = Duration::from_secs(10);
 const SEARCH_MAX: Duration = Duration::from_secs(600);
 
-/// The timeout of the peer that does not lead: only the leader restarts a search.
+/// A practically infinite timeout for the responding peer, because only the leading peer restarts a search.
 const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Searches for a direct path to the other peer of one connection. Dropping it returns the connection to the relay.

@@ -169,7 +169,7 @@ impl Registrar {
     }
 }
 
-/// RFC 9114, section 8.1.
+/// The HTTP/3 error code for a graceful close (RFC 9114, section 8.1).
 const H3_NO_ERROR: u32 = 0x100;
 
 #[cfg(test)]

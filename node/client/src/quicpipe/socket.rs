@@ -107,7 +107,8 @@ impl Port {
             batch.reads.clear();
             let read = self.socket.try_io(Interest::READABLE, || {
                 batch.fill(|buffers, metas| self.state.recv((&self.socket).into(), buffers, metas))?;
-                // A batch that is not full has emptied the socket, which saves another system call.
+                // A batch that is not full has emptied the socket. Returning `WouldBlock` clears tokio's readiness, which saves
+                // another system call.
                 if batch.is_full { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
             });
             match read {

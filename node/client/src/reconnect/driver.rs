@@ -1,4 +1,5 @@
-//! The task that owns the connection. It waits for one [`Action`] at a time, and [`Driver::apply`] decides what follows.
+//! The task that owns a reconnecting client's connection. It waits for one [`Action`] at a time, and [`Driver::apply`] decides
+//! what follows.
 
 use std::sync::Arc;
 
@@ -98,7 +99,7 @@ impl Driver {
                 break;
             }
         }
-        // Dropping the link's receiver closes the connection, whose writer flushes its queue.
+        // Returning drops the receiver, which closes the connection. Its writer task then flushes the queue.
         self.application.current.send_replace(None);
     }
 

@@ -15,7 +15,7 @@ use crate::dial::Route;
 use crate::netcheck::measure_again;
 use crate::region::find_region;
 
-/// After this many consecutive connection failures, the next choice ignores the home.
+/// After this many consecutive connection failures, the current home region is left out of the next choice.
 const HOME_FAILURES_MAX: u32 = 3;
 
 /// The range of the random interval between two netchecks (`clients.md` section 5.1).

@@ -1,4 +1,4 @@
-//! When to make the next connection attempt.
+//! Decides when a reconnecting client makes its next connection attempt.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Retry {
         self.restart = Some(Restart { not_before, until: not_before + try_for.min(RESTART_TRY_MAX) });
     }
 
-    /// Counts a failure and returns the delay. With another node to try, a restarting one is not waited for.
+    /// Counts a failure, and returns the delay before the next attempt. The wait that a restarting server requested is skipped if
+    /// there is another node to try.
     pub(super) fn failed(&mut self, has_another_node: bool) -> Duration {
         self.failures = self.failures.saturating_add(1);
         let now = Instant::now();

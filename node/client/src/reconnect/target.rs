@@ -24,7 +24,7 @@ pub(super) enum Target {
     },
     Nearest {
         map: Arc<DerpMap>,
-        /// `None` until a measurement has chosen one.
+        /// The home region, or `None` until a measurement has chosen one.
         home: Option<RegionId>,
     },
 }

@@ -1,4 +1,4 @@
-//! Connects and reconnects, with one backoff and one set of time limits.
+//! Connects and reconnects the sessions of tunnels and file transfers, which share one backoff and one set of time limits.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::tx3::ConnectError;
 
 /// How long a session survives without a connection.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(600);
-/// The time limit of a connection attempt, and again of the greeting that follows.
+/// The time limit of a connection attempt. The greeting that follows has the same limit.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new registration or invitation is known to all nodes within this time.
@@ -27,10 +27,10 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// After a lost connection, the peer may be absent because it has to reconnect too.
+    /// The limits for resuming after a lost connection. The peer may be absent for long, because it has to reconnect too.
     pub const RESUMING: Self = Self { silent: OUTAGE_MAX, absent: OUTAGE_MAX };
 
-    /// For a first connection.
+    /// The limits for a session's first connection.
     #[must_use]
     pub const fn at_first(silent: Duration) -> Self {
         Self { silent, absent: PROPAGATION_TIME }
@@ -62,7 +62,8 @@ pub async fn retry<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 impl Session {
-    /// Waits for a `connection` to the command `peer`, and announces a wait and its end.
+    /// Awaits `connection`. If that takes a while, shows the user that it is waiting for the command named `peer`, and then that
+    /// it has connected.
     ///
     /// # Errors
     /// Those of `connection`.

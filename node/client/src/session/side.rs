@@ -1,5 +1,7 @@
-//! The side connection of a session. It carries no data, so a failure arrives at once however much is queued. The target also lists
-//! the fleet's relays on it.
+//! A session's second connection, the side connection. It carries no payload, so a failure is reported at once however much data
+//! is queued.
+//!
+//! The target (the peer that is registered at a relay) also sends the list of the fleet's relays on it.
 
 use std::future::pending;
 use std::io;
@@ -28,11 +30,13 @@ const RELAYS_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFER_LEN: usize = 4096;
 
 impl Session {
-    /// Keeps a side connection to the target at `address` until the session fails. Each begins with `greeting`.
+    /// Keeps a side connection open to the target at `address` until the session fails. Sends `greeting` first on each new
+    /// connection.
     pub async fn dial_side(&self, peer: &Peer, address: &Address, greeting: &[u8]) {
         let _settles = self.has_relays.clone().drop_guard();
         loop {
-            // Release 0.2.0 selects the second name, and closes the connection without a warning.
+            // Release 0.2.0 has no side connections. Offering `PROBE_ALPN` too makes it select that name, and close the
+            // connection without logging a warning.
             let attempt = || peer.connect_offering(address, &[SIDE_ALPN, PROBE_ALPN], ATTEMPT_TIMEOUT);
             let mut stream = tokio::select! {
                 biased;
@@ -42,7 +46,7 @@ impl Session {
             if stream.service() != Some(SIDE_ALPN) {
                 return;
             }
-            // The next read reports a failure.
+            // A write error is ignored here, because the next read reports the failure.
             drop(stream.write_all(greeting).await.and(stream.flush().await));
             match self
                 .run_side(stream, |messages| self.learn_relays(messages, peer))
@@ -61,7 +65,7 @@ impl Session {
         drop(timeout(RELAYS_TIMEOUT, self.has_relays.cancelled()).await);
     }
 
-    /// Serves a side connection that the target `peer` has accepted. Returns the initiator's reason if that gives up.
+    /// Serves a side connection that the target `peer` has accepted. If the initiator aborts the session, returns its reason.
     pub async fn serve_side(&self, stream: Stream, peer: &Peer) -> Option<String> {
         let keeps_open = self.sides.len() < SIDES_MAX;
         PeerReset::reason(&self.run_side(stream, |messages| list_relays(messages, peer, keeps_open)).await.err()?)

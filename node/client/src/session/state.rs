@@ -1,4 +1,4 @@
-//! One end's state of a session.
+//! The state of one end of a tunnel or file transfer session: why it failed, and how progress is shown to the user.
 
 use std::future::pending;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Shorter waits are not announced.
+/// How long a wait must last before the user is shown a message.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Why a session has failed.
@@ -28,14 +28,14 @@ pub struct Session {
     announce: fn(&str),
     /// Counts the open side connections.
     pub(super) sides: TaskTracker,
-    /// A side connection has carried this end's failure.
+    /// Cancelled once a side connection has been given this end's failure to send.
     pub(super) is_reported: CancellationToken,
-    /// The peer has listed its relays, or cannot.
+    /// Cancelled once the peer has sent its list of relays, or it is clear that it will not.
     pub(super) has_relays: CancellationToken,
 }
 
 impl Session {
-    /// `announce` shows a message to the user.
+    /// Creates a session that calls `announce` to show messages to the user.
     #[must_use]
     pub fn new(announce: fn(&str)) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Session {
         }
     }
 
-    /// Fails the session. The first reason stays.
+    /// Fails the session. Only the first reason is kept.
     pub fn abort(&self, abort: Abort) {
         self.abort.send_modify(|first| *first = first.take().or(Some(abort)));
     }
@@ -74,7 +74,8 @@ impl Session {
         self.abort.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Fails the session, and waits until its side connections have delivered the reason or timed out. Returns whether there were any.
+    /// Fails the session, and waits until its side connections have delivered the reason or timed out. Returns whether there was
+    /// a side connection to send it on.
     pub async fn close(&self, reason: &str) -> bool {
         self.abort(Abort::Here(reason.to_owned()));
         self.sides.close();

@@ -1,4 +1,4 @@
-//! The end of a tunnel that opens streams.
+//! The `causeway connect` end of a tunnel, which opens streams to an exposed service.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -19,10 +19,10 @@ use crate::sync::lock;
 use crate::turbo::{self, Carriers, SessionEnd, Stream};
 use crate::tx3::{self, ConnectError, Peer};
 
-/// The least time from one connection to the next.
+/// The minimum interval between two connections of a session.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time until a peer that has stopped or refused is asked for its relays again.
+/// How long to wait before asking a peer for its relays again, after it has stopped or refused.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A stream to an exposed service could not be opened.
@@ -48,7 +48,8 @@ impl From<io::Error> for OpenError {
     }
 }
 
-/// Opens streams to one exposed service. They share a session, which closes when this and all streams are dropped.
+/// Opens streams to one exposed service. The streams share a session, which closes when the connector and all streams are
+/// dropped.
 #[derive(Debug)]
 pub struct Connector {
     dialer: Arc<Dialer>,
@@ -164,7 +165,7 @@ impl Dialer {
             let earliest = Instant::now() + REDIAL_INTERVAL;
             resumes |= tokio::select! {
                 carried = carriers.carry(stream, BytesMut::new(), BytesMut::new()) => carried.was_heard,
-                // The session keeps this connection until the next one works.
+                // Dial again without closing this connection, which the session keeps until the next one works.
                 () = self.peer.until_faster_relay() => true,
             };
             sleep_until(earliest).await;

@@ -1,4 +1,4 @@
-//! The end of a tunnel that accepts streams, from guests who each have a secret.
+//! The `causeway expose` end of a tunnel, which accepts streams from guests. Each guest authenticates with its own secret.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -43,12 +43,12 @@ struct Tunnel {
     carriers: Carriers,
 }
 
-/// A connection that a tunnel has taken.
+/// The result of adding a data connection to a new or existing tunnel.
 #[derive(Debug)]
 pub struct Accepted {
     /// The name of its guest.
     pub guest: String,
-    /// Set if the tunnel is new. The caller accepts its streams, and answers each.
+    /// The tunnel's stream multiplexer, if the tunnel is new. The caller must accept its streams, and answer each.
     pub streams: Option<turbo::Session>,
 }
 
@@ -65,12 +65,12 @@ impl Host {
         Self { peer: Mutex::new(peer), guests: Mutex::default(), tunnels: Mutex::default(), announce, tasks: tasks.clone() }
     }
 
-    /// Passes on the relays of `peer` from now on, after the target has registered with other options.
+    /// Replaces the peer whose relays are sent to guests. Call this after the target has registered again with other options.
     pub fn set_peer(&self, peer: Peer) {
         *lock(&self.peer) = peer;
     }
 
-    /// Admits these secrets from now on, and cuts the tunnels of all others.
+    /// Replaces the guests with those in `secrets`, and closes the tunnels of guests whose secret was removed or changed.
     pub fn set_guests(&self, mut secrets: BTreeMap<String, [u8; SECRET_LEN]>) {
         let mut guests = lock(&self.guests);
         for removed in guests.extract_if(.., |guest| secrets.get(&guest.name) != Some(&guest.secret)) {
@@ -124,7 +124,7 @@ impl Host {
     pub async fn close(&self, reason: &str) {
         let guests = lock(&self.guests).clone();
         join_all(guests.iter().map(|guest| guest.session.close(reason))).await;
-        // For peers without a side connection.
+        // Close the data connections too, to reach peers that have no side connection.
         lock(&self.tunnels).values().for_each(|tunnel| tunnel.carriers.close());
     }
 
@@ -134,7 +134,7 @@ impl Host {
         Ok(lock(&self.guests).iter().find(|guest| verify_slices_are_equal(&*secret, &*guest.secret).is_ok()).cloned())
     }
 
-    /// Resumes the tunnel `id`, or begins it with the KCP conversation `new`.
+    /// Resumes the tunnel `id`, or, if `new` is set, starts it with that KCP conversation ID.
     fn find(
         &self,
         guest: Option<Arc<Guest>>,

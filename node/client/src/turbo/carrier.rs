@@ -71,7 +71,7 @@ pub(super) struct Carrier {
     pub(super) carried: Carried,
     /// The session's count of retransmission timeouts when this carrier was added.
     pub(super) timeouts_before: u64,
-    /// Set once a newer carrier has taken over. This one is read until then.
+    /// When to close this carrier. Set once a newer carrier has taken over; this one is still read until that time.
     pub(super) retires_at: Option<Instant>,
     ended: Option<oneshot::Sender<Carried>>,
 }

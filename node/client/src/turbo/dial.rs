@@ -25,7 +25,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Dialler {
     pub(super) endpoint: Endpoint,
     pub(super) route: Route,
-    /// `None` in the "stock" dialect, which identifies sessions but not clients.
+    /// The client's key. `None` with unmodified kcp-go and smux servers, whose protocol identifies sessions but not clients.
     pub(super) key: Option<ClientKey>,
     pub(super) in_websocket: bool,
 }

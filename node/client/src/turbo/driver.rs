@@ -49,7 +49,7 @@ pub struct Driver {
     received: BytesMut,
     /// Output of smux, on its way to KCP.
     outgoing: BytesMut,
-    /// Oldest first.
+    /// The open carriers, oldest first.
     carriers: Vec<Carrier>,
     next_carrier: u64,
     /// The carrier that is used for sending.

@@ -12,7 +12,7 @@ use super::state::SessionEnd;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A carrier that lasted for less counts as a failed attempt.
+/// A carrier that closes sooner than this counts as a failed attempt.
 const CARRIER_LIFE_MIN: Duration = Duration::from_secs(1);
 
 /// A session that has never been connected fails after this many attempts, so that the caller learns why.

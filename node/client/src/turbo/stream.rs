@@ -12,10 +12,10 @@ use tokio::time::{Sleep, sleep};
 
 use super::state::{Held, Migration, SessionEnd, State};
 
-/// How long a write may block after the peer's end of stream. An upstream peer that has closed a stream silently stops
-/// reading it.
+/// How long a write may block after the peer's end of stream. The original Go smux silently stops reading a stream that it has
+/// closed.
 const WRITE_AFTER_END_MAX: Duration = Duration::from_secs(30);
-/// The same for a peer that supports half-close: it has probably only paused.
+/// How long a write may block after the end of stream from a peer that supports half-close. Such a peer has probably only paused.
 const WRITE_AFTER_HALF_CLOSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Most bytes read at once.

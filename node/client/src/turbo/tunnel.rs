@@ -174,7 +174,8 @@ impl Tunnel {
         self.open(service, &request).await
     }
 
-    /// Like [`Self::connect`], but requests a checked stream. Falls back to a plain one if the node is too old for that.
+    /// Like [`Self::connect`], but requests a framed stream that acknowledges its end. Falls back to an unframed one if the node
+    /// is too old for that.
     #[doc(hidden)]
     pub async fn connect_checked(&self, service: &str) -> Result<Channel<Stream>, TunnelError> {
         if self.0.setup.dialler.key.is_some() && is_service(service) {
@@ -312,7 +313,8 @@ async fn carry_once(
     report(Connectivity::Connected);
     let Carried { was_heard, .. } = carriers.carry(io, BytesMut::new(), first).await;
     if !was_heard {
-        // A node that has restarted accepts each connection, and closes it for lack of the session. It is still reachable.
+        // A node that has restarted accepts each connection, and closes it because it does not know the session. It is still
+        // reachable, so the state stays `Connected`.
         return Err(ConnectError::Closed { addr: remote_addr, phase: Phase::Carrier });
     }
     report(Connectivity::Dialling);

@@ -62,8 +62,9 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Registers at the best of the peer's relays, or else at the first relay of the address that answers. With `to_beat`, only a
-    /// relay in a better condition will do.
+    /// Registers at the best of the peer's relays, or else at the first relay of the address that answers.
+    ///
+    /// If `to_beat` is set, only a relay in a better condition than that is accepted.
     pub(super) async fn register(peer: &Peer, relay: &Address, to_beat: Option<Condition>) -> Result<Self, ConnectError> {
         let places = match peer.relays() {
             Some(relays) => {
@@ -80,7 +81,8 @@ impl Control {
         timeout(REGISTER_TIMEOUT, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(REGISTER_TIMEOUT)))
     }
 
-    /// Without a digest in the address, the relay's HTTPS certificate vouches for the digest in its response.
+    /// Registers at one relay. If the address has no digest, the one in the relay's upgrade response is used, which its HTTPS
+    /// certificate authenticates.
     async fn register_at(peer: &Peer, address: &Address, hop: Hop, to_beat: Option<Condition>) -> Result<Self, ConnectError> {
         if address.digest.is_none() && !hop.is_websocket {
             return Err(ConnectError::NoDigest);
@@ -123,7 +125,8 @@ impl Control {
         };
         if dialect != Dialect::C || all_clear != REFUSED {
             if let Some(relays) = peer.relays() {
-                // The list arrives with the all-clear, and the caller may need it before it polls for notices.
+                // The list of relays arrives with the byte that confirms the registration. Decode it from a copy now, because the
+                // caller may need it before it polls for notices.
                 let mut lookahead = control.decoder.clone();
                 drop(lookahead.decode(&mut control.input.clone()));
                 relays.set_working(&control.hop.place);
@@ -170,7 +173,8 @@ impl Control {
                     }
                     (self.heard_at, self.asked) = (Instant::now(), false);
                 }
-                // Relays of the upstream dialects are never pinged: they would close the stream.
+                // Only Causeway relays (dialect C) are pinged. The original tx3 relays close the stream on any byte from a
+                // target.
                 () = sleep_until(quiet_until), if self.dialect == Dialect::C => {
                     if self.asked {
                         return Err(LostReason::Silent);
@@ -196,7 +200,7 @@ impl Control {
     }
 }
 
-/// Cancel safe: what is not sent yet stays in `output`.
+/// Writes and flushes `output`. Cancel safe: what is not sent yet stays in `output`.
 async fn send(tls: &mut TlsStream<Link>, output: &mut BytesMut) -> io::Result<()> {
     tls.write_all_buf(output).await?;
     tls.flush().await

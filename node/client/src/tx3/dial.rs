@@ -41,9 +41,9 @@ const READ_LEN: usize = 64 * 1024;
 pub(super) struct Keepalive(Duration, u32);
 
 impl Keepalive {
-    /// A control stream must notice a dead relay soon. These are the values of upstream programs.
+    /// The settings for a control stream, which must notice a dead relay soon. The original tx3 tools use the same values.
     pub(super) const CONTROL: Self = Self(Duration::from_secs(7), 3);
-    /// An idle data stream survives an outage of ten minutes.
+    /// The settings for a data stream, which let an idle stream survive an outage of ten minutes.
     pub(super) const DATA: Self = Self(Duration::from_secs(30), 20);
 
     pub(super) fn apply(self, socket: &TcpStream) -> io::Result<()> {
@@ -67,7 +67,8 @@ pub(super) fn plain_link(socket: Socket) -> Link {
 pub(super) struct Hop {
     pub(super) place: Place,
     pub(super) is_websocket: bool,
-    /// The IP address that answered before. Of a name with several, only that one may know a token.
+    /// The IP address that answered before. If the name has several addresses, only that relay may know a waiting initiator's
+    /// token.
     pub(super) pinned: Option<SocketAddr>,
 }
 
@@ -78,7 +79,7 @@ pub(super) struct Dialed {
     pub(super) addr: SocketAddr,
     /// The digest that the relay announced in its upgrade response.
     pub(super) relay_digest: Option<CertDigest>,
-    /// The condition of the relay. Only a peer with [`Relays`] heeds it.
+    /// The faults that the relay reported about itself. Only a peer with [`Relays`] takes them into account.
     pub(super) condition: Condition,
 }
 
@@ -107,7 +108,8 @@ impl Options {
         relays.rank(places, probe).await
     }
 
-    /// Connects. The outer certificate of a WebSocket is verified only on request: the TLS inside is pinned to a digest anyway.
+    /// Connects to `hop`. The outer TLS certificate of a WebSocket is verified only if `verify` is set, because the TLS inside is
+    /// pinned to a digest anyway.
     pub(super) async fn dial(&self, hop: &Hop, keepalive: Keepalive, verify: bool) -> Result<Dialed, ConnectError> {
         let mut endpoint = Endpoint::new(&hop.place.to_string()).map_err(crate::ConnectError::from)?;
         let (socket, addr) = match self.proxy.clone().filter(|proxy| proxy.is_for(hop.place.host(), hop.place.port())) {

@@ -133,7 +133,7 @@ pub enum ConnectError {
         /// The response.
         source: io::Error,
     },
-    /// The relay does not have the peer, and cannot know whether another one does.
+    /// The peer is not registered at this relay, and the relay lacks the mesh links to know whether it is registered at another.
     #[doc(hidden)]
     #[error("the peer is not at the relay {relay}, which {condition}")]
     CutOff {

@@ -1,4 +1,4 @@
-//! Certificates in the form that upstream tx3 programs accept (`tx3.md` section 3.2), and the file that stores one.
+//! Certificates in the form that the original tx3 tools accept (`tx3.md` section 3.2), and the file that stores one.
 
 use std::fmt;
 use std::fs;
@@ -22,12 +22,12 @@ use zeroize::Zeroizing;
 use super::error::IdentityError;
 use crate::private_file;
 
-/// Upstream programs accept only certificates signed by this CA. Its private key is published in their source for that
-/// purpose, so the signature proves nothing.
+/// The name of the only CA that the original tx3 tools accept. Its private key is published in their source for that purpose, so
+/// its signature proves nothing.
 const ISSUER_NAME: &str = "Lair Well-Known Pseudo-Self-Signing CA";
 const ISSUER_ORGANIZATION: &str = "Holochain Foundation";
 
-/// That key, as PKCS #8.
+/// The published private key of that CA, as PKCS #8 in hex.
 const ISSUER_KEY: &str = "308187020100301306072a8648ce3d020106082a8648ce3d030107046d306b0201010420\
                           931384ca2472a1c8cb469424444eff6cec261ed91d2cb190ae5cf6de6e1a2903a144034200\
                           04d40de90f338d2f7ea38cc5fd34299c1193a8127221f1c64ccf668be2827d6a99\
@@ -51,7 +51,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Generates a new key and a certificate that upstream tx3 programs accept.
+    /// Generates a new key and a certificate that the original tx3 tools accept.
     ///
     /// # Errors
     ///

@@ -30,7 +30,8 @@ const REPLACED_PAUSE: Duration = Duration::from_secs(60);
 /// Pause after a failed `accept`. The process may be out of file descriptors.
 const LISTEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// A load balancer may take a claim to a node that has just stopped, or that cannot forward it.
+/// How many times a target dials the relay over WebSocket to pick up a waiting initiator. A load balancer may send the connection
+/// to a node that has just stopped, or that cannot forward it.
 const CLAIM_ATTEMPTS: u32 = 3;
 
 const GONE: &str = "the initiator disconnected or timed out";
@@ -105,7 +106,10 @@ impl Inbound {
         &self.address
     }
 
-    /// Continues as `next`. A registration at a relay that is cut off stays, because some addresses may name no other.
+    /// Replaces `self` with `next`.
+    ///
+    /// An old registration stays open if its relay is cut off from the fleet, because some published addresses may list no other
+    /// relay.
     #[doc(hidden)]
     pub fn replace(&mut self, next: Self) {
         let Source::Relay(mut old) = std::mem::replace(self, next).source else { return };

@@ -9,7 +9,7 @@ use super::relays::Relays;
 use crate::proxy::Proxy;
 use crate::tls::Trust;
 
-/// What a relay's port speaks.
+/// The transport that a relay's port uses for tx3.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Framing {
     /// tx3 over TCP, on a dedicated port.
@@ -24,17 +24,17 @@ pub enum Framing {
 /// The options of a [`Peer`](super::Peer).
 #[derive(Clone, Default)]
 pub struct Options {
-    /// What relays speak.
+    /// The transport to use for relays.
     pub framing: Framing,
     /// The HTTP proxy to connect through.
     pub proxy: Option<Arc<Proxy>>,
-    /// Verifies a proxy, and a relay whose address has no digest. `None`: the system's roots.
+    /// The trust that verifies a proxy, and a relay whose address has no digest. `None` selects the system's roots.
     pub trust: Option<Trust>,
     /// The invitation secret or token to register with.
     pub credential: Option<Zeroizing<Vec<u8>>>,
     /// Whether the application reconnects by itself, so that a relay that shuts down need not wait for its streams.
     pub is_resumable: bool,
-    /// If set, these are dialled instead of the hosts of an address.
+    /// If set, these relays are dialled instead of the hosts in an address.
     pub relays: Option<Arc<Relays>>,
 }
 

@@ -119,7 +119,8 @@ impl Peer {
         let connect = async {
             let Some(relays) = &self.options.relays else { return try_all(address.places()).await };
             let try_nearest = |places| async move { try_all(&self.options.nearest(relays, places).await).await };
-            // Measuring takes round trips, so the likeliest relay gets a head start.
+            // Ranking the relays takes round trips, so the one that is most likely to work is tried first, without waiting for
+            // that.
             let mut places = relays.all().into_iter();
             let likeliest = Hop { place: places.next().ok_or(ConnectError::NoRelay)?, is_websocket: true, pinned: None };
             let try_likeliest = async {
@@ -161,7 +162,7 @@ impl Peer {
         Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint })
     }
 
-    /// Returns only if the last connection went through a throttled relay, once a relay in full service answers.
+    /// Waits until a relay without faults answers. Never returns unless the last connection went through a throttled relay.
     pub(crate) async fn until_faster_relay(&self) {
         let Some(relays) = self.relays().filter(|relays| relays.is_throttled()) else { return pending().await };
         sleep(SETTLE_TIME).await;
@@ -187,7 +188,8 @@ impl Peer {
         self.options.relays.as_deref()
     }
 
-    /// Selects the first of these ALPN names that an initiator offers. Other initiators are treated as before.
+    /// Makes the handshake select the first of these ALPN names that an initiator offers. An initiator that offers none of them
+    /// selects among the named services as usual.
     #[doc(hidden)]
     #[must_use]
     pub fn prefer(self, names: impl IntoIterator<Item = String>) -> Self {

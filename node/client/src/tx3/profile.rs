@@ -21,7 +21,7 @@ use crate::tls::verify_signatures;
 /// The TLS server name (SNI) of all tx3 connections.
 pub const SERVER_NAME: &str = "tx3";
 
-/// The cipher suites that upstream programs support.
+/// The cipher suites that the original tx3 tools support.
 const CIPHER_SUITES: [CipherSuite; 2] = [CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, CipherSuite::TLS13_AES_256_GCM_SHA384];
 
 /// The peers that a server accepts.

@@ -1,4 +1,5 @@
-//! A target that is registered, and moves to a better relay when its own reports a fault (`tunnels.md` section 4.1).
+//! Keeps a target's registration at a relay, and moves it to a better relay when the current one reports a fault (`tunnels.md`
+//! section 4.1).
 
 use std::time::Duration;
 
@@ -15,20 +16,22 @@ use super::relays::{Relays, SEARCH_INTERVAL, SETTLE_TIME};
 /// How long a new registration waits for a better relay.
 const FIRST_MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The registration before the last move, which its relay ends on learning of the new one. A relay that is cut off cannot,
-/// and so keeps serving the addresses that name no other.
+/// The registration that the target had before its last move.
+///
+/// The old relay ends it on learning of the new one. A relay that is cut off from the fleet never learns of that, and so keeps
+/// serving the addresses that list no other relay.
 #[derive(Debug)]
 pub(super) struct Former(Option<Box<Control>>);
 
 impl Former {
-    /// Keeps `later` instead, if there is none yet or its relay is cut off.
+    /// Replaces this registration with `later` if there is none yet, or if the relay of `later` is cut off from the fleet.
     pub(super) fn merge(&mut self, later: Self) {
         if self.0.is_none() || later.0.as_ref().is_some_and(|control| control.condition.is_cut_off) {
             *self = later;
         }
     }
 
-    /// Ends this registration and `current`, except the first at a relay that is cut off.
+    /// Of this registration and `current`, keeps the first whose relay is cut off from the fleet, and closes any other.
     pub(super) fn keep_cut_off(&mut self, current: Option<Box<Registered>>) {
         let current = current.map(|registered| Box::new(registered.control));
         self.0 = self.0.take().into_iter().chain(current).find(|control| control.condition.is_cut_off);
@@ -49,7 +52,8 @@ impl Registered {
         let mut control = Control::register(&peer, &relay, None).await?;
         let mut former = None;
         if let Some(relays) = peer.relays() {
-            // The caller may be about to publish the relay in use, so those that it has only just learned get their turn now.
+            // If this relay has a fault and has just listed relays that were unknown, try those now, because the caller may be
+            // about to publish the relay in use.
             if !control.condition.is_good()
                 && relays.all().iter().any(|place| !known.contains(place))
                 && let Ok(Ok(better)) =
@@ -64,11 +68,11 @@ impl Registered {
         Ok((registered, Former(former)))
     }
 
-    /// Waits for an initiator, and returns the way to its relay. Cancel safe.
+    /// Waits for an initiator. Returns the relay's notice, and how to reach that relay. Cancel safe.
     pub(super) async fn next(&mut self, former: &mut Former) -> Result<(Hop, Notice), LostReason> {
         loop {
             tokio::select! {
-                // A move makes the relay in use end its registration, which must not count as a loss.
+                // Poll the search first: a move makes the current relay end its registration, which must not count as a loss.
                 biased;
                 Some(found) = OptionFuture::from(self.search.as_mut()) => match found {
                     Ok(better) => former.merge(self.move_to(better)),
@@ -78,7 +82,8 @@ impl Registered {
                     RelayMessage::Notice(notice) => return Ok((self.control.hop.clone(), notice)),
                     RelayMessage::GoAway(reason) => return Err(LostReason::GoAway(reason)),
                     RelayMessage::Condition if self.control.condition.is_good() => self.stay(),
-                    // Links are also missing for a while when another node starts or stops.
+                    // Wait longer before searching, because mesh links are also missing for a while when another node starts or
+                    // stops.
                     RelayMessage::Condition if self.control.condition.lacks_links => self.plan_search(SEARCH_INTERVAL),
                     RelayMessage::Condition => self.plan_search(SETTLE_TIME),
                 },

@@ -1,4 +1,6 @@
-//! The relays through which a peer reaches a fleet. Those in a pasted string are only a starting point. Internal to the CLI.
+//! Tracks and ranks the relays through which a peer reaches a fleet. Internal to the CLI.
+//!
+//! The relays in an address or invitation are only a starting point: the peer learns the others from the fleet.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -14,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::sync::lock;
 
-/// How long to wait for a first answer, and for a given relay that is not a node.
+/// How long a ranking waits for the first answer, and for a given relay that is a proxy or load balancer rather than a node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Relays that answer within this time of the first are equally near.
 const TOLERANCE: Duration = Duration::from_millis(30);
@@ -42,18 +44,18 @@ pub enum Expiry {
 /// What a peer knows about the state of its relays. This changes too fast to be stored.
 #[derive(Default)]
 struct Conditions {
-    /// According to the relay at which the peer is registered.
+    /// Each relay's condition, according to the relay at which the peer is registered.
     listed: HashMap<Place, Condition>,
-    /// That relay is cut off, so it cannot judge the others.
+    /// Whether the relay at which the peer is registered is cut off from the fleet, so that `listed` is unreliable.
     is_cut_off: bool,
-    /// According to each relay itself, in the last ranking. `None`: the probe failed.
+    /// The condition that each relay reported about itself in the last ranking, or `None` if its probe failed.
     probed: HashMap<Place, Option<Condition>>,
     /// The condition of the relay in use, as last shown to the user.
     reported: Condition,
 }
 
 impl Conditions {
-    /// The condition of `place`, if it is worth naming to another peer.
+    /// The condition of `place`, or `None` if that relay should not be listed in an address for other peers.
     fn usable(&self, place: &Place, is_node: bool) -> Option<Condition> {
         let is_online = self.probed.values().any(Option::is_some);
         match (self.listed.get(place), self.probed.get(place)) {
@@ -97,7 +99,7 @@ impl std::fmt::Debug for Relays {
 }
 
 impl Relays {
-    /// `store` is called after each change.
+    /// Creates the set from the `given` relays and what was `learned` earlier. `store` is called after each change of the latter.
     pub fn new(given: Vec<Place>, learned: Learned, store: impl Fn(&Learned) + Send + Sync + 'static) -> Self {
         Self {
             given,
@@ -127,8 +129,10 @@ impl Relays {
         self.learned.borrow().working.clone()
     }
 
-    /// Returns the relays to name in a new address or code: the one in use and others that work, or the given ones if a proxy is in
-    /// use. Their order does not depend on the one in use, so that a restart prints the same address.
+    /// Returns the relays to list in a new address or code: the one in use and others that work, or the given ones if a proxy is
+    /// in use.
+    ///
+    /// Their order does not depend on the one in use, so that a restart prints the same address.
     #[must_use]
     pub fn to_publish(&self) -> Vec<Place> {
         let Learned { working: Some(working), fleet } = self.learned.borrow().clone() else { return self.given.clone() };
@@ -169,7 +173,10 @@ impl Relays {
         self.expiry.send_if_modified(|known| std::mem::replace(known, expiry) != expiry);
     }
 
-    /// The condition of a relay before 0.4.0, which reports none. Other relays know its budget, but may be wrong about its links.
+    /// Estimates the condition of a relay older than 0.4.0, which reports none.
+    ///
+    /// Only the throttling is taken from the other relays' list: they know its egress budget, but may be wrong about its mesh
+    /// links.
     pub(super) fn presumed_condition(&self, place: &Place) -> Condition {
         let is_throttled = lock(&self.conditions).listed.get(place).is_some_and(|listed| listed.is_throttled);
         Condition { is_throttled, ..Condition::default() }
@@ -193,7 +200,7 @@ impl Relays {
         }
     }
 
-    /// As [`Self::report`] for a new connection, which no other fault affects.
+    /// Like [`Self::report`], but only for throttling, which is the only fault that affects a connection once it is established.
     pub(super) fn report_throttle(&self, place: &Place, condition: Condition) {
         if condition.is_throttled {
             self.report(place, condition);
@@ -236,7 +243,8 @@ impl Relays {
         distinct(learned.working.iter().chain(&self.given).chain(&learned.fleet))
     }
 
-    /// Orders `places` by the condition that `probe` returns, and then by how soon. Equal ones are shuffled, which spreads the load.
+    /// Orders `places` by the condition that `probe` returns, and then by response time. Equal ones are shuffled, which spreads
+    /// the load.
     ///
     /// A given relay that is not a node is a proxy or load balancer that the operator chose. While one answers, the given relays
     /// come before others in the same condition.
