@@ -19,7 +19,7 @@ pub(crate) type Pace = (ChannelUse, Duration);
 
 pub(crate) const LOOKUP: Pace = (ChannelUse::Fleet, Duration::from_secs(2));
 
-/// For large transfers. They use the snapshot connection, where they delay no heartbeat.
+/// The connection and time limit for large transfers. They use the Raft snapshot connection, where they delay no heartbeat.
 pub(crate) const BULK: Pace = (ChannelUse::RaftSnapshot, Duration::from_secs(20));
 
 #[derive(Clone, Debug)]
@@ -44,14 +44,15 @@ impl OtherNodes {
         self.view.hears(node.id())
     }
 
-    /// The caller on the mesh port, which must be a member. The mesh key alone does not make it one.
+    /// Returns the node that sent `request` to the mesh port, or fails if it is not a member. Holding the mesh key does not make
+    /// a node a member.
     pub(crate) fn member_behind<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = request.extensions().get::<PeerIdentity>().map(|peer| peer.node_id);
         let member = caller.filter(|id| self.all().get(*id).is_some_and(|node| node.admitted));
         member.ok_or_else(|| Status::permission_denied("the calling node is not a member of its fleet"))
     }
 
-    /// The nodes that claim each of these DERP keys, with their keys.
+    /// Groups these DERP keys by the nodes that claim them.
     pub(crate) fn by_holder(&self, keys: &[Bytes]) -> BTreeMap<NodeId, Vec<Bytes>> {
         let mut held: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
         for bytes in keys {

@@ -1,8 +1,8 @@
-//! Relates the fleet's invitations to its networks: warns about those that need attention, and revokes those whose network is
-//! removed.
+//! Relates the fleet's tunnel invitations to its networks: warns about those that need attention, and revokes those whose network
+//! is removed.
 //!
-//! An invitation is revoked only if a node has observed the removal. One that an earlier release has orphaned stays valid,
-//! because an upgrade must not refuse a client.
+//! An invitation is revoked only if a node has observed the removal. One whose network was removed under an earlier release stays
+//! valid, because an upgrade must not lock out a client.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use super::policy::{Enforced, Enforcer};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::server::protocol::context::NodeContext;
 
-/// Neither an election nor another node's reload triggers a notification here, so this interval bounds the time to notice them.
+/// The interval between checks. Neither an election nor another node's reload triggers a notification here, so this bounds the
+/// time to notice them.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The ID of the network that each valid invitation was last seen in, by the hash of its secret.
@@ -56,7 +57,7 @@ impl Invitations {
         Some(TunnelStatus { network_ids: enforced.network_ids().into_iter().collect(), ..stored(&self.admin)? })
     }
 
-    /// The findings about invitations. They are only warnings, and change no verdict.
+    /// The health findings about invitations. They are only warnings, so they never make a node or the fleet unhealthy.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let status = self.status().unwrap_or_default();
         if !status.enabled {
@@ -75,7 +76,8 @@ impl Invitations {
         let mut witnessed = Witnessed::new();
         loop {
             let enforced = self.enforcer.enforced();
-            // A node that replays its log passes through removals of the past.
+            // Act only on the latest policy, because a node that replays its Raft log also sees networks that were removed in the
+            // past.
             if self.enforcer.store.is_latest(&enforced.revision)
                 && let Some(status) = self.status_under(&enforced)
                 && !status.network_ids.is_empty()
@@ -94,8 +96,9 @@ impl Invitations {
         }
     }
 
-    /// Keeps the invitations whose network another node may still serve. Without a policy, a network exists for as long as any
-    /// node's file may have it.
+    /// Removes from `due` the invitations whose network another node may still serve.
+    ///
+    /// Without a policy, a network exists for as long as any node's configuration file may define it.
     async fn spare_those_served_elsewhere(&self, due: &mut Vec<(String, Invitation)>) {
         let ask = |_, channel| async move { NodeTunnelsClient::new(channel).list_network_ids(ListNetworkIdsRequest {}).await };
         for (_, answer) in self.enforcer.others.ask_members(LOOKUP, ask).await {
@@ -131,7 +134,8 @@ pub(crate) fn stored(admin: &Admin) -> Option<TunnelStatus> {
     })
 }
 
-/// Updates `witnessed`. Returns the network, and the record that revokes it, of each invitation whose network has gone.
+/// Updates `witnessed`. For each invitation whose network has been removed, returns that network's ID and the record that revokes
+/// the invitation.
 fn witness(status: &TunnelStatus, witnessed: &mut Witnessed) -> Vec<(String, Invitation)> {
     let before = std::mem::take(witnessed);
     let mut due = Vec::new();

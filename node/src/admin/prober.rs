@@ -1,4 +1,4 @@
-//! Checks this node and others as a client would. The results are evidence for each node's verdict (`health.md`).
+//! Checks this node and others as a client would. The results help to decide whether each node is healthy (`health.md`).
 
 mod addresses;
 mod baseline;
@@ -42,7 +42,7 @@ use steps::{Outcome, Steps};
 
 /// The time limit of a probe for which an operator waits.
 const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same for a node that is probably dead.
+/// The time limit of a single login attempt, which is shorter because the node is probably dead.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The prober, unless it is off. Cheap to clone.
@@ -54,7 +54,8 @@ impl Probes {
         self.0.as_ref().map(|prober| prober.latest.lock().clone()).unwrap_or_default()
     }
 
-    /// Probes `other` at once. Returns whether it is worse for clients than it used to be, or than `own`, which it is to replace.
+    /// Probes `other` at once, before it takes over the clients of `own`. Returns whether it fails a check that matters: one that
+    /// it used to pass, or one that `own` passes.
     pub(crate) async fn fails_now(&self, other: &NodeSummary, own: &NodeSummary) -> bool {
         let (Some(prober), Some(record)) = (&self.0, &other.node) else { return false };
         let all = prober.status.probe_targets();
@@ -86,7 +87,8 @@ impl Probes {
         Some(self.0.as_ref()?.dial(entry).await)
     }
 
-    /// Gives access to the stored origins of admission URLs. `update` returns whether it has changed them.
+    /// Calls `update` on the stored origins of the admission URLs that answer for unknown keys with status 200. `update` returns
+    /// whether it has changed them.
     pub(crate) fn update_conforming_urls(&self, update: impl FnOnce(&mut BTreeSet<String>) -> bool) {
         if let Some(prober) = &self.0 {
             prober.baseline.send_if_modified(|baseline| update(&mut baseline.conforming_urls));
@@ -148,7 +150,8 @@ impl Prober {
         let expected = targets::is_unambiguous(&all, target).then_some(target.node);
         let mut outcome = self.steps.run(&target.entry, targets::may_log_in(&all, target), expected).await;
         if !target.is_linked {
-            // The packet had to cross the mesh. Its loss would still count against the target just after the link's repair.
+            // Ignore a lost packet while the mesh link is down, because the packet has to cross it. Otherwise the loss would
+            // still count against the target just after the mesh link is repaired.
             outcome.failed.retain(|check| Code::named(&check.code) != Some(Code::PacketLost));
         }
         if target.node == self.status.own() {

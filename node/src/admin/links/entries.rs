@@ -24,12 +24,13 @@ pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
         && is_absent_or_right(&held.ipv6(), &current.ipv6())
 }
 
-/// As [`leads_to`], but the node's own port beside a proxy counts too, and so does a previous entry while the node serves it.
+/// Like [`leads_to`], but also accepts the node's other entries that still work: its direct port that bypasses a proxy, and
+/// entries from before a configuration change.
 pub(crate) fn leads_to_node(held: &Node, node: &ProbeTarget) -> bool {
     leads_to(held, &node.entry) || node.previous_entries.iter().any(|previous| leads_to(held, previous))
 }
 
-/// Whether `entry` has no address in the family of a client at `address`. That client may or may not have the other family too.
+/// Whether `entry` has disabled the IP family of a client at `address`. That client may or may not have the other family too.
 pub(crate) fn lacks_family_of(entry: &Node, address: IpAddr) -> bool {
     if address.to_canonical().is_ipv4() { entry.ipv4() == NodeAddress::Disabled } else { entry.ipv6() == NodeAddress::Disabled }
 }
@@ -42,7 +43,7 @@ pub(crate) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
     map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.stun_only)
 }
 
-/// What a link's map is compared with.
+/// The fleet's current entries, with which the map of a `causeway link` is compared.
 #[derive(Default)]
 pub(super) struct FleetEntries {
     pub(super) map: Arc<DerpMap>,
@@ -51,8 +52,10 @@ pub(super) struct FleetEntries {
 }
 
 impl FleetEntries {
-    /// Whether `written` leads to the same relays. A link may repeat and reorder entries, and add a relay's own port. A failover map
-    /// also keeps unlisted members.
+    /// Whether the map `written` leads to the same relays as the fleet's.
+    ///
+    /// `causeway link` may repeat and reorder entries, and add the direct port of a relay behind a proxy. A failover map also
+    /// keeps members that the fleet's map does not list.
     pub(super) fn match_map(&self, written: &DerpMap, is_failover_map: bool) -> bool {
         let allowed = || relays(&self.map).chain(self.members.iter().filter(|_| is_failover_map));
         let is_allowed = |held: &Node| allowed().any(|current| leads_to(held, current));
@@ -61,7 +64,7 @@ impl FleetEntries {
     }
 }
 
-/// The nodes that accept clients, listed or not.
+/// The nodes that accept clients, whether or not the DERP map lists them.
 pub(super) fn in_service(status: &Status, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Relay> {
     let targets = status.probe_targets();
     let relay = |summary: &v1::NodeSummary| {

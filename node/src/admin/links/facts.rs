@@ -1,5 +1,5 @@
-//! The facts about this node that links get through its health reports: where its clients come from, and the RTT to other
-//! regions.
+//! Collects the facts about this node that `causeway link` gets through the node's health reports: where its clients come from,
+//! and the RTT to other regions.
 //!
 //! Every change is sent to all nodes, so the facts are coarse.
 
@@ -21,11 +21,12 @@ use crate::dataplane::mesh::Mesh;
 use crate::ingress::derp::outside_logins::OutsideLogins;
 use crate::server::protocol::context::NodeContext;
 
-/// The period of health reports. A node that shuts down must report the departure of its last client before it exits.
+/// How often the facts may be updated, which is the period of health reports. It is short, because a node that shuts down must
+/// report the departure of its last client before it exits.
 const TICK: Duration = Duration::from_millis(250);
 const TICKS_PER_SAMPLE: u64 = 4;
-/// The most `Ideal-Node` names reported per network. A link's report decides which names count, so it must not be able to inflate
-/// the health reports.
+/// The most `Ideal-Node` names reported per network. The report of a `causeway link` decides which names count, and must not be
+/// able to inflate the health reports.
 const IDEAL_NODES_MAX: usize = 128;
 const NAME_LEN_MAX: usize = 128;
 
@@ -91,7 +92,7 @@ impl Links {
         });
     }
 
-    /// The names of the entries in the maps that links have written, or that their control servers serve.
+    /// The names of the entries in the maps that any `causeway link` has written, or that its control server serves.
     fn entry_names(&self) -> BTreeSet<String> {
         let records = self.records.borrow();
         let maps = records.by_token.values().flat_map(|record| [&record.report.written, &record.report.served]).flatten();
@@ -100,8 +101,10 @@ impl Links {
     }
 }
 
-/// Summarises the logins by network. Each login has a network and an `Ideal-Node`. Clients choose that freely, so it counts only
-/// if it is one of `entry_names`.
+/// Summarises the logins by network.
+///
+/// Each login has a network and may have an `Ideal-Node` header, which names the entry that the client would have preferred.
+/// Clients can send any name, so it counts only if it is one of `entry_names`.
 fn summarise<'a>(
     logins: impl Iterator<Item = (NetworkId, Option<&'a str>)>,
     entry_names: impl Fn() -> BTreeSet<String>,

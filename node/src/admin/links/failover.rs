@@ -1,4 +1,4 @@
-//! Finds the servers whose failure a served map would not cover. No I/O.
+//! Finds the relays whose clients would have no substitute in the DERP map that their control server serves. Does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use super::leads_to;
 #[derive(Debug, Clone)]
 pub(crate) struct Relay {
     pub(super) name: String,
-    /// All entries that lead to this relay: its own, its load balancer's, and previous ones.
+    /// All DERP map entries that lead to this relay: its own, its load balancer's, and those from before a configuration change.
     pub(super) entries: Vec<Node>,
     pub(super) host: Option<Host>,
-    /// It has room for another relay's clients, passes its probes, and has all its mesh links.
+    /// Whether the relay has room for another relay's clients, passes its probes, and has all its mesh links.
     pub(super) can_take_over: bool,
 }
 
@@ -27,8 +27,8 @@ impl Relay {
         self.entries.iter().any(|current| leads_to(held, current))
     }
 
-    /// Whether this relay shares a server with the link that connects from `address`. If either is older than 0.5.0, only the
-    /// address can be compared.
+    /// Whether this relay runs on the same server as the `causeway link` that connects from `address`. If either is older than
+    /// 0.5.0, only the address can be compared.
     pub(super) fn is_beside(&self, host: Option<Host>, address: &str) -> bool {
         match (self.host, host) {
             (Some(own), Some(other)) => own.shares_server_with(&other),
@@ -48,7 +48,7 @@ pub(super) fn first_in_a_region<'a>(served: &'a DerpMap, relays: &'a [Relay]) ->
     served.regions.values().filter_map(first).flat_map(|held| relays.iter().filter(|relay| relay.is_at(held)))
 }
 
-/// Why some relay's clients would find no other in their region, with the remedy.
+/// If some relay has no working substitute in its region, returns a message that says so and gives the remedy.
 pub(super) fn missing_substitute(served: &DerpMap, relays: &[Relay]) -> Option<String> {
     let mut exposed = Vec::new();
     let mut regions = BTreeSet::new();

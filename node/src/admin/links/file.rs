@@ -1,5 +1,5 @@
-//! Stores the link records in the data directory. Links and other nodes restore them, so the node still runs if the file
-//! is lost or damaged.
+//! Stores the record of each `causeway link` in the data directory. Those processes and other nodes restore the records, so the
+//! node still runs if the file is lost or damaged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,8 @@ fn read(file: &Path) -> io::Result<LinkRecords> {
     if stored.format == FORMAT { Ok(stored) } else { Err(io::Error::other(format!("unknown format {}", stored.format))) }
 }
 
-/// Writes the file after each essential change, and once more when cancelled. A node that has seen no link writes none.
+/// Writes the file whenever a record's `Essence` changes, and once more when cancelled. A node that has never had a record writes
+/// no file.
 pub(super) async fn keep_saved(file: PathBuf, mut records: watch::Receiver<Records>, job: Job, cancel: CancellationToken) {
     let mut saved = Vec::new();
     loop {

@@ -1,5 +1,7 @@
-//! Checks whether real clients on other machines still reach this node. If they do, failed probes by other nodes point to the
-//! path between the servers. If all clients have stopped answering, that confirms the probes.
+//! Checks whether real clients on other machines still reach this node.
+//!
+//! If they do, failed probes by other nodes point to a fault on the path between the servers. If all clients have stopped
+//! answering, that confirms the probes.
 //!
 //! An idle client sends nothing, so it must be pinged. That would wake phones, so it happens only while a probe fails.
 
@@ -20,7 +22,7 @@ const PINGS_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct Hearing {
     doubted_since: Option<Instant>,
-    /// Whether clients have been pinged since one was last heard from, while the current probes have been failing.
+    /// Whether clients have been pinged since any of them last sent something. Reset when the probes pass again.
     has_pinged: bool,
 }
 
@@ -30,8 +32,11 @@ impl Hearing {
         self.has_pinged
     }
 
-    /// Whether clients still reach the node. Call this every second. Until the clients have had time to answer, an open
-    /// connection suffices. Otherwise the node would lose its position in the map as soon as the probes began to fail.
+    /// Returns whether clients still reach the node. Call this every second, with `is_doubted` set while probes of this node
+    /// fail.
+    ///
+    /// Until the clients have had time to answer, an open connection suffices. Otherwise the node would lose its position in the
+    /// map as soon as the probes began to fail.
     pub(super) fn check(
         &mut self,
         connections: &[Arc<ClientConnection>],

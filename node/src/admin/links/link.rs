@@ -1,4 +1,6 @@
-//! Derives from a link's record its state, its findings, and the operator's next step.
+//! Interprets the record of one `causeway link`: derives its state, its health findings, and the operator's next step.
+//!
+//! "Link" in this file means that process, which delivers the DERP map to a control server (Headscale or Tailscale).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,8 @@ use super::entries::FleetEntries;
 use super::failover::{Relay, first_in_a_region, missing_substitute, names};
 use super::records::Record;
 
-/// How long a change may take after the link's next poll. That covers the manager's limit on restarts.
+/// How long a changed map may take to be served after the link's next poll. This allows for the limit on how often
+/// `causeway link --manage` restarts Headscale.
 const DELIVERY_TIME: Duration = Duration::from_secs(120);
 
 const NOT_RESTARTED: &str = "Headscale does not serve the current map: restart it (`systemctl restart headscale`) with the link's \
@@ -33,7 +36,7 @@ enum State {
     Dead,
     /// The link was run once, rather than as a service.
     Finished,
-    /// The link is silent, but this node might not notice its requests.
+    /// The link is silent, but it may be polling without this node learning of it.
     Unknown,
 }
 
@@ -88,7 +91,7 @@ impl Link {
         })
     }
 
-    /// The latest changes of its map and restarts of its Headscale, oldest first.
+    /// The link's latest map changes and Headscale restarts, oldest first.
     pub(crate) fn changes(&self) -> &[MapChange] {
         &self.record.report.message.changes
     }
@@ -112,7 +115,8 @@ impl Link {
         &self.record.report.message.other_region_ids
     }
 
-    /// Like [`Self::next_step`], for a region that may be new.
+    /// Like [`Self::next_step`], but first reports a conflict if `region_id` is new and another of the control server's maps uses
+    /// it.
     pub(super) fn next_step_for(&self, region_id: u64) -> String {
         let is_written = self.written.as_ref().is_some_and(|map| map.regions.keys().any(|id| id.0 == region_id));
         if is_written || !self.other_region_ids().contains(&region_id) {
@@ -125,7 +129,7 @@ impl Link {
         )
     }
 
-    /// The step that gets this network's clients the fleet's current map, as an imperative clause.
+    /// The operator's next step to get the fleet's current map to this network's clients, as an imperative clause.
     pub(crate) fn next_step(&self) -> String {
         let service = self.service();
         let address = &self.record.contact.address;
@@ -153,7 +157,8 @@ impl Link {
         }
     }
 
-    /// What to do when the link's clients belong to another network. A token never gains rights in one by itself.
+    /// Instructions for moving the link when its clients now belong to another network. A token never gains rights in another
+    /// network automatically.
     pub(crate) fn steps_to_move(&self) -> String {
         let key = &self.network.key;
         let (before, after) = match self.server {
@@ -248,7 +253,7 @@ impl Link {
                 "nothing gives Headscale a new map when a relay fails: run `causeway link --manage` on {address}"
             ));
         }
-        // A link of 0.4.0 does not say which of its problems hold maps back.
+        // Release 0.4.0 of the link reports no `failover_obstacle`, so assume that its first problem blocks new maps.
         let reported = report.failover_obstacle.as_ref().or(report.problems.first()).filter(|why| !why.is_empty());
         if reported.is_some() {
             return reported.cloned();

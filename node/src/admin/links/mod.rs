@@ -1,5 +1,7 @@
-//! Tracks which DERP map each network's clients hold, as its `causeway link` reports it (`enrolment.md`). Every node keeps the
-//! latest report of each link token, outside Raft.
+//! Tracks which DERP map each network's clients hold, as its `causeway link` reports it (`enrolment.md`).
+//!
+//! "Link" in this module means that process, which polls the fleet and delivers the DERP map to a control server (Headscale or
+//! Tailscale). Every node keeps the latest report of each link token, outside Raft.
 
 mod entries;
 mod facts;
@@ -48,7 +50,7 @@ use report::Report;
 use sync::Replica;
 
 const TICK: Duration = Duration::from_secs(1);
-/// The most time that one tick may add. A longer step means that the process was suspended.
+/// The most time by which one tick may age the records. A longer step means that the process was suspended.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
 /// The reports of all links. Cheap to clone.
@@ -96,7 +98,8 @@ impl Links {
         links
     }
 
-    /// The links as they were when the node stopped. Until the control plane runs, their networks are unknown. Blocks.
+    /// Reads the links as they were when the node last stopped. Their networks are unknown until the control plane runs, so each
+    /// gets a placeholder. Blocks.
     pub(crate) fn last_reported(data_dir: &Path) -> Vec<Link> {
         let network = link::Network { id: NetworkId::DEFAULT, key: String::new(), name: String::new() };
         let records = file::load(&data_dir.join(file::NAME)).by_token.into_iter();
@@ -139,7 +142,7 @@ impl Links {
         !links.is_empty() && self.admission.network_names().iter().all(is_linked)
     }
 
-    /// The running links of the default network, after named networks have replaced it.
+    /// The running links whose network no longer admits clients, as when named networks have replaced the default one.
     pub(crate) fn orphaned(&self) -> Vec<Link> {
         let admitting = self.admission.network_names();
         if admitting.is_empty() {
@@ -177,7 +180,7 @@ impl Links {
         ids.into_iter().collect()
     }
 
-    /// For each linked network, the step that gets its clients a changed region.
+    /// For each network with a link, the operator's next step to get a change of this region to its clients.
     pub(crate) fn next_steps(&self, region_id: u64) -> Vec<String> {
         let steps: BTreeSet<String> =
             self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step_for(region_id))).collect();
@@ -189,7 +192,8 @@ impl Links {
         entries::in_service(&self.status, cluster, findings)
     }
 
-    /// Whether each link's map has the pin of this node's certificate, or no entry for its port. `None` without a pin or a link.
+    /// Whether every link's control server serves the current certificate pin of `node`, or has no entry for its port. `None` if
+    /// the node has no pin, or there is no link.
     pub(crate) fn all_serve_pin_of(&self, node: &str) -> Option<bool> {
         let fleet_map = self.fleet_map();
         let own = relays(&fleet_map).find(|entry| entry.name == node)?;

@@ -1,17 +1,18 @@
-//! Interprets the DERP map entries of a relay that has its own port beside a proxy. A link lists the port as `NAME`, and the
-//! proxy as `NAME@proxy`.
+//! Interprets the DERP map entries of a relay that is reachable both through a proxy and on a direct port of its own.
+//!
+//! `causeway link` lists the direct port as `NAME`, and the proxy as `NAME@proxy`.
 
 use causeway_proto::derpmap::entry_name::{EntryName, PROXY_ENDING};
 use causeway_proto::derpmap::{DerpMap, Node};
 
 use super::{Links, relays};
 
-/// The proxy's entry, if `entry` is a relay's own port.
+/// The entry of the relay's proxy, if `entry` is that relay's direct port.
 pub(super) fn proxy_of<'a>(entry: &Node, map: &'a DerpMap) -> Option<&'a Node> {
     map.regions.get(&entry.region_id)?.nodes.iter().find(|other| other.name.strip_suffix(PROXY_ENDING) == Some(&entry.name))
 }
 
-/// Whether the relay `name` is listed with its own port, and clients try another relay before its proxy in every region.
+/// Whether the relay `name` is listed with a direct port, and clients try another relay before its proxy in every region.
 fn bypasses_proxy(map: &DerpMap, name: &str) -> bool {
     let is_its = |entry: &&Node| EntryName::parse(&entry.name).relay == name;
     let is_proxy = |entry: &Node| EntryName::parse(&entry.name).is_proxy;
@@ -19,7 +20,7 @@ fn bypasses_proxy(map: &DerpMap, name: &str) -> bool {
     has_own_port
         && map.regions.values().all(|region| {
             let mut tried = region.nodes.iter().filter(|entry| !entry.stun_only);
-            // Clients skip the relay's own port, because it refuses them.
+            // Assume that the relay's direct port refuses connections, so that clients skip it.
             tried.find(|entry| !is_its(entry) || is_proxy(entry)).is_none_or(|entry| !is_its(&entry))
         })
 }

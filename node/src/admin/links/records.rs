@@ -1,4 +1,4 @@
-//! The latest request and report of each link token, and how two copies merge. No I/O.
+//! Stores the latest request and report of each link token, and merges two nodes' copies of them. Does no I/O.
 //!
 //! A link here is a `causeway link` process, which polls the fleet and publishes its DERP map. It is not a mesh connection.
 //!
@@ -18,12 +18,13 @@ use super::entries::FleetEntries;
 use super::report::Report;
 
 pub(super) const FORMAT: u32 = 1;
-/// Twice the number of tokens that a fleet can have.
+/// The most records that are accepted from other nodes: twice the number of tokens that a fleet can have.
 const RECORDS_MAX: usize = 512;
 /// The polling interval that is assumed for a link that reports none.
 const DEFAULT_INTERVAL_MS: u32 = 30_000;
 const MISSED_POLLS_MAX: u64 = 3;
-/// Allows for a link's timeouts at nodes that are down, and for a restart of its service.
+/// Extra time before a link counts as late or silent. It allows for the link's timeouts at nodes that are down, and for a restart
+/// of its service.
 const MARGIN_MS: u64 = 20_000;
 
 /// Whether this node would learn of a link's request.
@@ -88,7 +89,10 @@ impl Record {
         }
     }
 
-    /// A link of release 0.3.0 sends no report. Nor does a dry run, so only regular requests count as a running link.
+    /// Records a request that has no report.
+    ///
+    /// Links of release 0.3.0 send no reports, but neither does a dry run, so such requests count as a running link only once
+    /// they have kept arriving for a while.
     fn count_request_without_report(&mut self) {
         if self.is_silent() {
             self.contact.unreported_ms = 0;
@@ -180,7 +184,8 @@ impl Records {
         }
     }
 
-    /// The names of the relays that answer a link which still polls, each with the age of the latest such report.
+    /// The names of the relays that answer the probes of a link that still polls, each with the age of the latest report that
+    /// says so.
     pub(super) fn answering(&self) -> BTreeMap<String, Duration> {
         let mut ages = BTreeMap::new();
         for record in self.by_token.values().filter(|record| record.polls() && !record.is_late()) {

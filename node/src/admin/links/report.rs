@@ -1,4 +1,4 @@
-//! Parses, and limits the size of, what a link reports.
+//! Parses the reports of `causeway link`, and limits their size.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ fn parse(json: &[u8]) -> Option<Arc<DerpMap>> {
         return None;
     }
     let mut map = DerpMap::from_json(json).ok()?;
-    // Headscale's debug page does not show the code of a region that the link no longer writes.
+    // Headscale's debug page does not show the code of a region that the link no longer writes, so use the region's ID instead.
     for (id, region) in &mut map.regions {
         if region.region_code.is_empty() {
             region.region_code = id.to_string();

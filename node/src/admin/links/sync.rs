@@ -1,4 +1,4 @@
-//! Synchronises the nodes' copies of the link records.
+//! Synchronises the nodes' copies of the records about each `causeway link`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const MESSAGE_LEN_MAX: usize = 64 << 20;
 pub(crate) struct Replica {
     records: watch::Sender<Records>,
     others: OtherNodes,
-    /// The peers whose release keeps no records.
+    /// The peers that run a release too old to keep these records.
     older: Mutex<BTreeSet<NodeId>>,
 }
 

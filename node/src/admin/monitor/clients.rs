@@ -1,4 +1,6 @@
-//! Answers `ListClients`. Rates are measured on demand, so clients cost nothing while no operator looks at them.
+//! Implements the `ListClients` RPC: lists the busiest clients of this node or of the fleet.
+//!
+//! Rates are measured on demand, so clients cost nothing while no operator looks at them.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -19,7 +21,7 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::dataplane::networks::Machine;
 
-/// The deepest that a list can be paged, because each node sends everything up to the end of the page.
+/// The maximum of a request's offset plus its limit. It is bounded because each node sends all entries up to the end of the page.
 const DEPTH_MAX: u32 = 1_000;
 const DEFAULT_LIMIT: u32 = 50;
 const SEARCH_LEN_MAX: usize = 256;
@@ -56,13 +58,13 @@ pub(super) struct Baselines(Mutex<VecDeque<Arc<Baseline>>>);
 
 impl Baselines {
     pub(super) fn expire(&self) {
-        // The lock is held while a baseline is taken.
+        // Skip this round rather than wait, because the lock is held for as long as a baseline is being taken.
         if let Some(mut baselines) = self.0.try_lock() {
             baselines.retain(|baseline| baseline.at.elapsed() < BASELINE_AGE_MAX);
         }
     }
 
-    /// The baseline to measure from. Blocks.
+    /// Returns the older baseline, from which rates are measured. Takes a new one first if that is due. Blocks.
     fn get(&self, registry: &Registry) -> Arc<Baseline> {
         let mut baselines = self.0.lock();
         if baselines.back().is_none_or(|newest| newest.at.elapsed() >= BASELINE_INTERVAL) {
@@ -86,7 +88,7 @@ pub(super) struct Search {
 impl Search {
     pub(super) fn new(request: &ListClientsRequest) -> Self {
         let text = request.search.trim();
-        // Views end a shortened name or key with an ellipsis.
+        // The operator may have pasted a name or key that was displayed shortened, with a trailing ellipsis.
         let text = if request.exact { text } else { text.trim_end_matches('…') };
         Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
     }
@@ -143,7 +145,8 @@ pub(super) fn page_end(request: &ListClientsRequest) -> Result<u32, Status> {
 }
 
 impl Monitor {
-    /// This node's clients, from the first one to the end of the page.
+    /// Lists this node's clients, busiest first. Includes those before the request's offset, so that the lists of several nodes
+    /// can be merged.
     pub(super) async fn own_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
         let (search, count) = (Search::new(request), page_end(request)? as usize);
         let (monitor, failed) = (Arc::clone(self), |error: JoinError| Status::internal(error.to_string()));
@@ -208,7 +211,7 @@ impl Monitor {
     }
 }
 
-/// A connection with its payload from and to the client.
+/// A connection with its payload byte counts and rates, each as `[from the client, to the client]`.
 struct Measured {
     connection: Arc<ClientConnection>,
     bytes: [u64; 2],
@@ -224,7 +227,7 @@ impl Measured {
         let Self { connection, bytes: [sent_bytes, received_bytes], rates: [sent_rate, received_rate] } = self;
         let (facts, machine, queue) =
             (connection.facts(), connection.meter.machine().unwrap_or_default(), connection.outbox().queue());
-        // The wait of the last packet says nothing about a client that has received none lately.
+        // The queueing delay of the last packet is stale if the client has received none lately.
         let last_wait = if *received_rate > 0.0 { queue.last_wait } else { Duration::ZERO };
         Client {
             key: facts.key.to_text(),

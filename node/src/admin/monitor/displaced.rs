@@ -11,7 +11,8 @@ use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::ClientConnection;
 
 impl Monitor {
-    /// `None` if this node is the client's first choice.
+    /// Describes which node the client would have preferred, and when it may return there. `None` if this node is its first
+    /// choice.
     pub(super) fn displacement(&self, connection: &ClientConnection) -> Option<Displacement> {
         let ideal = EntryName::parse(connection.software.ideal_node.as_deref()?);
         if ideal.relay == self.name {
@@ -39,7 +40,8 @@ impl Monitor {
         connections.iter().filter(|connection| self.displacement(connection).is_some()).count() as u64
     }
 
-    /// The region of the DERP map that has the node `name` as its own. In single-region mode, that is not the node's region.
+    /// The DERP map region that lists the node `name` under that name. In single-region mode, this differs from the node's
+    /// configured region.
     pub(super) fn region_of(&self, name: &str) -> Option<RegionId> {
         let map = self.fleet_map();
         let listing = map.regions.iter().find(|(_, region)| region.nodes.iter().any(|entry| entry.name == name));

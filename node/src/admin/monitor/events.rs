@@ -1,7 +1,7 @@
 //! The fleet's event log. Each node has a full copy outside Raft, so that it also records the time without a quorum.
 //!
-//! Every process numbers its own events, and nodes exchange them without gaps, so the highest number per origin describes
-//! everything that a copy holds.
+//! Each event has an `origin`, normally the ID of the process that recorded it, and a sequence number within that origin. Nodes
+//! exchange events without gaps, so a cursor with the highest number of each origin describes everything that a copy holds.
 
 mod guests;
 mod map_changes;
@@ -28,7 +28,7 @@ const EVENTS_MAX: usize = 4_000;
 const TEXT_LEN_MAX: usize = 512;
 /// The largest message, enough for a full log with the longest texts.
 pub(super) const PAGE_LEN_MAX: usize = 24 << 20;
-/// A command that retries does not repeat its failure in the log within this time.
+/// An identical failure of an operator's action is not recorded again within this time, so that a retrying command logs it once.
 const REPEAT_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Events {
         let recent = self.all.iter().rev().take_while(|event| event.at_us >= request.since_us);
         let mut events: Vec<Event> = recent.filter(|event| lacks(cursor, event)).take(limit).cloned().collect();
         events.reverse();
-        // The caller may have come from a node that is ahead of this one.
+        // Only raise the cursor, because the caller may have got it from a node that is ahead of this one.
         self.cursor.sequences.iter().for_each(|(origin, sequence)| raise(cursor, origin, *sequence));
         events
     }
@@ -148,7 +148,7 @@ impl EventLog {
         EventPage { events: lacking.cloned().collect(), cursor: Some(events.cursor.clone()) }
     }
 
-    /// Answers `ListEvents`. Waits up to `wait` for an event if there is none.
+    /// Implements the `ListEvents` RPC. If no event matches, waits up to `wait` for one.
     pub(super) async fn list(&self, request: &ListEventsRequest, wait: Duration) -> EventPage {
         let (mut changes, deadline) = (self.events.subscribe(), Instant::now() + wait);
         let mut cursor = request.after.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The fleet's health as this node sees it.
+//! Builds the fleet's health report, as this node sees it, from the status of the nodes and the findings of the health checks.
 
 use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding, Severity};
@@ -33,8 +33,9 @@ impl Snapshot {
         Self { own: status.own(), cluster, findings, map_links: Vec::new() }
     }
 
-    /// Takes a snapshot that includes links and invitations. These add only warnings, and change no
-    /// verdict.
+    /// Takes a snapshot that also has the findings about each `causeway link` and about tunnel invitations.
+    ///
+    /// Those findings are only warnings, so they do not change whether a node or the fleet counts as healthy.
     pub(super) fn complete(status: &Status, links: &Links, invitations: Option<&Invitations>) -> Self {
         let mut snapshot = Self::take(status);
         for link in links.all() {
@@ -51,7 +52,7 @@ impl Snapshot {
         snapshot
     }
 
-    /// Each node's record with the rest of its summary, by name.
+    /// Each node's record and summary, in order of node name.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&v1::NodeRecord, &v1::NodeSummary)> {
         self.cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary)))
     }

@@ -18,11 +18,12 @@ const WINDOW: Duration = Duration::from_secs(2);
 const OTHERS_WINDOW: Duration = Duration::from_secs(1);
 pub(super) const DURATION_MAX: Duration = WINDOW.saturating_add(OTHERS_WINDOW);
 
-/// Short enough to show heavy loss on an idle connection.
+/// The interval between pings. It is short, so that heavy loss shows even on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_millis(10);
 const PINGS_IN_FLIGHT_MAX: usize = 8;
 
-/// From this delay on, and after a loss, other clients are pinged too. That shows whether the fault is at the node's end.
+/// If the client's added delay reaches this, or its connection has loss, other clients are pinged too. That shows whether the
+/// fault is at the node's end.
 const DELAY_TO_COMPARE_US: u32 = 30_000;
 const OTHERS_MAX: usize = 4;
 

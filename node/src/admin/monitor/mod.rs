@@ -126,7 +126,7 @@ impl Monitor {
     }
 }
 
-/// Whole microseconds, for a field of 32 bits.
+/// Converts `time` to whole microseconds, saturating at `u32::MAX`.
 fn micros(time: std::time::Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
 }

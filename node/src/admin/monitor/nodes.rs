@@ -1,4 +1,4 @@
-//! Answers `GetFleet`.
+//! Implements the `GetFleet` RPC: reports the fleet's health, each node's statistics, and the recent traffic.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::dataplane::mesh::LinkStatus;
 
 impl Monitor {
-    /// This node's part: its statistics and its history.
+    /// This node's part of the report: its statistics and, if requested, its traffic history.
     pub(super) fn own_report(&self, request: GetFleetRequest) -> Fleet {
         let history = if request.with_history { self.traffic.of(self.status.own()) } else { Vec::new() };
         let nodes = vec![Node { stats: Some(self.stats()), ..Node::default() }];
@@ -30,7 +30,7 @@ impl Monitor {
         let ask = |_, channel| async move { Ok(MonitorClient::new(channel).get_fleet(request).await?.into_inner()) };
         let others = self.others.ask(LOOKUP, ask).await.into_iter().map(|(node, answer)| (node.id(), answer));
         let mut answers: BTreeMap<NodeId, Result<Fleet, String>> = others.chain([(self.status.own(), Ok(own))]).collect();
-        // Releases before 0.6.0 report their samples only here.
+        // Releases before 0.6.0 do not push their traffic samples to peers, so take the samples from their answers.
         for (node, answer) in &answers {
             if let Ok(answer) = answer {
                 self.traffic.merge(*node, &answer.history, answer.at_us, at_us);

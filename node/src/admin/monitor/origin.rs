@@ -33,14 +33,17 @@ impl Monitor {
         Ok(choice::choose(&facts))
     }
 
-    /// The client's connections as the nodes reported them. Claims stand in for nodes that could not be asked, or that only link
-    /// to the client's derper.
+    /// The client's connections, as the nodes reported them.
+    ///
+    /// Presence claims are used instead for a node that could not be asked, or that reaches the client only through a meshed
+    /// `derper` (Tailscale's DERP server).
     fn connections(&self, key: NodePublic, page: &ClientPage) -> Vec<Connection> {
         let (nodes, claims) = (self.others.all(), self.view.claims(&key.into()));
         let mut connections = Vec::new();
         for node in nodes.iter() {
             let name = &node.record.name;
-            // A rebuilt node has the name of its predecessor, which is never up.
+            // A rebuilt node has the same name as the node that it replaced. That one is never up, so this check keeps the two
+            // apart.
             let is_asked = node.id() == nodes.own() || self.others.is_up(node);
             let has_answered = is_asked && page.unanswered.iter().all(|silent| silent.node != *name);
             for client in page.clients.iter().filter(|client| has_answered && client.node == *name) {

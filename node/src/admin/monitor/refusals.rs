@@ -1,4 +1,4 @@
-//! Answers `ListRefusals`.
+//! Implements the `ListRefusals` RPC: lists the client keys that this node or the fleet recently refused.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -17,7 +17,9 @@ use crate::dataplane::clients::refusals::RefusedKey;
 use crate::dataplane::networks::Machine;
 
 impl Monitor {
-    /// This node's refusals, from the first one to the end of the page.
+    /// Lists the keys that this node refused: first those that are still retrying, and then the most recent.
+    ///
+    /// Includes the entries before the request's offset, so that the lists of several nodes can be merged.
     pub(super) async fn own_refusals(self: &Arc<Self>, request: &ListClientsRequest) -> Result<RefusalPage, Status> {
         let (monitor, search, count) = (Arc::clone(self), Search::new(request), page_end(request)? as usize);
         spawn_blocking(move || monitor.find_refusals(&search, count)).await.map_err(|error| Status::internal(error.to_string()))

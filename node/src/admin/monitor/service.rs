@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) struct MonitorService {
     monitor: Arc<Monitor>,
-    /// False on the mesh port, where a node answers for itself.
+    /// Whether answers cover the whole fleet. False on the mesh port, where a node answers only for itself.
     is_for_fleet: bool,
     cancel: CancellationToken,
 }

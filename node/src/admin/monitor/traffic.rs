@@ -37,7 +37,7 @@ impl Monitor {
         }
     }
 
-    /// The counters behind the rates of a sample, in their order, without probes.
+    /// The counters from which a sample's rates are computed, in the order of its fields. Probe traffic is excluded.
     fn totals(&self) -> [u64; 5] {
         let (totals, probe_bytes) = (self.accounting.totals(), self.registry.networks().egress().probe_bytes());
         [

@@ -41,7 +41,7 @@ impl Details {
     }
 }
 
-/// For fields that read well as they are.
+/// Uses the same text for the audit log and for the event.
 impl<T: AsRef<str> + ?Sized> From<&T> for Details {
     fn from(fields: &T) -> Self {
         Self { fields: fields.as_ref().to_owned(), summary: fields.as_ref().to_owned() }

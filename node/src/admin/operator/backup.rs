@@ -169,7 +169,7 @@ impl Serving {
         done.map(|()| Restored { replaced }).map_err(Status::failed_precondition)
     }
 
-    /// Refuses a policy that this release cannot use, or that would open a relay which the current one closes.
+    /// Refuses a policy that this release cannot use, or that would admit every client although the current policy does not.
     async fn check_policy(&self, encoded: &[u8]) -> Result<(), Status> {
         let (Some(enforcer), Ok(content)) = (self.parts.handles.get::<Arc<Enforcer>>(), Content::decode(encoded)) else {
             return Err(Status::invalid_argument("this node cannot read it"));

@@ -47,13 +47,13 @@ const ADMISSION_DEADLINE: Duration = Duration::from_secs(6);
 /// The most clients of a draining node whose admission is checked at another node.
 pub(crate) const CLIENTS_CHECKED: usize = 1024;
 
-/// How long a drain that was undone is reported. Provisioning commands retry a broken connection for half as long.
+/// How long the status still reports that a drain was undone. Provisioning commands retry a broken connection for half as long.
 const UNDONE_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// The interval between checks of whether a rollout still holds its lock.
 const LOCK_CHECK_PERIOD: Duration = Duration::from_millis(500);
 
-/// Finds the clients and links that may know no other node.
+/// A callback that finds the clients and `causeway link` processes that may know of no node other than this one.
 pub(crate) struct ListDependents(pub(crate) Box<dyn Fn() -> BoxFuture<'static, v1::Dependents> + Send + Sync>);
 
 impl std::fmt::Debug for ListDependents {
@@ -132,7 +132,8 @@ impl DrainDesk {
         }
     }
 
-    /// Records why a drain on trial is undone.
+    /// Records why a drain was undone: a trial before the drain showed that clients still need this node. `None` clears the
+    /// reason.
     pub(crate) fn set_undone(&self, why: Option<String>) {
         if let Some(owner) = self.0.get() {
             *owner.undone.lock() = why.map(|why| (why, Instant::now()));
@@ -145,14 +146,14 @@ impl DrainDesk {
         }
     }
 
-    /// Sets the sources that are checked before another node's clients move here.
+    /// Sets the admission sources that are asked whether a draining node's clients would be admitted here.
     pub(crate) fn set_admission(&self, policy: Arc<Policy>) {
         if let Some(owner) = self.0.get() {
             owner.admission.get_or_init(|| policy);
         }
     }
 
-    /// Returns when the rollout that holds the lock now has released or lost it.
+    /// Waits until the rollout that currently holds the lock has released or lost it.
     pub(crate) async fn rollout_ended(&self) {
         let holder = || Some(self.0.get()?.ownership.lock().holder(Instant::now())?.id);
         let Some(current) = holder() else { return };
@@ -291,7 +292,7 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
     let deadline = match call.wish {
         Some(_) => CHANGE_DEADLINE,
         None if call.check_admission => QUERY_DEADLINE + ADMISSION_DEADLINE,
-        // That node probes and queries the others.
+        // Allow more time, because that node must probe and query the other nodes to answer.
         None if matches!(action_of(&call), Some(Action::ListDependents(_))) => CHANGE_DEADLINE,
         None => QUERY_DEADLINE,
     };
@@ -315,7 +316,7 @@ pub(super) async fn ask(
     options: Option<v1::MaintenanceOptions>,
 ) -> Result<Response<v1::DrainStatus>, Status> {
     if let Some(Wish::Drain(drain)) = &mut wish {
-        // The target may run an older release.
+        // Normalise the reason before forwarding it, because the target may run an older release.
         drain.normalise_reason();
     }
     let answer = match options.clone().and_then(|options| options.action) {
@@ -353,7 +354,7 @@ fn find(parts: &OperatorParts, node: &str) -> Result<NodeId, Status> {
 
 /// Applies a rollout action on this node and on all that answer. Reports the lock of another rollout if any node knows one.
 async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> Answer {
-    // Viewers may call `GetDrain`, which carries these actions.
+    // Check the role here, because these actions arrive in `GetDrain`, which viewers may call too.
     if caller.role != Role::Operator {
         return Err(Status::permission_denied("a rollout needs a certificate with the role operator"));
     }

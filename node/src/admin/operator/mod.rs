@@ -79,7 +79,7 @@ pub struct OperatorParts {
     pub peers: PeerChannels,
     /// Provides the fleet CA's certificate.
     pub tls: Arc<MeshTls>,
-    /// Epoch and boot id of this process, as in [`v1::NodeStatus`].
+    /// The epoch of this process, as in [`v1::NodeStatus`].
     pub epoch: u64,
     /// The boot ID, as 32 hex digits.
     pub boot_id: String,
@@ -89,7 +89,7 @@ pub struct OperatorParts {
     pub site: Arc<Site>,
     /// The clients connected to this node.
     pub registry: Arc<Registry>,
-    /// Links to other nodes.
+    /// The mesh links to other nodes.
     pub mesh: Arc<Mesh>,
     /// The router, for tracing a packet's route.
     pub router: Arc<Router>,
@@ -103,7 +103,7 @@ pub struct OperatorParts {
     pub reload: ReloadHandle,
     /// When the process began to serve.
     pub started: Instant,
-    /// The node forms its fleet by itself.
+    /// Whether the node forms a fleet by itself, without other nodes.
     pub standalone: bool,
     /// Tracks the tasks of streaming responses.
     pub tracker: TaskTracker,
@@ -192,7 +192,7 @@ fn peer_status(record: &v1::NodeRecord, owner: Option<&OwnerStatus>, link: Optio
         name: record.name.clone(),
         watch_live: owner.is_some_and(|owner| owner.validity.is_live()),
         link_up: link.is_some_and(|link| link.up),
-        // A peer that was never heard from gets the maximum age.
+        // A peer from which nothing was ever received gets the maximum age.
         last_heard_ms: heard.map_or(u64::MAX, |heard| whole_ms(now.saturating_duration_since(heard))),
         known_seq: owner.map_or(0, |owner| owner.seq),
         last_error: link.map(|link| link.last_error.clone()).unwrap_or_default(),
@@ -206,8 +206,8 @@ impl Operator for OperatorService {
     async fn get_node_status(&self, _: Request<v1::GetNodeStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         let parts = &self.parts;
         let health = &parts.site.health;
-        // Installers wait for `ready`, so a node on standby for its budget must report it rather than wait for the billing
-        // day.
+        // A node that is on standby because of its egress budget still reports `ready`. Installers wait for that, and would
+        // otherwise wait until the billing day.
         let not_ready_because = if health.is_only_on_standby() { Vec::new() } else { health.not_ready_because() };
         Ok(Response::new(v1::NodeStatus {
             node: self.own_record(),
@@ -243,7 +243,8 @@ impl Operator for OperatorService {
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
         let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
         let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed, only_if_down } = legacy::from_request(request)?;
-        // Clients of the first release evict running nodes without `even_if_alive`. A signed request must set it.
+        // The first release's CLI sets neither flag, and expects running nodes to be evicted. Keep that working for unsigned
+        // requests; a signed request must set `even_if_alive`.
         let even_if_alive = even_if_alive || (signed.is_none() && !only_if_down);
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
         let name = self.parts.name_of(&node);
@@ -501,7 +502,7 @@ impl OperatorParts {
 pub struct PacketParts {
     /// The clients connected to this node.
     pub registry: Arc<Registry>,
-    /// Links to other nodes.
+    /// The mesh links to other nodes.
     pub mesh: Arc<Mesh>,
     /// The router, for tracing a packet's route.
     pub router: Arc<Router>,

@@ -42,7 +42,7 @@ pub(crate) struct NetworksService {
     pub(crate) admission: Arc<Policy>,
     pub(crate) usage: Arc<Usage>,
     pub(crate) pushed: Arc<PushedNames>,
-    /// `None` on the mesh port, where a node answers for itself.
+    /// The other nodes to ask. `None` on the mesh port, where a node answers only for itself.
     pub(crate) fleet: Option<OtherNodes>,
 }
 
@@ -125,7 +125,7 @@ impl NetworksService {
     async fn find(&self, mut request: FindClientsRequest) -> Report {
         let asked = request.clone();
         let own = move |service: &Self| Ok(Report { clients: service.clients(&asked), ..Report::default() });
-        // Sending every key to every node would cost keys times nodes.
+        // Send each key only to the nodes that claim it. Sending every key to every node would cost keys times nodes.
         let is_for_holders = request.connected_only && request.name.is_empty() && !request.keys.is_empty();
         let held =
             self.fleet.as_ref().filter(|_| is_for_holders).map(|fleet| fleet.by_holder(&std::mem::take(&mut request.keys)));
@@ -151,7 +151,7 @@ impl NetworksService {
         (from.network != to.network && !to.peers.contains(&from.network)).then(|| [from.network.clone(), to.network.clone()])
     }
 
-    /// The network of that name, unless names for it would be a mistake.
+    /// The network whose machine names are to be set. Refuses the default network if only named networks admit clients.
     pub(super) fn network_for_names(&self, name: &str) -> Result<Arc<Network>, Status> {
         let admitting = self.admission.network_names();
         if self.fleet.is_some() && name == DEFAULT_NETWORK && admitting.last().is_some_and(|last| last != DEFAULT_NETWORK) {
@@ -170,7 +170,7 @@ impl NetworksService {
         let network = self.network_for_names(&list.network)?;
         let before = network.rosters();
         let done = self.replace_names(list).await;
-        // `derpmap sync --watch` repeats the same list all day.
+        // Do not audit an unchanged list, because `derpmap sync --watch` sends the same one all day.
         let is_unchanged = done.is_ok() && before.first().zip(network.rosters().first()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
         if is_unchanged { done } else { audit::record(caller, "set_names", &details, done) }
     }
@@ -295,7 +295,7 @@ impl networks_server::Networks for NetworksService {
         let key = convert::node_public("key", &request.key)?;
         let servers = request.servers;
         let own = move |service: &Self| {
-            // The doctor's packets would bypass the throttle.
+            // Refuse while throttled, because the packets of `causeway doctor` would bypass the throttle.
             if service.registry.networks().egress().is_throttled() {
                 return Err(Status::resource_exhausted("its egress budget is spent"));
             }
@@ -310,7 +310,8 @@ impl networks_server::Networks for NetworksService {
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {
         let network = self.network(&request.get_ref().network)?;
-        // The node that receives a push requests this digest from all others.
+        // The node that receives a list of names requests this digest from all others, so the request shows that a list was just
+        // pushed.
         self.pushed.note_push(&network);
         self.here(move |service| Ok(Response::new(NamesDigest { digest: service.pushed.digest(&network) }))).await
     }

@@ -38,7 +38,8 @@ impl PolicyService {
         PolicyServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)
     }
 
-    /// Warns of each link whose network `content` would remove, close, or leave without its sources.
+    /// Warns of each `causeway link` whose network the policy `content` would remove, close, or leave without its admission
+    /// sources.
     async fn orphaned_links(&self, content: Content) -> Result<Vec<String>, Status> {
         let mut links = self.parts.handles.get::<Links>().map(|links| links.all()).unwrap_or_default();
         if links.is_empty() {
@@ -64,7 +65,8 @@ impl PolicyService {
         if ending.is_empty() {
             return None;
         }
-        // They are not revoked if both the leader and the CLI are release 0.3.0.
+        // The invitations are not revoked if both the leader and the CLI run release 0.3.0, so add a caveat if the releases
+        // differ.
         let is_mixed = self
             .parts
             .status
@@ -90,7 +92,7 @@ impl PolicyService {
     }
 }
 
-/// Each node's name and answer, and the nodes without one.
+/// Splits `answers` into the nodes that answered, each with its name, and those that did not.
 pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>) -> (Vec<(String, T)>, Vec<Missing>) {
     let (mut answered, mut missing) = (Vec::new(), Vec::new());
     for (node, answer) in answers {
@@ -102,7 +104,9 @@ pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>
     (answered, missing)
 }
 
-/// Counts each client once, and removes the keys from `effects`. Release 0.3.0 sends no keys, so its counts are added.
+/// Sums the nodes' `effects`, counting each client once, and removes the keys from them.
+///
+/// Nodes of release 0.3.0 send no keys, so their counts are added as they are.
 fn take_total(effects: &mut [Effect]) -> Effect {
     let (mut distinct, mut counts) = (<[HashSet<u64>; 4]>::default(), [0; 4]);
     for effect in effects {
@@ -124,7 +128,7 @@ impl Policy for PolicyService {
         if self.parts.status.fleet_id().is_empty() {
             return Err(Status::unavailable("this node has not joined a fleet yet"));
         }
-        // A revision that cannot be unsealed can still be replaced.
+        // If the revision cannot be decrypted, return only its number, so that it can still be replaced.
         let unreadable = |_| Revision { number: store.number(), ..Revision::default() };
         let mut revision = store.committed(request.get_ref().previous.into()).unwrap_or_else(unreadable);
         revision

@@ -65,7 +65,7 @@ pub(super) fn committed_entry(key: ClaimKey, claims: &[CommittedClaim], nodes: &
             kind: kind(&key, claim.behind_derper),
             epoch: claim.epoch.0,
             valid: !claim.fenced,
-            // Only an observing node prefers one claim, so a consistent read marks none.
+            // Which claim is preferred depends on the observing node, so a consistent read marks none.
             preferred: false,
             why: if claim.fenced { "committed by Raft, fenced" } else { "committed by Raft" }.to_owned(),
             node_name,
@@ -79,7 +79,7 @@ pub(super) fn committed_entry(key: ClaimKey, claims: &[CommittedClaim], nodes: &
     }
 }
 
-/// Counts with the nodes' names.
+/// Converts presence counts to their RPC message, and adds the nodes' names.
 pub(super) fn counted(space: KeySpace, counts: &PresenceCounts, nodes: &NodeSet) -> v1::PresenceCount {
     let by_node = counts.by_node.iter().map(|(node, claims)| v1::NodeClaims {
         node_id: node.0,

@@ -36,7 +36,7 @@ use limits::{CALLS_MAX, Limits};
 pub use port::OperatorPort;
 pub use socket::{OperatorSocket, SocketError};
 
-// As named in release 96b31bc.
+// The name that this type had in release 96b31bc.
 pub use OperatorServer as OperatorDoor;
 
 /// Accepted connections that wait for the server.

@@ -1,4 +1,5 @@
-//! The `Tokens` service: creates, lists and revokes join and link tokens. [`port`] serves their holders.
+//! The `Tokens` service: creates, lists and revokes the tokens for `causeway join` and `causeway link`. [`port`] serves their
+//! holders.
 
 mod port;
 mod predecessor;

@@ -93,7 +93,7 @@ pub(super) async fn certificates(
             fleet.delete(&name, request.signed.as_ref()).await,
         )
         .map_err(|error| match error {
-            // Repeating the request would add a second certificate.
+            // Do not report the request as safe to retry, because repeating it would add a second certificate.
             AdminError::NotApplied(why) if request.add => AdminError::Unavailable(why),
             error => error,
         })?;

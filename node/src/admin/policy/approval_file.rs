@@ -1,4 +1,4 @@
-//! Keeps the answers of the admission sources in `DATA_DIR/approvals`.
+//! Stores the admission sources' decisions about clients in `DATA_DIR/approvals`, so that they survive a restart.
 
 use std::fs::File;
 use std::io::{self, Seek, Write};

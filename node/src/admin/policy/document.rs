@@ -58,7 +58,8 @@ impl Document {
     pub(crate) fn parse(content: &Content) -> Result<Self, ConfigError> {
         let table: toml::Table = parse(Path::new(""), &content.toml, &[])?;
         if let Some(key) = key_with_unit(&table.into()) {
-            // Release 0.3.0 could not read the stored text, and would admit no client after a rollback.
+            // Refuse values with units: after a rollback, release 0.3.0 could not read the stored policy, and would admit no
+            // client.
             let problem = Problem::new(key, "expected a number: to use units, apply the policy with `causeway` 0.4.0 or later");
             return Err(ConfigError::new(Path::new(""), vec![problem]));
         }

@@ -50,16 +50,16 @@ pub(crate) struct Enforced {
     /// The policy's revision. Its number is 0 if there is no policy.
     pub(crate) revision: Revision,
     local: Local,
-    /// Whether admission follows the revision rather than the node's file.
+    /// Whether the admission rules come from the policy rather than from the node's configuration file.
     pub(crate) sets_admission: bool,
-    /// The keys of `[limits]` that follow the revision.
+    /// The keys of `[limits]` that the policy sets.
     set_limits: Vec<String>,
     pub(crate) sections: Sections,
     /// Why the node has lost its policy. It then admits no client, because its own rules may be open.
     lost: Option<String>,
     /// The stamps of the node's own key lists at the time when the revision was applied.
     list_stamps: Vec<FileStamp>,
-    /// Whether the node's own sources have changed since then.
+    /// Whether the admission sources in the node's configuration file have changed since the revision was applied.
     is_edited: bool,
 }
 
@@ -113,7 +113,7 @@ impl Enforced {
         all.map(|settings| (settings.name.clone(), settings.key.clone())).collect()
     }
 
-    /// Why the node admits no client, if that is so.
+    /// If the node admits no client because it lacks its policy, returns the reason.
     fn closed_because(&self) -> Option<&str> {
         let is_waiting = self.local.section.require_policy && !self.sets_admission;
         self.lost.as_deref().or(is_waiting.then_some("`admission.require_policy` is set, and it has no policy with [admission]"))
@@ -259,7 +259,7 @@ impl Enforcer {
         }
     }
 
-    /// Reads the node's own unusable files again. Blocks.
+    /// Reads the node's own admission files again if some were unusable, and applies them if any has been repaired. Blocks.
     fn retry_files(&self) {
         let _changing = self.changing.lock();
         let old = self.enforced();
@@ -295,7 +295,8 @@ impl Enforcer {
         }
     }
 
-    /// Keeps the policy's copy outside the Raft log current. A stalled disk delays no revision.
+    /// Keeps the copy of the policy that is stored outside the Raft log current. This runs separately from enforcement, so that a
+    /// stalled disk delays no revision.
     async fn keep_copy(self: &Arc<Self>) {
         let mut changes = self.subscribe();
         loop {
@@ -366,7 +367,8 @@ impl Enforcer {
         }
     }
 
-    /// Whether a new node gets its admission rules from the fleet. If not, the fleet is open.
+    /// Whether a new node gets its admission rules from the fleet's policy. `Ok(false)` means that it needs none, because the
+    /// fleet admits every client.
     ///
     /// # Errors
     /// The rules are in this node's file, so the new node would admit every client.

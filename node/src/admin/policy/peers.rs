@@ -1,4 +1,5 @@
-//! Admission between nodes: each fetches the others' approvals, and reports itself if its rules differ from theirs.
+//! Shares admission state between nodes: each node fetches the others' approvals of clients, and raises a finding if its own
+//! admission rules differ from theirs.
 //!
 //! Health reports carry a sequence number, so a node is asked only when it has changes.
 
@@ -27,7 +28,7 @@ use crate::base::lifecycle::tasks::spawn_blocking;
 /// A difference is reported once it has lasted this long, which is more than a change takes to spread.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
 const STATE_LEN_MAX: usize = 128 << 20;
-/// Enough for 32 full sources.
+/// The most pages that one pull fetches, which is enough for 32 full admission sources.
 const PAGES_MAX: usize = 1_024;
 /// The most nodes that are queried concurrently.
 const PULLS_MAX: usize = 16;

@@ -1,5 +1,7 @@
-//! The checks that each node has ever passed from here. They distinguish an outage from a node that this one could never reach,
-//! and are stored, so that a restart does not turn the first into the second.
+//! Records which checks each node has ever passed when probed from this node.
+//!
+//! That distinguishes an outage from a node that this one could never reach. The record is stored, so that an outage is still
+//! recognised as one after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -70,7 +72,8 @@ impl Baseline {
         self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry)).map(Passed::proofs).unwrap_or_default()
     }
 
-    /// Marks the failed checks of `node` that have passed before, there or at a node other than `own`.
+    /// Marks each failed check of `node` with where it has passed before: at the node's current addresses, at its earlier ones,
+    /// or at a third node other than `own`.
     pub(super) fn annotate(&self, own: NodeId, node: NodeId, entry: &Node, outcome: &mut Outcome) {
         for check in &mut outcome.failed {
             let mut others = self.nodes.iter().filter(|(other, _)| ![own.0, node.0].contains(other));

@@ -1,6 +1,6 @@
-//! Logs in at the own ports of other nodes that are behind a proxy (`behind-a-proxy.md`).
+//! Logs in at the direct ports on which nodes behind a proxy can also be reached, called their own ports (`behind-a-proxy.md`).
 //!
-//! The target verifies its port from the logins that arrive, so no result is reported, and none affects a verdict.
+//! The target verifies its port from the logins that arrive, so no result is reported, and none affects a node's health.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

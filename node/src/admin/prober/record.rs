@@ -1,4 +1,4 @@
-//! Decides what to report about one target, and when to probe it again.
+//! Decides which probe results to report about one node, and when to probe it again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The interval between probes of a failing target, which is short so that a repair shows soon.
 const RECHECK_PAUSE: Duration = Duration::from_secs(5);
 
-/// A target that fails again within this many probes must then pass as many in a row.
+/// A target that fails again within this many probes of an outage is flapping, and must then pass this many in a row.
 const PASSES_TO_RECOVER: u8 = 3;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(super) struct Record {
     pub(super) epoch: u64,
     /// The time of the probe, in microseconds since the Unix epoch.
     pub(super) at_us: u64,
-    /// The last probe found something new, which is not reported yet.
+    /// Whether the last probe found a new failure, which is not reported until the next probe confirms it.
     pub(super) is_unconfirmed: bool,
     /// The probes in a row that have passed since an outage was reported; `None` once they are enough.
     pub(super) passes: Option<u8>,

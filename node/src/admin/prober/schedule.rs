@@ -37,7 +37,8 @@ struct Slot {
 }
 
 impl Schedule {
-    /// Publishes which nodes await a probe, so that the fleet is not healthy before they have had it.
+    /// Creates the schedule, and publishes which nodes await a probe, so that the fleet does not count as healthy before they
+    /// have been probed.
     pub(super) fn new(prober: Arc<Prober>, interval: Duration) -> Self {
         let mut schedule = Self { prober, interval, slots: BTreeMap::new() };
         schedule.plan();
@@ -105,7 +106,7 @@ impl Schedule {
         let (mut for_status, mut for_console) = (Vec::new(), Vec::new());
         for (node, Slot { target, record: Record { reported, epoch, at_us, .. }, .. }) in &self.slots {
             let peer::FailedCheck { code, detail, .. } = reported.failed.first().cloned().unwrap_or_default();
-            // As in the verdict, a node's probe of itself is shown only if there is no other.
+            // A node's probe of itself is shown only if it probes no other node, as in the health verdict.
             if *epoch == target.epoch
                 && target.is_running
                 && target.is_open
@@ -121,7 +122,8 @@ impl Schedule {
                 });
             }
             let (passed, failed) = (reported.passed.iter().copied().map(i32::from).collect(), reported.failed.clone());
-            // If the same process returns, it was only cut off, and the outcome holds again.
+            // Report a target that is down with epoch 0, but keep its record: if the same process returns, it was only cut off,
+            // and the outcome holds again.
             let epoch = if target.is_running { *epoch } else { 0 };
             for_status.push(peer::Probe { node_id: node.0, epoch, code, detail, passed, failed });
         }

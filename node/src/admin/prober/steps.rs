@@ -65,7 +65,7 @@ impl Outcome {
     }
 }
 
-/// What the result of [`probe::check_certificate`] disproves.
+/// The property of the target that a result of [`probe::check_certificate`] disproves, or `None` if the check passed.
 fn disproved(check: &Check) -> Option<Proof> {
     Some(match check.code? {
         Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable => Proof::Port,
@@ -150,7 +150,7 @@ impl Steps {
         outcome.passed.extend(working.iter().map(|(family, ..)| *family).chain([Proof::Tls]));
         broken.iter().for_each(|(family, check, _)| outcome.fail(*family, Code::AddressUnreachable, check));
         if check.has_failed() {
-            // Clients may accept the certificate, and a prober's login reveals no secret.
+            // Continue without verification: clients may accept the certificate, and a prober's login reveals no secret.
             return Some(probe::without_verification(&self.client, endpoint));
         }
         outcome.passed.extend(probe::needs_trusted_ca(endpoint).then_some(Proof::TrustedCa));
@@ -159,7 +159,8 @@ impl Steps {
 
     pub(super) async fn dial(&self, entry: &Node) -> Dialled {
         let Some(endpoint) = Endpoint::of_node(&without_needless_lookup(entry)) else { return Dialled::Unreachable };
-        // Clients may trust a CA that this node does not, and the target would count a failed handshake as a client's rejection.
+        // Skip verification: clients may trust a CA that this node does not, and the target would count a failed handshake as a
+        // client rejecting its certificate.
         let (client, endpoint) = if probe::needs_trusted_ca(&endpoint) {
             probe::without_verification(&self.client, &endpoint)
         } else {

@@ -1,4 +1,4 @@
-//! Records when this node starts and stops being a substitute.
+//! Records an event when clients start or stop using this node as a substitute for the node that they prefer.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{EventLog, info};
 
-/// Clients that return sooner are not recorded.
+/// How long a change must last to be recorded, so that clients that return quickly cause no event.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The minimum interval between two recorded starts, so that a client that comes and goes does not
 /// fill the log.

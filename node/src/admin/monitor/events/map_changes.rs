@@ -1,7 +1,9 @@
-//! Turns the map changes and restarts of Headscale that links report into events.
+//! Adds events to the fleet's event log when a `causeway link` process reports that it has changed the DERP map or restarted
+//! Headscale.
 //!
-//! Every node has the links' reports, and derives the same event from a change. The change itself is the event's origin, so copies
-//! of the log merge it like any event that both already have, even after a partition.
+//! Every node has these reports, so several nodes may record the same change. To avoid duplicates, the event's ID (`origin` and
+//! `sequence`) is derived from the change rather than from the recording process. Copies of the log then treat it as one event
+//! when they merge, even after a partition.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +15,8 @@ use tokio::time::Instant;
 
 use super::{EVENTS_MAX, EventLog, info, lacks};
 
-/// Keeps a faulty link from pushing everything else out of the log.
+/// The most such events that a node records per hour, so that a faulty `causeway link` cannot push everything else out of the
+/// log.
 const EVENTS_PER_HOUR_MAX: usize = 120;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -31,7 +34,7 @@ impl MapChanges {
             if self.recorded.len() < EVENTS_PER_HOUR_MAX && is_new(log, &event) {
                 self.recorded.push_back(now);
                 log.events.send_modify(|events| {
-                    // Starts an exchange with the peers, which may not have the report.
+                    // Raising this number triggers an exchange of events with the peers, which may not have the report.
                     events.own_sequence += 1;
                     events.merge(vec![event]);
                 });
@@ -40,7 +43,7 @@ impl MapChanges {
     }
 }
 
-/// Whether to record `event`. A full log has dropped the events before its first, and must not add them again.
+/// Whether to record `event`. A full log has dropped the events that are older than its first one, and must not add them again.
 fn is_new(log: &EventLog, event: &Event) -> bool {
     let events = log.events.borrow();
     lacks(&events.cursor, event) && (events.all.len() < EVENTS_MAX || events.all[0].at_us < event.at_us)
@@ -56,7 +59,7 @@ fn event(network: NetworkId, name: &str, change: &MapChange) -> Event {
     Event {
         origin: format!("{:x}-{:x}-{}", network.0, change.at_us, u8::from(change.is_restart)),
         sequence: 1,
-        // The link's clock may be ahead.
+        // The clock of `causeway link` may be ahead, so do not date the event in the future.
         at_us: change.at_us.min(event.at_us),
         ..event
     }

@@ -1,4 +1,4 @@
-//! Turns changes of the fleet into events.
+//! Records changes of the fleet's leader, voters, members, feature level and health findings in the event log.
 //!
 //! Every node observes, because any of them may be the one that fails. The nodes take turns in the order of their IDs, and
 //! a node records a change only if the log does not have it yet.
@@ -27,10 +27,11 @@ const SETTLE_TIME: Duration = Duration::from_millis(1_500);
 /// The delay between the turns of two nodes. All nodes after the first few share the last turn.
 const TURN: Duration = Duration::from_secs(2);
 const TURNS_MAX: usize = 4;
-/// A finding in the log that is older than this is an earlier occurrence, whose end no running node observed.
+/// If the log has the same finding from longer ago than this, that was an earlier occurrence whose end no running node observed,
+/// so the finding is recorded again.
 const SAME_OCCURRENCE_US: u64 = 60_000_000;
 
-/// The event that describes the present state of each subject. Absent: the empty state.
+/// The event that describes the present state of each subject. A subject whose state is empty has no entry.
 type Facts = BTreeMap<String, Event>;
 
 pub(in crate::admin::monitor) async fn observe(monitor: &Monitor) {
@@ -133,7 +134,7 @@ pub(super) fn raised(finding: &Finding, node: &str) -> Event {
     }
 }
 
-/// The event for the end of a fact. The loss of the leader has none, because it is a finding.
+/// The event to record when a fact no longer holds. The loss of the leader needs none, because a health finding reports it.
 fn ended(fact: &Event) -> Option<Event> {
     let Event { node, code, .. } = fact;
     let event = match fact.kind.as_str() {

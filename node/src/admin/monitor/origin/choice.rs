@@ -1,8 +1,8 @@
 //! Decides which of its connections a sender uses for a receiver. The decision does no I/O, and is independent of the order of
 //! the connections.
 //!
-//! A Tailscale client has at most one connection to each region. It sends through the one to the receiver's home region. Without
-//! one, it answers where it last received a packet from the receiver, or else dials that region.
+//! A Tailscale client has at most one connection to each region. It sends through its connection to the receiver's home region.
+//! If it has none, it uses the connection on which it last received a packet from the receiver, or else dials that region.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +18,8 @@ pub(super) struct Relay {
 #[derive(Debug, Clone)]
 pub(super) struct Connection {
     pub(super) relay: Relay,
-    /// The region that the client has dialled. `None` if the node is a substitute for some clients, and could not be asked.
+    /// The region that the client has dialled. `None` if that is unknown, because the node could not be asked and serves some
+    /// clients of other regions as a substitute.
     pub(super) region: Option<RegionId>,
     pub(super) is_home: bool,
     pub(super) since_us: u64,
@@ -28,7 +29,7 @@ pub(super) struct Connection {
 #[derive(Debug, Clone)]
 pub(super) struct Region {
     pub(super) code: String,
-    /// The node of its first entry that accepts connections.
+    /// The node behind the region's first entry that accepts connections.
     pub(super) first: Option<Relay>,
 }
 
@@ -56,11 +57,11 @@ pub(crate) enum Origin {
     Node(NodeId),
     /// The packet enters at no node from which it could reach the receiver.
     Nowhere,
-    /// The origin depends on this node, which cannot be asked.
+    /// The entry point depends on the clients of this node, which cannot be asked.
     Unknown(NodeId),
 }
 
-/// An origin, and the reason for it.
+/// Where a packet enters the fleet, with an explanation for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Start {
     pub(crate) origin: Origin,

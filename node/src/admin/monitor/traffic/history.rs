@@ -11,9 +11,9 @@ use tokio::sync::watch;
 pub(super) const PERIOD_US: u64 = 2_000_000;
 /// The most samples per node, which cover five minutes.
 const SAMPLES_MAX: u64 = 150;
-/// After this long, every node has taken a sample that was due.
+/// Samples younger than this are left out of the fleet's sum, because some nodes may not have taken theirs yet.
 const SETTLED_US: u64 = 500_000;
-/// Leaves room for replacing every node of the largest fleet within the five minutes.
+/// The most nodes whose samples are kept. This leaves room for replacing every node of the largest fleet within the five minutes.
 const NODES_MAX: usize = 512;
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl History {
             let mut samples = self.samples.lock();
             samples.entry(self.own).or_default().insert(sample.at_us, sample);
             for (node, of_node) in samples.iter_mut() {
-                // The clock may have been set back. A peer may be one sample ahead.
+                // Also drop samples from the future, because the clock may have been set back. A peer may be one sample ahead.
                 let newest = if *node == self.own { sample.at_us } else { sample.at_us.saturating_add(PERIOD_US) };
                 of_node.retain(|at_us, _| (oldest(sample.at_us)..=newest).contains(at_us));
             }
@@ -71,8 +71,9 @@ impl History {
         self.latest.send_modify(|latest| *latest = Latest { sample, busy_samples: latest.busy_samples + u64::from(is_busy) });
     }
 
-    /// Adds samples of `node` that a peer sent when its clock read `their_now_us`, and this node's `now_us`. Known samples stay as
-    /// they are.
+    /// Adds samples of `node` that a peer has sent, without replacing known ones.
+    ///
+    /// Their times are shifted from the peer's clock, which read `their_now_us`, to this node's, which read `now_us`.
     pub(in crate::admin::monitor) fn merge(&self, node: NodeId, received: &[TrafficSample], their_now_us: u64, now_us: u64) {
         let mut samples = self.samples.lock();
         if samples.len() >= NODES_MAX && !samples.contains_key(&node) {

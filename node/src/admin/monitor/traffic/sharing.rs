@@ -1,4 +1,5 @@
-//! Copies each node's samples to its peers, so that any node can report the fleet's past after another has died.
+//! Copies each node's traffic samples to its peers, so that any node can report the fleet's recent traffic after another has
+//! died.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -55,7 +55,8 @@ impl Ownership {
     /// The details of the drain with the reason `why`.
     pub(super) fn details(&self, why: &str, now: Instant) -> v1::MaintenanceDetails {
         v1::MaintenanceDetails {
-            // Of two simultaneous requests, the one recorded last may have lost.
+            // Name the operator only if the reason matches: of two simultaneous requests, the one recorded last may not be the
+            // one that started the drain.
             drained_by: if self.why == why { self.who.clone() } else { String::new() },
             drain_id: self.drain_id,
             rollout: self.holder(now).cloned(),

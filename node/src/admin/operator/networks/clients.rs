@@ -1,4 +1,5 @@
-//! Answers `FindClients` from this node's connections, rosters and usage records.
+//! Implements the `FindClients` RPC: looks up clients in this node's connections, its rosters (each network's lists of machines)
+//! and its usage records.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;

@@ -1,4 +1,5 @@
-//! Answers `GetUsage` from the nodes' own ledgers, and from the copies of those whose node cannot answer.
+//! Implements the `GetUsage` RPC: sums the usage records (ledgers) of all nodes. For a node that cannot answer, it uses the copy
+//! that another node holds.
 
 use causeway_control::PeerChannel;
 use causeway_proto::id::NodeId;
@@ -27,7 +28,8 @@ impl NetworksService {
         if request.with_holdings {
             report.holdings.push(holdings);
         } else if is_own {
-            // The asking node runs release 0.2.0, and will not ask for the copies.
+            // The asking node runs release 0.2.0, which does not ask for the copies of departed nodes' ledgers. List those nodes
+            // as unanswered, so that the gap is visible.
             let left = holdings.copies.into_values().filter(|ledger| ledger.version > 0 && !self.usage.is_of_member(ledger));
             let why = format!("it has left; run the command at {}, which has its records", self.name);
             report.unanswered.extend(left.map(|ledger| Unanswered { node: ledger.node, why: why.clone(), lost: false }));
@@ -57,7 +59,7 @@ impl NetworksService {
         let named = |service: &Self, row: UsageRow| UsageRow { network: service.registry.networks().name_of(row.network), ..row };
         all.usage =
             self.here(move |service| Ok(report::group(rows, by).into_iter().map(|row| named(service, row)).collect())).await?;
-        // A network that was removed still has its records.
+        // Report an unknown network only if there are no rows, because a network that was removed still has its records.
         if all.usage.is_empty() && !request.network.is_empty() {
             self.network(&request.network)?;
         }

@@ -1,4 +1,5 @@
-//! The access that a certificate gives to one connection. It lasts for as long as a new handshake would succeed.
+//! Tracks the access that a client certificate gives to one operator connection. Access lasts for as long as a new handshake with
+//! that certificate would succeed.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -112,8 +112,10 @@ where
     }
 }
 
-/// Checks that the caller may make a change. Changes are refused from the moment at which the certificate is no longer valid.
-/// With any delay, its holder could put its CA back.
+/// Checks that the caller may make a change.
+///
+/// Changes are refused as soon as the certificate is no longer valid. With any delay, the holder of a certificate from a removed
+/// CA could restore that CA.
 fn may_change(caller: &Caller, access: &Access, method: &str) -> Result<(), Status> {
     if caller.role != Role::Operator {
         return Err(Status::permission_denied(format!("{method} requires a certificate with the role operator")));
@@ -121,7 +123,9 @@ fn may_change(caller: &Caller, access: &Access, method: &str) -> Result<(), Stat
     access.verify()
 }
 
-/// The body of a request. Methods act only when it is complete, which the caller can delay for any time after sending the headers.
+/// A request body that verifies the caller's certificate again when it ends.
+///
+/// Methods act only on a complete body, which the caller can delay for any time after sending the headers.
 struct VerifiedAtEnd {
     body: Body,
     access: Arc<Access>,

@@ -29,7 +29,8 @@ impl Caller {
         request.extensions().get::<Self>().cloned().unwrap_or_else(unknown)
     }
 
-    /// Adds the person who claims to be behind this account. After sudo or SSH, only the caller knows that.
+    /// Appends the person's name that the caller sends in its user agent, marked as unverified. After sudo or SSH, only the
+    /// caller knows who is behind the account.
     pub(super) fn with_claim(self, headers: &HeaderMap) -> Self {
         match headers.get(USER_AGENT).and_then(|user_agent| claim_in(user_agent.as_bytes())) {
             Some(claim) => Self { who: format!("{} (claimed: {claim:?})", self.who).into(), ..self },

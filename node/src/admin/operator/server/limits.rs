@@ -52,7 +52,7 @@ pub(super) struct ConnectionPermit {
     _slot: Slot<Holder>,
     _reserved: Option<OwnedSemaphorePermit>,
     _descriptor: Option<Descriptor>,
-    /// The answer to its calls, if the connection is over the limit.
+    /// The error that all of the connection's calls get, if the connection is over the limit.
     pub(super) refusal: Option<Status>,
 }
 
@@ -120,8 +120,10 @@ impl Limits {
     }
 }
 
-/// The handshakes under way, oldest first. Their callers are not known yet, so a new one is never refused: that would let anybody
-/// close the port with idle connections. It replaces the oldest one from the address that has the most.
+/// The TLS handshakes in progress, oldest first.
+///
+/// Their callers are not known yet, so a new one is never refused: that would let anybody block the port with idle connections.
+/// At the limit, it replaces the oldest one from the address that has the most.
 #[derive(Debug, Default)]
 pub(super) struct Handshakes(Mutex<Vec<(IpAddr, CancellationToken)>>);
 

@@ -1,4 +1,4 @@
-//! The operator port: mutual TLS under the operator CA.
+//! The TCP port of the operator API. Callers authenticate by mutual TLS, with a certificate from the fleet's operator CA.
 
 use std::fmt::Display;
 use std::io;
@@ -30,20 +30,20 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// Handles the connections of the operator TCP listener.
 #[derive(Clone, Debug)]
 pub struct OperatorPort {
-    /// The server behind it.
+    /// The gRPC server that receives the authenticated connections.
     pub server: Arc<OperatorServer>,
     /// The node's own certificate.
     pub tls: Arc<MeshTls>,
     /// Provides the operator CAs.
     pub status: ControlStatus,
-    /// Where handshakes run.
+    /// The runtime on which handshakes run.
     pub runtime: Handle,
-    /// Root of the tasks.
+    /// Tracks the handshake tasks, and cancels them when the node shuts down.
     pub tasks: Tasks,
 }
 
 impl OperatorPort {
-    /// Serves an accepted socket.
+    /// Runs the TLS handshake of an accepted socket in a new task, and then passes the connection to the gRPC server.
     pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
         let Ok(socket) = adopt(&self.runtime, socket) else {
             return self.server.metrics.refused(LABEL, RefusalReason::Reactor);
@@ -51,6 +51,8 @@ impl OperatorPort {
         let (port, handshake) = (self.clone(), self.server.limits.handshakes.begin(remote.ip()));
         let accept = async move {
             let accepted = handshake.run_until_cancelled(port.accept(socket, remote)).await;
+            // Cancelling the token marks the handshake as finished, which frees its slot. If the token was cancelled earlier, a
+            // newer handshake has evicted this one, and `accepted` is `None`.
             handshake.cancel();
             match accepted.unwrap_or(Err(RefusalReason::HandshakeQueue)) {
                 Ok(connection) => port.server.serve(connection).await,
@@ -65,7 +67,7 @@ impl OperatorPort {
         let handshake = TlsAcceptor::from(Arc::new(config)).accept(socket);
         let handshake = tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| RefusalReason::TlsTimeout)?;
         let stream = handshake.map_err(|error| {
-            // Other errors are those of connections that only check whether the port is open.
+            // Log only TLS errors. Other errors come from connections that only check whether the port is open.
             if error.kind() == io::ErrorKind::InvalidData {
                 self.log_refusal(remote, &error);
             }
@@ -80,6 +82,8 @@ impl OperatorPort {
         let caller = Caller { role, local: false, who: format!("certificate {name:?} from {remote}").into() };
         let holder = Holder::of(certificate).ok_or(RefusalReason::NoRole)?;
         let permit = self.server.limits.admit_connection(holder, role).ok_or(Refusal::Total)?;
+        // A connection over its certificate's limit counts as refused, but is still served briefly, so that its calls fail with
+        // the reason.
         if permit.refusal.is_some() {
             self.server.metrics.refused(LABEL, Refusal::Total.into());
         }
@@ -95,7 +99,8 @@ impl OperatorPort {
         }
     }
 
-    /// TLS 1.3 with the current certificates: the node's and the CAs may both have changed since the last connection.
+    /// Builds the TLS 1.3 configuration for one connection, because the node's certificate and the operator CAs may have changed
+    /// since the last one.
     fn tls_config(&self) -> Result<ServerConfig, RefusalReason> {
         let verifier = verifier(&self.status.operator_cas())?;
         let (certificate, key) = self.tls.server_certificate();

@@ -2,7 +2,8 @@
 
 use causeway_control::identity::Role;
 
-/// Whether a method that viewers may call changes something for an operator: `GetDrain` carries the actions of a rollout.
+/// Whether a method that viewers may call can also make a change when an operator calls it. `GetDrain` can, because it carries
+/// the actions of a rollout.
 pub(super) fn can_carry_change(method: &str) -> bool {
     method == "/causeway.v1.Operator/GetDrain"
 }

@@ -1,4 +1,4 @@
-//! Serves the holders of join and link tokens on the DERP port (`enrolment.md`).
+//! Serves `causeway join` and `causeway link` on the DERP port, where they authenticate with a token (`enrolment.md`).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -43,7 +43,7 @@ use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 const REQUESTS_MAX: usize = 8;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The DERP port and the mesh port.
+/// The most ports of a joining server that are dialled back: its DERP port and its mesh port.
 const PORTS_MAX: usize = 2;
 const NAME_LEN_MAX: usize = 63;
 
@@ -121,7 +121,7 @@ impl TokenPort {
         if is_join && !self.parts.site.health.has_quorum() {
             self.parts.admin.await_leader().await;
         }
-        // Without a quorum, its map may be outdated, and the token revoked.
+        // Without a quorum, this node's map may be outdated, and the token may have been revoked without its knowledge.
         if !self.parts.site.health.has_quorum() {
             return Err(not_applied(match self.parts.admin.steps_to_replace_voters().filter(|_| is_join) {
                 Some(steps) => format!("it has no quorum. Start the voters, or if their disks are lost, {steps}"),
@@ -179,7 +179,7 @@ impl TokenPort {
         let settings = self.parts.admin.map_settings();
         answer.regions_with_mode.extend(settings.regions.iter().filter(|region| region.mode.is_some()).map(|region| region.id));
         let (fleet, findings) = self.parts.status.cluster_with_findings();
-        // `plain` is also the default for settings that name no mode.
+        // `plain` is also the default when the settings name no mode, so only another mode counts as chosen for all regions.
         if settings.mode() != DerpMapMode::Plain {
             answer
                 .regions_with_mode

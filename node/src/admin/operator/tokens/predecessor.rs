@@ -26,7 +26,7 @@ const LOOKUPS_MAX: usize = 32;
 struct Location {
     host: String,
     addresses: Vec<IpAddr>,
-    /// 0 if unknown.
+    /// The mesh port, or 0 if it is unknown.
     mesh_port: u32,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Predecessors {
 impl Predecessors {
     pub(super) async fn find(parts: &OperatorParts, join: &Join, host: &str, sender: IpAddr) -> Self {
         let (derp_port, mesh_port) = match (join.derp_port, &join.ports[..]) {
-            // Release 0.3.0 names its ports only to have them dialled.
+            // Release 0.3.0 sends no `derp_port` or `mesh_port`, so take them from the ports that it asks to have dialled back.
             (0, [mesh, derp]) => (*derp, *mesh),
             (0, [derp]) => (*derp, 0),
             (derp, _) => (derp, join.mesh_port),
@@ -113,8 +113,9 @@ impl Predecessors {
         found
     }
 
-    /// Makes `wanted` replace a predecessor, and returns that node's region. The name and region of a departed node are only
-    /// defaults.
+    /// Makes `wanted` replace the node that had this listener, and returns that node's region.
+    ///
+    /// If that node has already left the fleet, its name and region are used only where `wanted` does not ask for others.
     pub(super) fn inherit_from_predecessor(&self, wanted: &mut Use) -> Result<Option<Region>, Status> {
         self.check_replaceable()?;
         wanted.replaces = self.ids();
@@ -180,7 +181,10 @@ impl Predecessors {
         Some(self.refusal(member, why))
     }
 
-    /// Fails unless the request may go ahead. A check gets an offer to replace the members, and a redemption must confirm it.
+    /// Fails unless the join may go ahead.
+    ///
+    /// A request that only checks gets an offer to replace the members. The request that redeems the token must confirm that
+    /// offer.
     pub(super) async fn check(&self, parts: &OperatorParts, join: &Join) -> Result<(), Status> {
         let Some((first, _)) = self.members.first() else { return Ok(()) };
         let can_confirm = join.derp_port != 0;

@@ -1,4 +1,4 @@
-//! Describes each member to a link, with the facts that the map lacks.
+//! Describes each node to `causeway link`, with the facts that the DERP map lacks, such as whether it accepts clients.
 
 use std::time::Duration;
 
@@ -13,10 +13,12 @@ use tokio::time::timeout;
 use crate::admin::links::Links;
 use crate::admin::operator::{OperatorParts, ask_other};
 
-/// A link that is deciding on a failover waits 3 s for the whole answer.
+/// The time limit for asking another node. It is short, because a `causeway link` that is deciding on a failover waits only 3 s
+/// for the whole answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fills `heard`, `broken` and `relays` for a link of `network`.
+/// Fills in `answer` for the `causeway link` of `network`: the nodes that accept clients (`heard`), those that are faulty
+/// (`broken`), and the facts about each (`relays`).
 pub(super) async fn describe(
     parts: &OperatorParts,
     network: NetworkId,
@@ -42,14 +44,15 @@ pub(super) async fn describe(
             answer.heard.push(node.name.clone());
         }
         let facts = parts.status.relay_facts_of(id).map(|facts| for_network(facts, network));
-        // A reinstalled server shares its name with its dead predecessor.
+        // A reinstalled server has the same name as the dead node that it replaced. Prefer the one that is running.
         if summary.heard || !answer.relays.contains_key(&node.name) {
             answer.relays.insert(node.name.clone(), facts.unwrap_or_default());
         }
     }
 }
 
-/// Whether the node can admit no new client of `network`. Its report says only that some admission source fails.
+/// Whether the node can admit no new client of `network`. Its health report says only that some admission source fails, so the
+/// node is then asked which networks that affects.
 async fn refuses_network(
     parts: &OperatorParts,
     node: NodeId,
