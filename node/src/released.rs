@@ -1,4 +1,5 @@
-//! Paths and signatures of earlier releases. Working code never imports this module.
+//! Keeps the public paths and signatures of earlier releases, so that code written against them still compiles. The node's own
+//! code never imports this module.
 //!
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 

@@ -35,10 +35,10 @@ use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::router::{Router, RouterParts};
 pub use linked::LinkedNode;
 
-/// The epoch of every node here.
+/// The epoch of every test node.
 pub const EPOCH: Epoch = Epoch(1);
 
-/// The links of a node that has no peers.
+/// A stand-in for the mesh links of a node that has no peers: every link is down.
 #[derive(Debug)]
 pub struct NoLinks;
 
@@ -56,7 +56,7 @@ impl NodeLinks for NoLinks {
     }
 }
 
-/// The most keys of upstream derpers' clients.
+/// Maximum number of client keys that a test node learns from meshed derper servers.
 const DERPER_KEYS_MAX: usize = 100;
 
 /// A node's client registry, presence view and packet accounting.
@@ -70,7 +70,7 @@ pub struct LoneNode {
     pub log: OwnerLog,
     /// Its clients.
     pub registry: Arc<Registry>,
-    /// The clients of its upstream derpers.
+    /// The clients of the derper servers that mesh with this node.
     pub derpers: Arc<Derpers>,
     /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
@@ -112,7 +112,7 @@ impl LoneNode {
         Self { id, view, log, registry, derpers, pump }
     }
 
-    /// Its router, with `links` to other nodes.
+    /// Creates the node's router, with the mesh `links` to other nodes.
     #[must_use]
     pub fn router(&self, links: Arc<dyn NodeLinks>) -> Arc<Router> {
         Router::new(RouterParts {

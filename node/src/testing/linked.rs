@@ -28,7 +28,8 @@ use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::tcp::Listener;
 
-/// A [`LoneNode`] with a mesh port on loopback and links to those it [meets](Self::meet). Dropping it ends its tasks.
+/// A [`LoneNode`] with a mesh port on loopback, and mesh links to the nodes passed to [`meet`](Self::meet). Dropping it ends its
+/// tasks.
 #[derive(Debug)]
 pub struct LinkedNode {
     /// The node's ID.
@@ -49,9 +50,9 @@ pub struct LinkedNode {
     pub pump: PumpShared,
     /// Its router.
     pub router: Arc<Router>,
-    /// Its links.
+    /// The node's mesh links.
     pub mesh: Arc<Mesh>,
-    /// Its byte streams.
+    /// Opens byte streams to other nodes.
     pub streams: Arc<Streams>,
     /// Its tasks.
     pub tasks: Tasks,
@@ -118,7 +119,7 @@ impl LinkedNode {
         self.nodes.send_replace(Arc::new(NodeSet::new(self.id, entries)));
     }
 
-    /// Applies the whole owner log of `other`, and records that `other` can reach the nodes in `hears`.
+    /// Applies all presence claims of `other` to this node's view, and records that `other` can reach the nodes in `hears`.
     ///
     /// # Panics
     /// The log is longer than a node keeps, or refused.

@@ -69,7 +69,7 @@ impl From<anyhow::Error> for Failure {
 #[error("{0}")]
 struct Unauthorised(String);
 
-/// The innermost cause: outer layers say only "transport error".
+/// Returns the innermost cause of an error. The outer layers of a gRPC error say only "transport error".
 #[must_use]
 pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error)
@@ -120,7 +120,7 @@ impl Failure {
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message().to_owned();
-        // Only a status that was created locally has a source, so the node never answered.
+        // A status has a source only if it was created locally, which means that the node never answered.
         if let Some(source) = status.source()
             && !innermost(source).is::<tonic::TimeoutExpired>()
         {

@@ -24,7 +24,7 @@ pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()
     atomic_file::replace(path, text.as_bytes(), Mode::Masked(mode)).with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// Replaces a file that only its owner may read, and creates its directory if necessary. The error does not name it.
+/// Replaces a file that only its owner may read, and creates its directory if necessary. The error does not include the path.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     platform::create_private_dir(atomic_file::parent(path))?;
     atomic_file::replace(path, content, Mode::Masked(0o600))
@@ -55,7 +55,7 @@ fn check_removed(path: &Path, removed: io::Result<()>) -> anyhow::Result<()> {
     }
 }
 
-/// The directory for small temporary files. A read-only container can write only to its shared memory.
+/// The directory for small temporary files. Falls back to `/dev/shm`, the only writable place in a read-only container.
 #[cfg(target_os = "linux")]
 pub(crate) fn scratch_dir() -> std::path::PathBuf {
     let usual = std::env::temp_dir();

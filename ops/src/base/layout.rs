@@ -86,8 +86,8 @@ impl FleetDir {
         self.0.join("lock")
     }
 
-    /// The leash: the process that runs the fleet holds an exclusive lock on this file, and the nodes exit when it is
-    /// released.
+    /// The lock file that ties the nodes to the process that runs the fleet. That process holds an exclusive lock on it, and the
+    /// nodes exit when the lock is released.
     #[must_use]
     pub fn leash(&self) -> PathBuf {
         self.0.join("leash")
@@ -127,7 +127,7 @@ impl FleetDir {
         Ok(NodeDir { name: name.to_owned(), path: self.0.join(name) })
     }
 
-    /// All nodes that have a specification here, by name.
+    /// All nodes that have a specification here, in natural order of their names.
     ///
     /// # Errors
     /// If the directory cannot be read. A missing one has no nodes.
@@ -202,19 +202,19 @@ impl NodeDir {
         self.path.join("node.json")
     }
 
-    /// Its configuration for `causewayd`.
+    /// The node's configuration file for `causewayd`.
     #[must_use]
     pub fn config(&self) -> PathBuf {
         self.path.join("node.toml")
     }
 
-    /// Its TLS certificate.
+    /// The node's TLS certificate.
     #[must_use]
     pub fn cert(&self) -> PathBuf {
         self.path.join("cert.pem")
     }
 
-    /// Private key of its TLS certificate.
+    /// The private key of the node's TLS certificate.
     #[must_use]
     pub fn key(&self) -> PathBuf {
         self.path.join("key.pem")
@@ -244,7 +244,7 @@ impl NodeDir {
         self.path.join("stopped")
     }
 
-    /// The programs of its release, if it was given one.
+    /// The directory with the node's own binaries, if it was told to run a particular release.
     #[must_use]
     pub fn programs(&self) -> PathBuf {
         self.path.join("bin")

@@ -52,7 +52,8 @@ mod unix {
         }
     }
 
-    /// Gives an open file to the owner of `dir`. That user could replace a path with a link to any other file.
+    /// Gives an open file to the owner of `dir`. It takes a handle rather than a path, because that user could replace the path
+    /// with a symbolic link to any other file.
     pub(crate) fn inherit_owner(file: &File, dir: &Path) -> io::Result<()> {
         let dir = dir.metadata()?;
         std::os::unix::fs::fchown(file, Some(dir.uid()), Some(dir.gid()))
@@ -66,7 +67,7 @@ mod unix {
     /// The bytes available on the file system of `path`, and the size of its blocks.
     pub(crate) fn free_space(path: &Path) -> Option<(u64, u64)> {
         let disk = rustix::fs::statvfs(path).ok()?;
-        // ZFS and NFS report far larger blocks than a small file takes.
+        // Cap the block size, because ZFS and NFS report far larger blocks than a small file takes.
         Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_frsize.min(4096)))
     }
 
@@ -80,7 +81,7 @@ mod unix {
 mod windows {
     use super::{File, Metadata, Path, Permissions, io};
 
-    /// Needs developer mode, or the privilege to create symbolic links.
+    /// Creates a symbolic link. Windows requires developer mode or a privilege for this.
     pub(crate) fn symlink(target: impl AsRef<Path>, link: &Path) -> io::Result<()> {
         let target: std::path::PathBuf = target.as_ref().components().collect();
         if link.with_file_name(&target).is_dir() {

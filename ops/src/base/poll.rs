@@ -72,7 +72,8 @@ pub(crate) async fn poll<T, E>(interval: Duration, mut check: impl AsyncFnMut() 
     }
 }
 
-/// [`poll`] for futures that must be `Send`, which the compiler cannot prove through `AsyncFnMut`. Its check cannot borrow mutably.
+/// A variant of [`poll`] for futures that must be `Send`, which the compiler cannot prove through `AsyncFnMut`. In return,
+/// `check` cannot borrow mutably.
 pub(crate) async fn poll_send<T, E, F>(interval: Duration, check: impl Fn() -> F) -> Result<T, E>
 where
     F: Future<Output = Result<Polled<T, E>, E>>,

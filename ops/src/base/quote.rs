@@ -1,4 +1,5 @@
-//! Quotes text for the language that it is written into. The results are also safe for a terminal, so printing does not change them.
+//! Quotes text for shell commands, YAML and TOML. The results are also safe for a terminal, so the escaping that is applied to
+//! printed output does not change them.
 
 use std::path::Path;
 
@@ -18,23 +19,23 @@ pub(crate) fn shell(text: &str) -> String {
     word + &plain(&text[start..])
 }
 
-/// A path as a word that no command takes for an option.
+/// Quotes a path for a shell, and prefixes `./` if a command would mistake it for an option.
 pub(crate) fn path(path: &Path) -> String {
     let text = path.to_string_lossy();
     shell(&format!("{}{text}", if text.starts_with('-') { "./" } else { "" }))
 }
 
-/// A name as the last argument of a command.
+/// Quotes a name as the last argument of a shell command, after `--` if it would be mistaken for an option.
 pub(crate) fn operand(name: &str) -> String {
     format!("{}{}", if name.starts_with('-') { "-- " } else { "" }, shell(name))
 }
 
-/// A value for YAML, on one line.
+/// Formats a value as YAML on one line.
 pub(crate) fn yaml(value: &serde_json::Value) -> String {
     printable_json(value.to_string())
 }
 
-/// The same TOML document, with escapes for the control characters that TOML allows in strings.
+/// Returns an equivalent TOML document in which the control characters that TOML allows in strings are escaped.
 pub(crate) fn toml(document: &str) -> String {
     struct Escape;
     impl VisitMut for Escape {

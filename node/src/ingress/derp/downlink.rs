@@ -12,12 +12,12 @@ use super::backlog::{Backlog, BulkCount, Path, Transfer};
 use crate::base::lifecycle::clock;
 use crate::dataplane::clients::ClientConnection;
 
-/// The backlog is allocated at the first bulk packet.
+/// The download state of one client connection. The `Backlog` is allocated at the first bulk packet.
 #[derive(Default)]
 pub(super) struct Downlink(Mutex<Option<Box<Backlog>>>);
 
 impl Downlink {
-    /// Counts the bulk packets of one write.
+    /// Counts the bulk packets of one write, and sends a ping or schedules a drop if one is due.
     pub(super) fn count(&self, packets: BulkCount, connection: &ClientConnection) {
         let now = clock::now();
         let mut slot = self.0.lock();

@@ -49,9 +49,9 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// The settings and node services that a [`Frontend`] needs.
 #[derive(Clone)]
 pub struct FrontendParts {
-    /// TLS with the current certificate.
+    /// Accepts TLS connections with the node's current certificate.
     pub tls: TlsAcceptor,
-    /// That certificate.
+    /// The certificate that `tls` serves.
     pub certificate: Arc<ServerCertificate>,
     /// The state from which HTTP requests are answered.
     pub site: Arc<Site>,
@@ -91,7 +91,8 @@ pub struct Frontend {
     handshakes: ArcSwap<Semaphore>,
     tls_acceptor: Arc<Acceptor>,
     plain_acceptor: Arc<Acceptor>,
-    /// The tunnel protocols, by path. Weak, because Turbo Tunnel also carries DERP.
+    /// The tunnel protocols, by URL path. The references are weak to avoid a cycle: Turbo Tunnel holds this frontend in order to
+    /// carry DERP.
     services: Mutex<HashMap<&'static str, Weak<dyn WebSocketService>>>,
 }
 
@@ -138,8 +139,8 @@ impl Frontend {
         if self.parts.site.health.lets_clients_in() { self.free_slots() } else { 0 }
     }
 
-    /// The free slots for the clients of a draining node. A node on standby offers its slots, because a drain ends the
-    /// standby.
+    /// How many clients this node can take over from a draining node. A node on standby counts its free slots too, because a
+    /// drain ends the standby.
     pub(crate) fn room_for_drain(&self) -> usize {
         if self.parts.site.health.is_only_on_standby() { self.free_slots() } else { self.room() }
     }
@@ -186,7 +187,7 @@ impl Frontend {
 
     /// Serves a connection whose upgrade `request` the embedding program answers. `io` resolves once the response has been sent.
     ///
-    /// Refusals are counted as the DERP listener's. Those that are known at once are also returned.
+    /// Refusals are counted in the DERP listener's metrics. A refusal that is known immediately is also returned as the error.
     pub(crate) fn adopt(
         &self,
         io: impl Future<Output = io::Result<Transport>> + Send + 'static,
@@ -224,7 +225,7 @@ impl Frontend {
             return Err(RefusalReason::Shutdown);
         }
         let reserved = (Turn::of(&self.parts.gate, remote.ip())?, Descriptor::reserve().ok_or(RefusalReason::OpenFiles)?);
-        // In this state the node's own listener is closed.
+        // While the node's health keeps clients out, its own listener is closed. Refuse the embedding program's connections too.
         if self.parts.site.health.lets_clients_in() { Ok(reserved) } else { Err(RefusalReason::NotServing) }
     }
 

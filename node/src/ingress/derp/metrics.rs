@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 
 use super::Opening;
 
-/// One label from a closed list.
+/// The `reason` label. Its values come from a fixed list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Reason {
     reason: &'static str,
@@ -35,8 +35,8 @@ pub struct DerpMetrics {
     pub(super) mesh_updates: MeshUpdateMetrics,
 }
 
-/// Histograms of the presence updates written to watching upstream derpers. The buckets match those of the upstream
-/// server.
+/// Histograms of the presence updates sent to derpers (Tailscale's own DERP server) that watch this node. The buckets match
+/// derper's.
 #[derive(Debug)]
 pub(super) struct MeshUpdateMetrics {
     pub(super) batch_changes: Histogram,
@@ -108,12 +108,12 @@ impl DerpMetrics {
         };
     }
 
-    /// `reason` is one of the fixed labels of the error types.
+    /// Counts a connection that was closed before login. `reason` is the fixed metric label of the error.
     pub(super) fn refused(&self, reason: &'static str) {
         self.refused.get_or_create(&Reason { reason }).inc();
     }
 
-    /// `reason` is one of the fixed labels of the error types.
+    /// Counts a connection that was closed after login. `reason` is the fixed metric label of the error.
     pub(super) fn ended(&self, reason: &'static str) {
         self.ended.get_or_create(&Reason { reason }).inc();
     }

@@ -1,4 +1,5 @@
-//! Reports the logins which show that clients elsewhere can reach this node. They outweigh a single prober (`health.md`).
+//! Reports logins from other machines as evidence that this node is reachable. That evidence outweighs the failed probes of a
+//! single other node (`health.md`).
 
 use std::net::IpAddr;
 
@@ -34,7 +35,8 @@ impl OutsideLogins {
 }
 
 fn is_outside(source: IpAddr, advertised: &[IpAddr]) -> bool {
-    // The containers and LAN neighbours of a public node bypass its firewalls.
+    // If the node advertises no private address, a private source is a container or a LAN neighbour, which bypasses the
+    // firewalls.
     let is_neighbour = is_private(source) && !advertised.iter().copied().any(is_private);
     !is_neighbour && !advertised.contains(&source) && !is_own_address(source)
 }

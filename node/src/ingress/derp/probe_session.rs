@@ -1,5 +1,7 @@
-//! Serves the connection of another node's prober. It belongs to no registry, network or limit, and can reach only the
-//! mailboxes of probers.
+//! Serves a prober: a DERP connection that another node opens to test this one.
+//!
+//! The connection is not in the client registry, belongs to no network and counts towards no connection limit. Its packets can
+//! reach only the mailboxes in which nodes receive their probe packets.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Records at which of the node's ports a prober has logged in.
+//! Records the ports at which a prober (a node's test client) has logged in to this node.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ impl ProbedPorts {
         self.0.send_if_modified(|ports| ports.insert(port));
     }
 
-    /// Completes once a prober has logged in at `port` since this last completed. Cancel safe.
+    /// Waits for a prober to log in at `port`. A login since the last completed call also counts. Cancel safe.
     pub(crate) async fn next_login(&self, port: u16) {
         drop(self.0.subscribe().wait_for(|ports| ports.contains(&port)).await);
         self.0.send_if_modified(|ports| ports.remove(&port));

@@ -1,5 +1,7 @@
-//! The keys of a probe. Its client key is derived from the mesh key and the app name of the login, so only a holder of the mesh
-//! key can log in as a prober.
+//! The keys with which nodes probe each other's DERP port.
+//!
+//! A prober's client key is derived from the mesh key and the app name of its login, so only a holder of the mesh key can log in
+//! as a prober.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// Followed by 16 random hex digits, so that each login has a key of its own.
+/// The prefix of a prober's app name. It is followed by 16 random hex digits, so that each login derives a different key.
 const APP_NAME_PREFIX: &str = "causeway-prober/";
 
 const HKDF_LABEL: &[u8] = b"causeway prober client key v1";
@@ -51,7 +53,8 @@ fn derive(mesh_key: &MeshKey, app_name: &str) -> NodePrivate {
     NodePrivate::from_bytes(*bytes)
 }
 
-/// A new key for the probing node's end of a probe. It starts with the node's ID, which takes the place of a claim.
+/// Generates the key at which the probing node receives its probe packet. The key starts with the node's ID, so it can be routed
+/// without a presence claim.
 pub(crate) fn mailbox_key(node: NodeId) -> NodePublic {
     let mut bytes: [u8; KEY_LEN] = rand::random();
     bytes[..8].copy_from_slice(&node.0.to_be_bytes());

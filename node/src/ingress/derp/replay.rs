@@ -8,14 +8,15 @@ use parking_lot::Mutex;
 
 /// At least this many logins are remembered. Memory is allocated as logins arrive.
 const REMEMBERED_MIN: usize = 1 << 20;
-/// Just fits a hash table of 131,072 slots, which doubles beyond 7/8.
+/// Logins per generation of the cache. This many just fit a hash table of 131,072 slots, which would double in size once more
+/// than 7/8 full.
 const GENERATION_LEN: usize = 114_688;
 
 /// The last logins of this process, as keyed hashes of (key, nonce).
 #[derive(Debug)]
 pub(super) struct ReplayCache {
     hasher: RandomState,
-    /// The newest first. Forgetting a generation at a time needs no record of each login's age.
+    /// Sets of login hashes, newest first. The oldest set is dropped as a whole, so no login needs a timestamp.
     generations: Mutex<Vec<HashSet<u64>>>,
     generation_len: usize,
 }

@@ -10,9 +10,9 @@ use crate::dataplane::transport::Transport;
 /// How DERP begins on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// With a 101 response, written here in one flush with the first frame.
+    /// With a 101 response, which the DERP server sends in one flush with its first frame.
     Upgrade,
-    /// Without a response: after `Derp-Fast-Start: 1`, or because the embedding program has sent it.
+    /// Without an HTTP response: the client sent `Derp-Fast-Start: 1`, or the embedding program has already responded.
     FastStart,
     /// Inside a WebSocket, whose handshake has been answered.
     WebSocket,

@@ -1,5 +1,5 @@
-//! Answers enrolment status requests on a node that has the mesh key. An operator who also knows
-//! the key learns with which nonce the node was enrolled.
+//! Answers enrolment status requests on a node that has the mesh key. An operator who proves knowledge of that key learns which
+//! nonce the node was enrolled with.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

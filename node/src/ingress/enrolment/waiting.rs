@@ -31,7 +31,7 @@ pub struct Waiting {
     tls: Arc<ServerConfig>,
     slots: Arc<Semaphore>,
     metrics: IngressMetrics,
-    /// Dropped after enrolment, because the node then needs the data directory.
+    /// Stores the mesh key in the data directory. It is dropped after enrolment, because the node then needs that directory.
     newcomer: Mutex<Option<Newcomer>>,
     enrolled: CancellationToken,
 }

@@ -84,7 +84,7 @@ impl Post {
     async fn run(self: Arc<Self>, cancel: CancellationToken) {
         let mut buffer = [0; DATAGRAM_LEN_MAX];
         while let Some(Ok((len, from))) = cancel.run_until_cancelled(self.socket.recv_from(&mut buffer)).await {
-            // Tests resend a datagram that gets no answer.
+            // Errors are ignored, because tests resend a datagram that gets no answer.
             drop(self.take(&buffer[..len], from).await);
         }
     }

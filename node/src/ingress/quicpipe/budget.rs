@@ -60,7 +60,7 @@ impl Budget {
         is_left
     }
 
-    /// Whether all buckets are full, so that dropping the budget loses no state.
+    /// Whether all buckets are refilled to capacity, so that dropping the budget loses no state.
     fn is_full(&self, now: Instant) -> bool {
         self.buckets.lock().iter_mut().flatten().all(|bucket| bucket.is_full(now))
     }
@@ -103,7 +103,7 @@ impl Tenant {
         self.registrations < self.most
     }
 
-    /// Whether the tenant can be dropped: it has no registrations and its budget is full.
+    /// Whether the tenant's state can be dropped: it has no registrations, and its token buckets are refilled.
     pub(super) fn is_gone(&self, now: Instant) -> bool {
         self.registrations == 0 && self.budget.is_full(now)
     }

@@ -1,5 +1,5 @@
-//! Presence for quicpipe: claims the peers that are registered here, and looks up the peers on
-//! other nodes.
+//! Presence for quicpipe: publishes a claim for each peer that is registered here, so that other nodes can find it, and looks up
+//! the claims of other nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -34,8 +34,8 @@ use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 /// How often expired registrations are removed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Peers that have moved to another node are looked for once in this many periods, since each needs
-/// a presence lookup.
+/// Number of sweeps between checks for peers that have moved to another node. The check is less frequent because it needs a
+/// presence lookup for each peer.
 const FOLLOW_PERIODS: u32 = 5;
 
 /// The configuration that the quicpipe listener needs.
@@ -89,7 +89,7 @@ impl Door for QuicpipeDoor {
             sockets.into_iter().map(|socket| Port::new(socket).map(counted)).collect::<io::Result<_>>()?
         };
         let Some(first) = ports.first().cloned() else { anyhow::bail!("the quicpipe listener has no socket") };
-        // Request the key space now, so that claims are allowed before the first peer registers.
+        // Ask the fleet to allow claims on connection ids now, so that it has done so before the first peer registers.
         if let Err(why) = node.claims.may_claim(KeySpace::ConnectionId) {
             tracing::debug!(%why, "cannot claim quicpipe peers yet; they are reachable through this node only");
         }

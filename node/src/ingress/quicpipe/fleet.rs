@@ -31,7 +31,7 @@ const TAKE_TIME: Duration = Duration::from_secs(1);
 /// Bytes read from another node at once.
 const READ_LEN: usize = 64 << 10;
 
-/// The relay's shared state: its registrations, its claims and its links to other nodes.
+/// The relay's shared state: its registrations, its presence claims and its mesh streams to other nodes.
 pub(super) struct Fleet {
     pub(super) claims: Claims,
     pub(super) streams: Arc<Streams>,
@@ -80,7 +80,8 @@ impl Fleet {
         left.iter().for_each(|id| self.sync_claim(id));
     }
 
-    /// Takes over a peer that is registering here from its previous node, which also reports the peer's newest id.
+    /// Asks the previous node of a peer that is registering here to hand it over. The reply includes the peer's newest connection
+    /// id.
     pub(super) async fn fetch(&self, key: &PeerKey, subject: &str) -> Result<(), Refusal> {
         let registration = key.registration();
         let Some(holder) = self.claims.elsewhere(&registration) else { return Ok(()) };
@@ -163,7 +164,8 @@ impl Fleet {
         }
     }
 
-    /// Forwards datagrams that came from another node. `asking` is that node if it does not know their receiver.
+    /// Forwards datagrams that came from another node. `asking` is set to that node if it sent them to all nodes in search of
+    /// their receiver.
     fn arrive(&self, datagrams: &Datagrams<'_>, asking: Option<NodeId>, now: Instant) -> Outcome {
         let Datagrams { each, bytes, from, hops } = datagrams;
         let id = match destination(&bytes[..(*each).min(bytes.len())]) {

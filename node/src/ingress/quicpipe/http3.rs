@@ -153,7 +153,7 @@ impl Registrar {
         Ok(stream.finish().await?)
     }
 
-    /// `body` is `None` if it is too long.
+    /// Handles one registration request and returns the response. `body` is `None` if the request's body was too long.
     async fn decide(
         &self,
         request: &Request<()>,

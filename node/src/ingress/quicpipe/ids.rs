@@ -11,7 +11,7 @@ use causeway_proto::quicpipe::ConnectionId;
 
 use super::peer::Peer;
 
-/// One shard for each value of a byte. Ids are hashes, so the shards fill evenly.
+/// The number of shards. The last byte of an id selects its shard. Ids are hashes, so the shards fill evenly.
 const PARTS: usize = 1 << u8::BITS;
 
 type Part = HashMap<ConnectionId, (Arc<Peer>, u32), KeyHash>;

@@ -1,5 +1,5 @@
-//! Outgoing queues to other nodes. They may drop datagrams, which the peers' QUIC connections then
-//! retransmit.
+//! Queues of quicpipe datagrams for other nodes, each written to a mesh stream. A queue may drop datagrams, which the peers' QUIC
+//! connections then retransmit.
 
 use std::collections::HashMap;
 use std::io;

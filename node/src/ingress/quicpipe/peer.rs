@@ -35,7 +35,8 @@ pub(super) struct Grant {
     pub(super) subject: Arc<str>,
     /// Peers of the same tenant can reach each other.
     pub(super) tenant: NameId,
-    /// The tenant's name. The network of that name counts and limits its traffic, or else the default network.
+    /// The tenant's name. The peer's traffic is counted and limited in the network of that name or, if there is none, in the
+    /// default network.
     pub(super) network: Arc<str>,
     /// Other tenants whose peers may send to this peer.
     pub(super) peers: Arc<[NameId]>,
@@ -80,7 +81,7 @@ impl Registered {
         is_meant && (*open_ingress || from.tenant == *tenant || peers.contains(&from.tenant))
     }
 
-    /// Picks the first peer of `there`, the registrations at the source address, that may send to this one. Returns
+    /// Identifies the sender: the first of the registrations at the source address (`there`) that may send to this peer. Returns
     /// `None` if the source is not registered and this peer accepts any sender.
     pub(super) fn sender<'a>(&self, there: &'a [Arc<Self>]) -> Result<Option<&'a Self>, Lost> {
         match there.iter().find(|sender| self.accepts_from(&sender.party())) {

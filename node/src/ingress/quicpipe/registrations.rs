@@ -38,7 +38,7 @@ const HOPS_MAX: u8 = 2;
 const SEEKS: Rate = Rate { per_second: 10, burst: 10 };
 const NETWORK_SEEKS: Rate = Rate { per_second: 500, burst: 500 };
 
-/// XDP flow entries that are read under one lock of the table.
+/// How many XDP flow entries are read each time the table is locked.
 const FLOWS_AT_ONCE: usize = 256;
 
 /// Where a packet goes.
@@ -61,7 +61,7 @@ pub(super) struct Registrations {
     /// Search limits by source network ([`network_of`]).
     seeks: Buckets<IpAddr>,
     networks: Arc<Networks>,
-    /// [`Networks::limit_changes`] when the XDP flow entries were last removed.
+    /// The value of [`Networks::limit_changes`] when all XDP flow entries were last removed.
     limit_changes: AtomicU64,
 }
 
@@ -94,7 +94,7 @@ impl Registrations {
     /// Counts XDP traffic as the node's egress. XDP enforces no limits, so any change of limits removes all flow
     /// entries. The next datagram of each flow that is still unlimited adds its entry again.
     pub(super) fn account_for_xdp(&self, datagrams: u64, bytes: u64) {
-        // XDP does not count by address family, so a sample of its flows stands for all.
+        // XDP does not count IPv4 and IPv6 separately, so estimate their shares from a sample of the flows.
         let sample: Vec<_> = self.table.read().flows.all().take(FLOWS_AT_ONCE).map(|(_, from)| from.ip()).collect();
         self.networks.egress().datagrams.count(&sample, datagrams, bytes);
         let changes = self.networks.limit_changes();
@@ -211,7 +211,8 @@ impl Registrations {
     ) -> Result<Route, Lost> {
         let table = self.table.read();
         let senders = table.sources.get(&from).map_or(&[][..], Vec::as_slice);
-        // Other nodes learn only the first registration at this address, and decide whether it may send.
+        // If several peers share this address, only the first is named to other nodes. The receiver's node decides whether that
+        // peer may send.
         let first = senders.first().map(|first| &**first).ok_or(Lost::UnknownSource);
         let Some((receiver, used)) = table.ids.get(to) else {
             let first = first?;
@@ -230,7 +231,8 @@ impl Registrations {
         Ok(route)
     }
 
-    /// Adds an XDP flow entry, if possible, for further packets from `from` to the local address `at` with this id.
+    /// Adds an XDP flow entry, if possible, so that the kernel forwards further packets for the id `to` that `from` sends to the
+    /// local address `at`.
     pub(super) fn offload_to_xdp(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) {
         let is_new = {
             let table = self.table.read();

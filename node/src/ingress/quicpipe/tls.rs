@@ -65,7 +65,7 @@ impl Tls {
             ticks.tick().await;
             let now = self.stamp();
             let has_changed = std::mem::replace(&mut read, now) != now;
-            // A new owner or mode fixes a file without changing its stamp.
+            // Retry a failed reload even if the file seems unchanged: `chown` or `chmod` can fix it without changing its stamp.
             if !has_changed && !job.is_failing() {
                 continue;
             }

@@ -29,7 +29,7 @@ pub(super) enum Lost {
     Rate,
     /// A tenant or a network has exceeded its rate limit.
     TenantRate,
-    /// The node's egress budget is spent.
+    /// The node is throttled because it has used up its egress budget.
     Throttled,
     /// The packet has passed through too many nodes.
     Hops,

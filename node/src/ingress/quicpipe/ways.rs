@@ -18,7 +18,7 @@ use crate::dataplane::networks::{Direction, Meter};
 /// One flow entry, in the layout of `struct way` in `xdp/forward.c`.
 pub(super) type FlowEntry = [u8; 88];
 
-/// The offsets of its fields `used_ns` and `bytes`.
+/// The byte offsets of the fields `used_ns` and `bytes` in a flow entry.
 const USED_AT: usize = 72;
 const BYTES_AT: usize = 80;
 

@@ -18,7 +18,7 @@ use super::ways::{FlowMap, FlowTable};
 /// `xdp/forward.c`, compiled by `xdp/build`.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("xdp/forward.o");
 
-/// The first version that detaches an XDP program when the process that attached it exits.
+/// The oldest supported kernel: the first that detaches an XDP program when the process that attached it exits.
 const LINUX: KernelVersion = KernelVersion::new(5, 9, 0);
 
 /// Flow entries for each allowed registration: enough for a few connections in both directions. Only entries in use

@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The address reported to such a client: the discard prefix (RFC 6666) and the discard port. Without an answer the
-/// client would choose another region, and with a wrong IPv4 address it would conclude that it is behind a hard NAT.
+/// The address reported to a client whose real address is hidden: the discard prefix (RFC 6666) and the discard port.
+///
+/// Without an answer the client would choose another region, and with a wrong IPv4 address it would conclude that it is behind a
+/// hard NAT.
 pub(super) const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0)), 9);
 
-/// An active client measures each region at least every five minutes.
+/// How long the warning lasts after a request from a gateway. It exceeds the five minutes within which an active client measures
+/// each region again.
 const WARNING_PERIOD: Duration = Duration::from_secs(360);
 
 #[derive(Clone, Debug)]

@@ -119,7 +119,7 @@ impl Door for StunServer {
 }
 
 impl StunServer {
-    /// Starts answering. All of a node's sockets share the metrics of the configured one.
+    /// Starts answering requests. All STUN sockets of a node share the metrics of the socket at `stun.listen`.
     pub(crate) fn serve(mut self, node: &NodeContext, cancel: CancellationToken) {
         self.sent = Arc::clone(&node.networks.egress().datagrams);
         self.metrics = node.handles.get().unwrap_or_default();
@@ -169,7 +169,7 @@ impl StunServer {
         Ok(())
     }
 
-    /// `asked` is the address that the request was sent to.
+    /// Answers one datagram if it is a valid binding request. `asked` is the local address that it was sent to.
     fn answer(&mut self, datagram: &[u8], from: SocketAddr, asked: Option<IpAddr>, now: Instant) {
         if !is_answerable(from, self.local_addr) {
             self.metrics.bad_source.inc();
@@ -183,7 +183,7 @@ impl StunServer {
         let family = if from.ip().to_canonical().is_ipv4() { &self.metrics.ipv4 } else { &self.metrics.ipv6 };
         family.inc();
         let mapped = if transaction.starts_with(&STUN_PREFIX) {
-            // A probe is not a client, and `doctor` diagnoses a proxy by the address that the node sees.
+            // A probe gets the address that the node really sees, because `causeway doctor` uses it to detect a proxy.
             from
         } else if self.bridge.hides(from, now) {
             UNKNOWN_ADDRESS
@@ -231,7 +231,7 @@ mod tests {
         (server, metrics)
     }
 
-    /// Asks from a fresh socket of `family` and returns the answer's bytes, with the address it came from.
+    /// Sends `request` from a new socket bound to `client`. Returns the response and that socket's address.
     async fn ask(server_port: u16, client: &str, server: &str, request: &[u8]) -> Option<(Vec<u8>, SocketAddr)> {
         let socket = UdpSocket::bind(client).await.expect("client socket");
         socket.send_to(request, (server, server_port)).await.expect("sent");
@@ -253,7 +253,7 @@ mod tests {
             assert_eq!(answer.len(), len, "{client}");
             assert_eq!(parse_binding_response(&answer), Ok(([7; 12], own)));
         }
-        // A wrong fingerprint gets nothing; then a good one proves that the server lives.
+        // A request with a wrong fingerprint gets no response. The valid request after it shows that the server still runs.
         let mut bad = binding_request(&[8; 12]);
         bad[39] ^= 1;
         assert!(ask(port, "127.0.0.1:0", "127.0.0.1", &bad).await.is_none());

@@ -16,7 +16,8 @@ const PORTS_THRESHOLD: usize = 8;
 /// Detection restarts after this time, because a proxy may have been added.
 const PERIOD: Duration = Duration::from_secs(600);
 
-/// The most sockets remembered until they send a second request. Beyond it, all are forgotten.
+/// Maximum number of client sockets that are remembered in order to recognise their second request. At this limit, all are
+/// forgotten.
 const SOCKETS_MAX: usize = 4_096;
 
 /// The sources of recent requests.
@@ -62,7 +63,8 @@ impl Sources {
         }
     }
 
-    /// Records a request. A socket counts from its second one: clients keep their socket, but each probe or check opens a new one.
+    /// Records a request. A socket is counted only from its second request on: clients reuse their socket, whereas each probe or
+    /// check opens a new one.
     pub(super) fn note(&mut self, from: SocketAddr, now: Instant) {
         if now.saturating_duration_since(self.since) >= PERIOD {
             (self.since, self.seen) = (now, Seen::Nobody);

@@ -1,4 +1,5 @@
-//! Accepts a carrier connection and attaches it to its session (`turbo.md` section 2).
+//! Accepts a carrier (a TCP or WebSocket connection that carries a Turbo Tunnel session's packets) and attaches it to its session
+//! (`turbo.md` section 2).
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,7 +32,8 @@ use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 /// How long TLS and the first bytes may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a connection stays open while its session is not found. Upstream clients would redial at once, and forever.
+/// How long a connection stays open while its session is not found. If it were closed at once, clients built on the Go modules
+/// kcp-go and smux would redial in an endless loop.
 const UNKNOWN_MAX: Duration = Duration::from_secs(60);
 
 /// Buffer space reserved for each read.
@@ -141,9 +143,11 @@ pub(super) async fn carry(
     }
 }
 
-/// Finds a connection's session. The lookup is repeated whenever other nodes claim sessions and whenever a packet
-/// arrives, because the client may be faster than the claim. If no node has the session, only an opening packet creates
-/// it here. Other packets are dropped without an acknowledgement, which would promise delivery.
+/// Finds a connection's session.
+///
+/// The lookup is repeated whenever other nodes claim sessions and whenever a packet arrives, because the client may reach this
+/// node before the session's presence claim does. If no node has the session, only an opening packet creates it here. Other
+/// packets are dropped without an acknowledgement, because the client would take one as proof of delivery.
 async fn locate_session(
     sessions: &Arc<Sessions>,
     io: &mut Box<dyn Io>,

@@ -12,7 +12,7 @@ use socket2::Type;
 
 use crate::base::config::{Check, Cidr, Section, section};
 
-/// Most connections and sessions that one process can serve.
+/// Upper bound of the connection and session limits: the most that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// The name of the built-in echo service, which has no `HOST:PORT`.
@@ -76,7 +76,7 @@ section! {
 pub enum Dialect {
     /// TLS, client keys and named services.
     Causeway,
-    /// Plain KCP and smux, as in the upstream Go modules.
+    /// Plain KCP and smux, compatible with the Go modules kcp-go and smux.
     Stock,
 }
 
@@ -121,7 +121,7 @@ impl Section for TurboSection {
 
     fn settings(&self, check: &mut Check) -> Option<Turbo> {
         let listen = check.optional_listener("turbo.listen", Type::STREAM, &self.listen);
-        // Validated also without a listener, because the DERP port may serve it.
+        // Validate the section even without `turbo.listen`, because Turbo Tunnel may be served on the DERP port.
         let settings = self.served_at(listen.unwrap_or_else(|| ([0, 0, 0, 0], 0).into()), check);
         listen.map(|_| settings)
     }

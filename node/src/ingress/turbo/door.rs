@@ -72,7 +72,7 @@ impl Door for TurboDoor {
             fleet: node.fleet(),
             networks: Arc::clone(&node.networks),
         });
-        // Request the key space now, so that claims are allowed before the first session opens.
+        // Ask the fleet to allow claims on sessions now, so that it has done so before the first session opens.
         if let Err(why) = node.claims.may_claim(KeySpace::Session) {
             tracing::debug!(%why, "cannot claim turbo sessions yet; they are reachable through this node only");
         }

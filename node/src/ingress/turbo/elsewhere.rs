@@ -1,4 +1,5 @@
-//! Forwards a carrier connection to the node that holds its session (`turbo.md` section 6).
+//! Forwards a carrier (a client connection that carries a Turbo Tunnel session) to the node that holds its session (`turbo.md`
+//! section 6).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ impl Sessions {
             };
             match ask(&mut stream, &hello.to_bytes()).await? {
                 Answer::Taken => return Some(stream),
-                // The claim is stale. Try the next one.
+                // That node no longer has the session. Hide its stale claim and try the next claim.
                 Answer::Refused => self.fleet.view.hide(key, owner),
             }
         }

@@ -141,7 +141,8 @@ impl Sessions {
         if ask(&mut service, &left.to_bytes()).await != Some(Answer::Taken) {
             return;
         }
-        // The frames of a checked stream pass through unchanged, so its endpoints detect truncation.
+        // Copy the bytes unchanged. If the stream is framed and acknowledges its end (`Channel::Checked`), its two endpoints
+        // detect a truncation themselves.
         match self.dialect {
             Dialect::Causeway => drop(copy_bidirectional(&mut stream, &mut service).await),
             Dialect::Stock => drop(join_stock(stream, service).await),

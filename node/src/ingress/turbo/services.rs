@@ -40,7 +40,8 @@ impl Live {
 /// A connection to a service.
 enum Service {
     Echo,
-    /// A [`Channel`] duplicates the socket while it waits for the last data to be sent.
+    /// A TCP connection with two reserved descriptors, because a [`Channel`] duplicates the socket while it waits for the last
+    /// data to be sent.
     Socket(TcpStream, (Descriptor, Descriptor)),
 }
 
@@ -57,7 +58,8 @@ impl Service {
         Ok(Self::Socket(socket, descriptors))
     }
 
-    /// The service sees a reset unless both directions close gracefully.
+    /// Copies between the client's stream and the service. The service's connection is reset unless both directions close
+    /// gracefully.
     async fn forward(self, channel: Channel<Metered<Stream>>) -> io::Result<()> {
         match self {
             Self::Echo => {
@@ -85,7 +87,8 @@ impl Sessions {
         }
     }
 
-    /// Streams to services count for the default network. Tunnelled DERP counts as DERP.
+    /// Meters a stream to a service as traffic of the default network. Tunnelled DERP is not metered here, because it counts as
+    /// DERP traffic.
     fn metered(&self, stream: Stream, hello: &Hello) -> Metered<Stream> {
         let id = hello.client.map_or_else(|| hello.remote.ip().to_canonical().to_string(), |client| client.to_string());
         Metered::new(stream, self.networks.meter(Arc::clone(self.networks.default_network()), Client::other(NAME, &id, "")))
@@ -171,8 +174,8 @@ async fn read_name(stream: &mut Stream) -> io::Result<String> {
     String::from_utf8(name).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-/// Older clients do not support half-close, so the stream closes when the service closes, as with upstream
-/// servers.
+/// Copies between a stream of the "stock" dialect and its service. That dialect has no half-close, so the stream closes when the
+/// service closes, as it does with a server built on Go's smux.
 pub(super) async fn join_stock(stream: impl AsyncRead + AsyncWrite, service: impl AsyncRead + AsyncWrite) -> io::Result<()> {
     let (mut from_client, mut to_client) = split(stream);
     let (from_service, mut to_service) = split(service);
@@ -182,7 +185,8 @@ pub(super) async fn join_stock(stream: impl AsyncRead + AsyncWrite, service: imp
         if copy(&mut from_client, &mut to_service).await.is_ok() {
             to_service.shutdown().await?;
         } else {
-            // A failed client fails again here. The reply of a failed service must still be forwarded.
+            // Either side may have failed. If it was the client, this read fails too and ends the stream. If it was the service,
+            // discard the client's data so that the service's reply is still forwarded.
             copy(&mut from_client, &mut sink()).await?;
         }
         std::future::pending().await

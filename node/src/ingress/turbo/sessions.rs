@@ -57,7 +57,7 @@ pub(super) struct SessionsParts {
     pub(super) networks: Arc<Networks>,
 }
 
-/// The key by which sessions count towards `turbo.sessions_per_client`.
+/// The identity under which sessions are counted for `turbo.sessions_per_client`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Holder {
     Client(ClientId),
@@ -94,13 +94,14 @@ pub(super) struct Sessions {
     pub(super) claims_changed: Notify,
     /// Sessions that have migrated to other nodes.
     pub(super) away: Mutex<HashMap<SessionName, Away>>,
-    /// Counts sessions and streams.
+    /// Tracks the tasks of sessions and streams, which a drain waits for.
     running: TaskTracker,
-    /// Counts streams alone, including those that only pass through.
+    /// Tracks only the tasks of streams, including those that this node merely forwards to a service connection on another node.
     pub(super) streams: TaskTracker,
     /// Notified when the configuration is reloaded.
     pub(super) reloaded: Notify,
-    /// Closes the streams that migrated sessions have left here. Replaced when the node accepts sessions again.
+    /// When cancelled, closes the service connections that migrated sessions still use on this node. Replaced when the node
+    /// accepts sessions again.
     pub(super) ending: ArcSwap<CancellationToken>,
 }
 
@@ -159,7 +160,7 @@ impl Sessions {
         self.table.lock().keys().copied().collect()
     }
 
-    /// Opens a session, or returns it if this conversation is already open. An older session with the same name is
+    /// Opens a session, or returns the existing one if it has this KCP conversation ID. An older session with the same name is
     /// aborted.
     pub(super) fn open(self: &Arc<Self>, hello: &Hello, conversation: u32) -> Result<Carriers, Refused> {
         let table = self.table.lock();
@@ -195,7 +196,8 @@ impl Sessions {
         slot: Slot<Holder>,
     ) -> Carriers {
         let (conversation, carriers) = (driver.conversation(), session.carriers());
-        // Claim under the lock, so that the newest session has the newest claim, and before replying to the client.
+        // Claim under the lock, so that the newest session has the newest claim. The claim must also precede any reply to the
+        // client.
         let claim = self.fleet.claim(key(&hello.session));
         let before = table.insert(hello.session, Entry { conversation, carriers: carriers.clone(), hello: *hello, claim });
         drop(table);

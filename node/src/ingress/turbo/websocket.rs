@@ -1,4 +1,5 @@
-//! Carriers inside WebSockets, for clients behind a proxy that terminates TLS and forwards only HTTP.
+//! Accepts Turbo Tunnel connections (carriers) inside WebSockets, for clients behind a proxy that terminates TLS and forwards
+//! only HTTP.
 
 use std::net::SocketAddr;
 

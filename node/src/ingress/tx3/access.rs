@@ -1,4 +1,5 @@
-//! Who may register at the relay, and who may reach a target. Access that is withdrawn also ends the registration and its streams.
+//! Access control of the tx3 relay: who may register as a target, and who may reach one. Withdrawing a target's access also
+//! closes its registration and its streams.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::metrics::Refused;
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::ingress::quicpipe::TokenKeys;
 
-/// A token that is valid for longer counts as valid for this long.
+/// Upper limit on the lifetime of a registration that a token authorises, even if the token is valid for longer.
 const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Timers do not follow the wall clock, so an expiry is checked at least this often.
@@ -38,7 +39,7 @@ pub struct AccessSettings {
     pub on_derp_port: bool,
     /// Whether `[admission]` admits every DERP client.
     pub is_admission_open: bool,
-    /// Set if quicpipe is on: its users may send files over TCP as well.
+    /// Verifies quicpipe tokens. Set if quicpipe is enabled, so that its users can also send files over TCP.
     pub tokens: Option<TokenKeys>,
 }
 
@@ -49,7 +50,7 @@ pub(super) enum Grant {
     Anonymous(Port),
     /// The hash of the secret of the target's invitation.
     Invitation([u8; 32]),
-    /// A quicpipe token, and when that expires.
+    /// A quicpipe token, with its expiry time.
     Token(Instant),
 }
 
@@ -73,7 +74,7 @@ struct Policy {
     settings: AccessSettings,
     allow: Admitted,
     invitations: Invitations,
-    /// The node may have missed changes of the invitations.
+    /// Whether the node may have missed changes to the invitations, because it is not in sync with the fleet.
     is_stale: bool,
 }
 
@@ -102,7 +103,10 @@ impl Policy {
         self.settings.on_derp_port || self.settings.tokens.is_some() || self.invitations != Invitations::Disabled
     }
 
-    /// A firewall may be what protects an open tx3 listener, so a DERP port that admission protects must not bypass it.
+    /// Whether targets may register on the DERP port without a credential.
+    ///
+    /// An empty `tx3.allow` may rely on a firewall in front of `tx3.listen`. It therefore opens the public DERP port only if
+    /// `[admission]` admits every client too.
     fn is_anonymous_on_derp_port(&self) -> bool {
         self.settings.on_derp_port && (self.settings.is_admission_open || self.allow != Admitted::Everybody)
     }
@@ -184,12 +188,13 @@ impl Access {
         (initiator, target) != (Port::Derp, Port::Listener) || self.0.borrow().settings.on_derp_port
     }
 
-    /// Waits until the relay needs a lasting certificate, for its address or for invitations.
+    /// Waits until the relay needs a persistent certificate: for the published address of `tx3.listen`, or for invitations to
+    /// pin.
     pub(super) async fn until_in_use(&self) {
         self.until(|policy| policy.settings.has_listener || matches!(policy.invitations, Invitations::Enabled(_))).await;
     }
 
-    /// A warning if the listener is open although DERP is not.
+    /// Returns a warning if anyone may register at `tx3.listen` although `[admission]` restricts DERP clients.
     pub(super) fn warning(&self) -> Option<&'static str> {
         let policy = self.0.borrow();
         open_listener_warning(&policy.allow, policy.settings.is_admission_open).filter(|_| policy.settings.has_listener)
@@ -221,7 +226,7 @@ impl Access {
         Some(ExpiryWatch { policy: self.0.subscribe(), grant, at_us })
     }
 
-    /// The network and the user that the traffic of a registration counts for.
+    /// Returns the network and the user to which a registration's traffic is attributed.
     pub(super) fn holder(&self, grant: Grant, credential: Option<&[u8]>) -> (String, String) {
         let token = credential.filter(|_| matches!(grant, Grant::Token(_))).and_then(|token| str::from_utf8(token).ok());
         token.and_then(|token| self.0.borrow().settings.tokens.as_ref()?.holder(token)).unwrap_or_else(|| {
@@ -247,7 +252,7 @@ impl Access {
     }
 }
 
-/// The warning for a tx3 listener with this allow list, if it is open although DERP is not.
+/// Returns a warning if this allow list admits any target although `[admission]` restricts DERP clients.
 pub(super) fn open_listener_warning(allow: &Admitted, is_admission_open: bool) -> Option<&'static str> {
     (!is_admission_open && *allow == Admitted::Everybody).then_some(
         "the tx3 listener is open to everybody, because [admission] covers only DERP: list the targets in tx3.allow, or clear \

@@ -15,7 +15,7 @@ use super::access::open_listener_warning;
 use super::rules::Limits;
 use crate::base::config::{Check, Cidr, Section, optional_path, section};
 
-/// Most targets, initiators and streams that one process can serve.
+/// Upper bound of the limits on targets, initiators and streams: the most that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// Longest time that an option may ask for, in seconds.
@@ -74,7 +74,7 @@ section! {
     }
 }
 
-/// The protocol variant of upstream tx3 programs.
+/// The protocol variant of programs built on the original tx3 crate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StockDialect {
@@ -95,11 +95,11 @@ pub struct Tx3 {
     pub advertise: Option<Place>,
     /// The file with this node's own certificate, if the node uses one.
     pub identity_file: Option<PathBuf>,
-    /// That certificate, if it exists already.
+    /// The certificate in `identity_file`, if that file exists already.
     pub identity: Option<Identity>,
     /// Whether the node shares a certificate with its fleet, which requires a mesh key.
     pub shares: bool,
-    /// The protocol variant used with upstream targets.
+    /// The protocol variant used with targets that are built on the original tx3 crate.
     pub dialect: Dialect,
     /// The settings that a reload can change.
     pub live: Live,
@@ -131,7 +131,8 @@ impl Section for Tx3Section {
     fn settings(&self, check: &mut Check) -> Option<Tx3> {
         let listen = check.optional_listener("tx3.listen", Type::STREAM, &self.listen);
         if listen.is_none() {
-            // These apply on the DERP port too, or are mistakes in any case.
+            // Validate these even without `tx3.listen`: they also apply on the DERP port, and an invalid value is a mistake in
+            // any case.
             drop((self.advertise(check), self.allow(check)));
         }
         listen.map(|listen| self.served_at(listen, check))
@@ -139,14 +140,14 @@ impl Section for Tx3Section {
 }
 
 impl Tx3 {
-    /// The warning to give if the listener is open although DERP is not.
+    /// Returns a warning if anyone may register at `tx3.listen` although `[admission]` restricts DERP clients.
     pub(crate) fn warning(&self, is_admission_open: bool) -> Option<&'static str> {
         open_listener_warning(&self.live.allow, is_admission_open)
     }
 }
 
 impl Tx3Section {
-    /// Where the node's own relay key is, if it has one.
+    /// The path of the file with this node's own tx3 certificate and key. The file need not exist.
     pub(crate) fn identity_path(&self, data_dir: &Path) -> PathBuf {
         optional_path(&self.identity_file).unwrap_or_else(|| data_dir.join("tx3.pem"))
     }

@@ -1,4 +1,5 @@
-//! Serves the control stream of one registered target (`tx3.md` section 3.3).
+//! Serves the control stream of one registered tx3 target, on which the relay announces waiting initiators (`tx3.md` section
+//! 3.3).
 
 use std::io;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub(super) async fn refuse(mut tls: Box<TlsStream<Transport>>, dialect: Dialect,
         output.put_u8(REFUSED);
         dialect.encode(&Record::Refused(code), &mut output);
     }
-    // A target that misses the refusal still sees the connection close.
+    // The error is ignored: a target that misses the refusal still sees the connection close.
     drop(end(&mut tls, &mut output).await);
 }
 
@@ -51,7 +52,8 @@ impl Control {
         Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new(), updates }
     }
 
-    /// Sends the all-clear and the `missed` notices, and then serves the stream until it ends.
+    /// Confirms the registration, sends the `missed` notices of initiators that are already waiting, and then serves the stream
+    /// until it ends.
     pub(super) async fn run(mut self, missed: Vec<Notice>, mailbox: MailboxReceiver) -> ControlEnd {
         self.output.put_u8(ALL_CLEAR);
         self.queue_update();
@@ -110,7 +112,7 @@ impl Control {
         }
     }
 
-    /// Handles received records. Targets of the upstream dialects must not send any.
+    /// Handles received records. Only Causeway's dialect has any: a target built on the original tx3 crate must not send data.
     fn handle_input(&mut self) -> Result<(), ControlEnd> {
         if self.dialect != Dialect::C {
             return Err(ControlEnd::Spoke);

@@ -30,7 +30,8 @@ use crate::server::listener::tcp::{BindError, Listener};
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
-/// How often the relays' conditions are evaluated. They also change when nothing arrives, so there is no event to wait for.
+/// How often the overview of the fleet's relays is rebuilt. It is polled, because a relay's condition can change without any
+/// event.
 const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The configuration that the tx3 listener needs.
@@ -167,7 +168,7 @@ async fn follow_nodes(relay: &Relay, nodes: watch::Receiver<Arc<NodeSet>>, statu
 }
 
 fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {
-    // Request the key space now, so that claims are allowed before the first target registers.
+    // Ask the fleet to allow claims on targets now, so that it has done so before the first target registers.
     if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
         tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
     }

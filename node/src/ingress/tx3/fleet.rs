@@ -18,19 +18,21 @@ use crate::server::protocol::claims::Fleet;
 /// The mesh protocol that forwards an initiator: a [`Call`], and one byte for the initiator's port.
 pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3-call/1");
 
-/// The same without the port. Releases before 0.3.0 speak only this.
+/// The older form of `HANDOVER`, without the port byte. It is kept because releases before 0.3.0 support only this one.
 pub(super) const LEGACY_HANDOVER: Alpn = Alpn("causeway-tx3/1");
 
-/// The mesh protocol that forwards a target's connection to the node of its token: the token, and 1 if the stream is resumable.
+/// The mesh protocol that forwards a target's connection to the node that issued its token. The request is the token and one
+/// byte, which is 1 if the stream is resumable.
 pub(super) const CLAIM: Alpn = Alpn("causeway-tx3-claim/1");
 
 const PORT_LISTENER: u8 = 0;
 const PORT_DERP: u8 = 1;
 
-/// Returns the port of a node that serves tx3 on only one. It stands in for the ports that [`LEGACY_HANDOVER`] does not carry.
+/// Returns the port on which a node serves tx3, or `None` if it may serve both `tx3.listen` and the DERP port. Used with
+/// [`LEGACY_HANDOVER`], which does not carry the initiator's port.
 pub(super) type OnlyPort = Box<dyn Fn(NodeId) -> Option<Port> + Send + Sync>;
 
-/// Looks nodes up in the fleet's status.
+/// Builds an `OnlyPort` that looks up each node's release and listeners in the fleet's status.
 pub(super) fn only_port_by(status: Status) -> OnlyPort {
     Box::new(move |id| {
         status.node_summaries().into_iter().find_map(|summary| {
@@ -49,7 +51,8 @@ fn only_port(version: &str, has_listener: bool) -> Option<Port> {
 pub(super) enum HandoverError {
     /// The node does not answer.
     Unreachable(OpenError),
-    /// The node runs an earlier release, which cannot keep its private targets from this initiator.
+    /// The node runs a release before 0.3.0, which could let this initiator on the DERP port reach a target that registered on
+    /// the private `tx3.listen`.
     MayBePrivate,
     /// The stream failed or was closed: the initiator was refused, or the target did not accept it.
     Ended(io::Error),
@@ -62,9 +65,11 @@ pub(super) const fn key(target: &CertDigest) -> ClaimKey {
     ClaimKey::certificate(*target.as_bytes())
 }
 
-/// Forwards an initiator that arrived on `port` to the node of `holder`, and returns a stream to the target once that has accepted.
+/// Forwards an initiator that arrived on `port` to the node of the claim `holder`. Returns a stream to the target once the target
+/// has accepted.
 ///
-/// A node of an earlier release does not check the port, so it gets the initiator only if `may_use_legacy` agrees.
+/// Releases before 0.3.0 do not check the initiator's port, so such a node gets the initiator only if `may_use_legacy` returns
+/// true.
 pub(super) async fn hand_over(
     fleet: &Fleet,
     call: &Call,
@@ -101,7 +106,8 @@ pub(super) async fn hand_over(
     }
 }
 
-/// Reads another node's request. `legacy_port` is set if its protocol is [`LEGACY_HANDOVER`].
+/// Reads another node's request to connect an initiator. With [`LEGACY_HANDOVER`], which carries no port, `legacy_port` is the
+/// port to assume.
 pub(super) async fn read_call(stream: &mut PeerStream, legacy_port: Option<Port>) -> Option<(Call, Port)> {
     let mut call = [0; CALL_LEN];
     stream.read_exact(&mut call).await.ok()?;

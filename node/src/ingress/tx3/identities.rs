@@ -1,4 +1,5 @@
-//! The relay's certificates: the one that all nodes of the fleet share, and perhaps one of this node's own (`tx3.md` section 5.2).
+//! The tx3 relay's certificates: the one that all nodes of the fleet share, and optionally one for this node alone (`tx3.md`
+//! section 5.2).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,9 +31,9 @@ pub(super) struct Identities<Publish> {
     pub(super) relay: Arc<Relay>,
     /// This node's own certificate.
     pub(super) own: Option<Identity>,
-    /// Where `own` is created once it is needed.
+    /// The file from which `own` is loaded, or in which it is created, once it is needed.
     pub(super) own_file: Option<PathBuf>,
-    /// `None` on a node without a mesh key.
+    /// The fleet's store of shared certificates. `None` on a node without a mesh key.
     pub(super) fleet: Option<Secrets>,
     pub(super) missing: Missing,
     /// Publishes the digest that identifies the relay from now on.
@@ -40,7 +41,8 @@ pub(super) struct Identities<Publish> {
 }
 
 impl<Publish: Fn(CertDigest)> Identities<Publish> {
-    /// Provides the certificates as soon as the relay is in use. A node that serves no tunnels stores none.
+    /// Waits until the relay is in use, and then loads or creates its certificates. A node that serves no tunnels therefore
+    /// stores no certificate.
     pub(super) async fn keep(mut self) {
         self.relay.access.until_in_use().await;
         while let (None, Some(file)) = (&self.own, &self.own_file) {

@@ -8,7 +8,7 @@ use causeway_proto::tx3::{Notice, Record, RefusalCode};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Queued notices per target. Further connections to the target are refused.
+/// Maximum notices queued for one target. Further initiators for that target are refused.
 const NOTICES_MAX: usize = 1024;
 
 /// Why the relay closes a control stream.
@@ -16,11 +16,11 @@ const NOTICES_MAX: usize = 1024;
 pub(super) enum Farewell {
     /// The target has registered again.
     Replaced,
-    /// Its certificate may not register any more.
+    /// The target's certificate is no longer allowed to register.
     NotAllowed,
-    /// Its invitation or token is no longer valid.
+    /// The target's invitation or token is no longer valid.
     Revoked,
-    /// Its invitation has expired here, but may have been extended.
+    /// The target's invitation has expired according to this node, which may have missed an extension.
     Unconfirmed,
     /// Tunnels are disabled.
     Disabled,

@@ -37,11 +37,11 @@ pub(super) enum Refused {
     NoCredential,
     /// The target has an invitation, but tunnels are disabled.
     Disabled,
-    /// The initiator is on the DERP port, and the target registered on `tx3.listen` or may have.
+    /// The initiator arrived on the DERP port, but the target registered, or may have registered, on the private `tx3.listen`.
     PrivateTarget,
     /// The target's network has reached its connection limit.
     NetworkFull,
-    /// The relay's rules refused the connection.
+    /// A limit on targets, initiators or streams was reached, or the token or target is unknown.
     Rule(Refusal),
     /// The target's queue of notices is full.
     Deaf,

@@ -1,4 +1,5 @@
-//! What the relay reports to its clients: which relays can serve them, and when their invitation expires (`tunnels.md` section 4.1).
+//! What the tx3 relay reports to its clients: which relays can serve them, and when their invitation expires (`tunnels.md`
+//! section 4.1).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,7 +18,7 @@ use super::access::ExpiryWatch;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Overview {
     pub(super) own: Condition,
-    /// As many DERP ports as fit in a record, the best first.
+    /// The addresses of the relays' DERP ports, best condition first, cut to as many as fit in one control record.
     ports: Vec<Place>,
     /// The condition of each of `ports`.
     listed: Vec<Condition>,
@@ -35,7 +36,7 @@ impl Overview {
         let mut by_port = HashMap::new();
         for (condition, records) in by_condition {
             for port in derp_ports(records) {
-                // A port that several nodes share is as good as the best of them.
+                // An address that several nodes share gets the best of their conditions.
                 by_port.entry(port.clone()).or_insert_with(|| {
                     ports.push(port);
                     condition

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::base::lifecycle::descriptors::Descriptor;
 
-/// Most bytes moved at once. A pipe takes less if they came in many small packets.
+/// Maximum bytes moved by one `splice` call. A pipe holds less if the bytes arrived in many small packets.
 const MOVE_LEN: usize = 256 * 1024;
 
 /// Maximum empty pipes kept for reuse. More are in use only while readers are slow.

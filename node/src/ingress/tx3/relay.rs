@@ -1,4 +1,5 @@
-//! The relay's state, and its streams: from a waiting initiator to the splice with its target.
+//! The tx3 relay's state and streams. A target is a registered service, and an initiator is a client that connects to one. The
+//! initiator waits until the target accepts, and the two are then spliced.
 
 mod accept;
 mod register;
@@ -51,7 +52,7 @@ const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The settings and node services that a [`Relay`] needs.
 pub(super) struct RelayParts {
-    /// The protocol variant used with upstream targets.
+    /// The protocol variant used with targets that are built on the original tx3 crate.
     pub(super) dialect: Dialect,
     pub(super) acceptor: Acceptor,
     pub(super) live: Live,
@@ -131,7 +132,8 @@ pub(super) struct Relay {
     dialect: Dialect,
     /// The relay's certificates. There are only a few.
     served: ArcSwap<Vec<Served>>,
-    /// The certificate of this process. The DERP port announces it to targets that know only the node's name.
+    /// A certificate that lasts only as long as this process. The DERP port announces its digest to targets that know only the
+    /// node's name.
     ephemeral: Served,
     /// The certificate that invitations pin.
     pub(super) pinned: Mutex<Option<CertDigest>>,
@@ -262,7 +264,8 @@ impl Relay {
         self.serve_call(stream, None);
     }
 
-    /// As [`Self::take_call`], from a node of an earlier release. If in doubt, its initiator counts as one on the DERP port.
+    /// As [`Self::take_call`], for a node of a release before 0.3.0, which does not send the initiator's port. If the port cannot
+    /// be inferred, the public DERP port is assumed.
     pub(super) fn take_legacy_call(self: &Arc<Self>, stream: PeerStream, node: NodeId) {
         self.serve_call(stream, Some((self.only_port)(node).unwrap_or(Port::Derp)));
     }
@@ -303,7 +306,8 @@ impl Relay {
         if abandoned.is_some() { Err(Refused::Deaf) } else { Ok(()) }
     }
 
-    /// Splices a target to the initiator that waits for `token`. A connection through another node has its `permit` there.
+    /// Splices a target's connection to the initiator that waits for `token`. `permit` is `None` if another node forwards the
+    /// connection, because that node holds the permit.
     fn join(self: &Arc<Self>, token: &Token, target: Leg, is_resumable: bool, permit: Option<Permit>) -> Result<(), Refused> {
         let mut rules = self.rules.lock();
         let claimed = rules.claim(token, Instant::now().into_std());
@@ -349,7 +353,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Waits until this relay is throttled and `target` has moved to another, where its streams can resume.
+    /// Waits until this relay is throttled and `target` has registered at another node, where its streams can resume.
     async fn until_target_leaves_throttle(&self, target: &CertDigest) {
         let mut overview = self.overview.subscribe();
         while overview.wait_for(Overview::has_faster_relay).await.is_ok() && self.fleet.elsewhere(&key(target)).is_none() {
@@ -362,7 +366,8 @@ impl Relay {
         let (drained, counted) = self.drain_handles(is_resumable);
         let flow = Flow { egress: Some(Arc::clone(self.networks.egress())), ..Flow::default() };
         let mut overview = self.overview.subscribe();
-        // A client that comes in spite of the throttle has no better relay.
+        // A resumable stream is cut when this relay becomes throttled, so that its client moves to a faster one. A client that
+        // connects although the relay is already throttled has no better choice, and is not cut.
         let may_move = is_resumable && !overview.borrow().has_faster_relay();
         self.tasks.spawn_on(&self.acceptor.packet, async move {
             let _until_over = (counted, permit);
@@ -418,7 +423,8 @@ impl Relay {
             }
         }
         let _late = timeout(GO_AWAY_GRACE, self.controls.wait()).await;
-        // A shutdown need not wait for streams that resume by themselves. A drain does, since this may be their only relay.
+        // A shutdown (no grace period) cuts resumable streams at once, because their endpoints reconnect. A drain waits for them,
+        // since this may be their only relay.
         if plan.grace.is_zero() {
             self.cuts.load().resumable.cancel();
         }

@@ -55,7 +55,7 @@ pub(super) struct Registration<T> {
     pub(super) generation: u64,
     /// The previous registration, which must be closed.
     pub(super) replaced: Option<T>,
-    /// Notices for the initiators that are already waiting. Only the previous registration may have received them.
+    /// Notices to send again for the initiators that are already waiting, since they were sent only to an earlier registration.
     pub(super) missed: Vec<Notice>,
 }
 
@@ -300,14 +300,15 @@ impl<T, C> Rules<T, C> {
     }
 }
 
-/// A token begins with its node's ID, because a load balancer may take the target's connection to another node.
+/// Generates a token that begins with the issuing node's ID. A load balancer may send the target's connection to another node,
+/// which then knows where to forward it.
 fn token_of(node: NodeId) -> Token {
     let mut bytes = *Token::generate().expose_bytes();
     bytes[..size_of::<u64>()].copy_from_slice(&node.0.to_be_bytes());
     Token::from_bytes(bytes)
 }
 
-/// The node that has issued `opening`, if that is a token.
+/// Reads the issuing node's ID from a connection's first bytes. The result is meaningful only if they are a token.
 pub(super) fn issuer(opening: &[u8; OPENING_LEN]) -> NodeId {
     NodeId(u64::from_be_bytes(std::array::from_fn(|at| opening[at])))
 }

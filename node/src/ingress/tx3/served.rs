@@ -11,7 +11,7 @@ use rustls::ServerConfig;
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) digest: CertDigest,
-    /// The configurations for Causeway's dialect and for the upstream dialects.
+    /// The TLS configurations for Causeway's dialect and for the dialects of the original tx3 crate, in that order.
     pub(super) tls: [Arc<ServerConfig>; 2],
 }
 

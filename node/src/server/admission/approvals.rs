@@ -1,7 +1,7 @@
-//! The last answers of the admission sources, which stand in for a source during its outage.
+//! Stores the latest approvals and denials of each admission source, for use while that source has an outage.
 //!
-//! An approval holds for one key at one address, or at any if the source compares only keys. A later denial of the key ends it. Nodes
-//! store the answers and exchange them, each with its age, so that clocks need not agree.
+//! An approval is valid for one key at one address, or at any address if the source compares only keys. A later denial of the key
+//! revokes it. Nodes store the answers and exchange them, each with its age, so that their clocks need not agree.
 
 mod entry;
 
@@ -24,13 +24,13 @@ use entry::Entry;
 /// The most keys stored per source. Beyond this, the oldest quarter is evicted.
 const KEYS_MAX: usize = 262_144;
 const SOURCES_MAX: usize = 2_048;
-/// A node that has missed more changes than this receives all answers again.
+/// How many recent changes are kept for other nodes to fetch. A node that has missed more receives all answers again.
 const JOURNAL_LEN: usize = 65_536;
-/// Answers per page. All at once would take more memory than the tables.
+/// Answers per page of an export. Exporting all at once would take more memory than the tables themselves.
 const PAGE_LEN: usize = 8_192;
-/// How long to keep the answers of a source that this node does not use, or not yet.
+/// How long to keep the answers of a source that is not, or not yet, configured on this node.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// The only key of the table that records whether a source compares only keys.
+/// A placeholder key. Its approval in a separate table records that a source compares only keys and ignores addresses.
 const FLAG: NodePublic = NodePublic::from_bytes([0; 32]);
 
 /// Milliseconds since [`Approvals::started`], negative for earlier answers.
@@ -40,7 +40,7 @@ fn millis(duration: Duration) -> Time {
     Time::try_from(duration.as_millis()).unwrap_or(Time::MAX)
 }
 
-/// How soon the answers should be stored again.
+/// The most urgent kind of change that has not been written to disk yet, from least to most urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unsaved {
     #[default]
@@ -51,14 +51,16 @@ pub(crate) enum Unsaved {
 }
 
 struct State {
-    /// By source. Only keys that were once approved have an entry, so strangers cannot displace members.
+    /// The answers by source and key. Only keys that were once approved have an entry, so unknown clients cannot evict admitted
+    /// ones.
     ///
-    /// A hash table would grow to several times the size as keys are replaced, and never shrink.
+    /// These are B-trees, because a hash table would grow to several times the size as keys are replaced, and never shrink.
     tables: BTreeMap<u64, BTreeMap<NodePublic, Entry>>,
-    /// Denials of other keys, whose approval may still be on its way from another node.
+    /// Denials of keys that have no entry in `tables`. They are kept because an older approval may still arrive from another
+    /// node.
     strangers: Generations<(u64, NodePublic), Time>,
     retention: HashMap<u64, Duration>,
-    /// This node's own changes, up to `sequence`.
+    /// This node's recent changes, the last of which has the number `sequence`. `None` stands for a change of the rules.
     journal: VecDeque<Option<(u64, NodePublic)>>,
     sequence: u64,
     unsaved: Unsaved,
@@ -144,25 +146,28 @@ impl Approvals {
         millis(now().saturating_duration_since(self.started))
     }
 
-    /// The answers of the source that `identity` names on every node. Its approvals are valid for `lifetime`.
+    /// Returns the answers of one source. `identity` names the source, and must be the same on every node. The source's approvals
+    /// are valid for `lifetime`.
     pub(super) fn of(self: &Arc<Self>, identity: &[&str], lifetime: Duration) -> SourceAnswers {
         let source = digest(identity);
         self.state.lock().retention.insert(source, lifetime.max(withdrawal::WINDOW));
         SourceAnswers { all: Arc::clone(self), source, lifetime, key_only: None }
     }
 
-    /// Increases whenever other nodes have something to fetch. Never 0.
+    /// The sequence number of this node's latest change, which is never 0. It increases whenever other nodes have something to
+    /// fetch.
     pub(crate) fn sequence(&self) -> u64 {
         self.state.lock().sequence
     }
 
-    /// Increases the sequence number for a change of the rules.
+    /// Increases the sequence number without changing an answer, to signal to other nodes that the admission rules have changed.
     pub(crate) fn announce(&self) {
         self.state.lock().publish(None);
     }
 
-    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all stored answers, or one
-    /// `page` of them.
+    /// Returns the current sequence number and this node's changes since the sequence number `after`.
+    ///
+    /// If `after` is 0 or older than the journal, returns all stored answers instead or, if `page` is set, one page of them.
     pub(crate) fn export(&self, after: u64, page: Option<&AnswerCursor>) -> AdmissionState {
         let state = self.state.lock();
         let now = self.now();
@@ -186,7 +191,7 @@ impl Approvals {
         found
     }
 
-    /// All answers. Logins proceed between pages.
+    /// Returns all answers, page by page. The lock is released between pages, so that logins can proceed.
     pub(crate) fn pages(&self) -> impl Iterator<Item = Vec<Answer>> {
         let mut cursor = Some(AnswerCursor::default());
         std::iter::from_fn(move || {
@@ -227,7 +232,7 @@ impl Approvals {
         });
     }
 
-    /// What has changed since the last call.
+    /// Returns the most urgent kind of change since the last call.
     pub(crate) fn take_unsaved(&self) -> Unsaved {
         std::mem::take(&mut self.state.lock().unsaved)
     }
@@ -239,17 +244,18 @@ pub(super) struct SourceAnswers {
     all: Arc<Approvals>,
     source: u64,
     lifetime: Duration,
-    /// A table that approves [`FLAG`] while the source compares only keys. Older releases store and forward it like any other.
+    /// A separate table in which [`FLAG`] is approved while the source compares only keys. The flag has this form so that older
+    /// releases store and forward it like any other answer.
     key_only: Option<Box<Self>>,
 }
 
 impl SourceAnswers {
-    /// Answers that are neither stored nor shared.
+    /// Creates answers that are neither written to disk nor shared with other nodes.
     pub(super) fn detached(lifetime: Duration) -> Self {
         Arc::<Approvals>::default().of(&[], lifetime)
     }
 
-    /// For a source that may turn out to compare only keys. That knowledge outlasts the approvals.
+    /// Adds the flag that records whether the source compares only keys. The flag is retained for longer than the approvals.
     pub(super) fn with_key_only_flag(self) -> Self {
         let table = self.all.of(&["key_only", &self.source.to_string()], self.lifetime + DEFAULT_RETENTION);
         Self { key_only: Some(Box::new(table)), ..self }
@@ -281,7 +287,8 @@ impl SourceAnswers {
         self.all.state.lock().deny(self.source, key, self.all.now());
     }
 
-    /// Approves these keys at any address, and denies all others. Only the denials are published, because every node fetches the list.
+    /// Approves these keys at any address, and denies all others. Only the denials are shared with other nodes, because every
+    /// node fetches the list itself.
     pub(super) fn replace<V>(&self, listed: &HashMap<NodePublic, V>) {
         let (mut state, now) = (self.all.state.lock(), self.all.now());
         let approved = state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| entry.last_approval().is_some());

@@ -12,7 +12,8 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// Probes must fail for this long to count as an outage, so that a quick restart of the service does not.
 const OUTAGE_AFTER: Duration = Duration::from_secs(10);
 
-/// The same for a service that has never answered. It is probably misconfigured, which a rollout must notice.
+/// Replaces `OUTAGE_AFTER` for a service that has never answered. It is shorter, because such a service is probably
+/// misconfigured, which a rollout must notice.
 const OUTAGE_AFTER_AT_START: Duration = Duration::from_secs(5);
 
 /// Consecutive probes that must pass to end an outage.
@@ -36,7 +37,8 @@ impl Availability {
         self.0.lock().outage.clone()
     }
 
-    /// Waits for `probe`, records its result, and pauses until the next one is due. An outage is logged as a finding of the node.
+    /// Waits for `probe`, records its result, and pauses until the next probe is due. An outage is not logged here, but as a
+    /// health finding of the node.
     pub(super) async fn observe(&self, network: &str, source: &str, probe: impl Future<Output = Result<(), Failure>>) {
         let started = Instant::now();
         let result = probe.await;
@@ -61,7 +63,8 @@ impl State {
             return;
         };
         let is_lasting = since.elapsed() >= if self.has_answered { OUTAGE_AFTER } else { OUTAGE_AFTER_AT_START };
-        // Alternating errors must not change the text of the finding each time.
+        // Replace the reported cause only when an error repeats, so that alternating errors do not keep changing the health
+        // finding.
         if is_lasting && (self.outage.is_none() || *previous == failure) {
             self.outage = Some(failure.clone());
         }
@@ -74,7 +77,8 @@ mod tests {
     use super::super::Denial;
     use super::*;
 
-    /// One character for each probe and for the outage after it: `.` is none, and a letter is an error. `T` takes 5 s.
+    /// Runs one probe per character, and returns the outage after each. `.` means success or no outage, a letter is an error, and
+    /// the error `T` takes 5 s.
     async fn outages(probes: &str) -> String {
         let (availability, mut outages) = (Availability::default(), String::new());
         for result in probes.chars() {

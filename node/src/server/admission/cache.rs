@@ -54,7 +54,7 @@ struct Inner<S> {
     memory: Mutex<Memory>,
     answers: Mutex<Answers>,
     availability: Availability,
-    /// Consulted only when the source fails.
+    /// The stored answers of all nodes. An approval among them is reused only when the source fails.
     stored: SourceAnswers,
 }
 
@@ -63,10 +63,11 @@ struct Inner<S> {
 struct Answers {
     /// When the source last allowed or denied any key.
     decided_at: Option<Instant>,
-    /// The client that it last allowed on this node.
+    /// The client that the source last allowed on this node.
     allowed: Option<Applicant>,
     withdrawal: Option<Withdrawal>,
-    /// The source has failed to decide on a login, and has not decided on an allowed client since.
+    /// Set when the source fails to decide on a login. Cleared when it allows a login, or answers a probe about a previously
+    /// allowed client.
     is_suspect: bool,
 }
 
@@ -135,10 +136,11 @@ impl<S: Source> Cached<S> {
         self.shared.answer(applicant).await
     }
 
-    /// Checks that the source can decide. A failed login only prompts a query, so strangers cannot fake an outage.
+    /// Checks that the source can decide, by asking it about the unknown client `stranger`. A failed login is not an outage by
+    /// itself and only causes a probe, so unknown clients cannot fake an outage.
     pub(super) async fn probe(&self, stranger: Applicant) -> Result<(), Failure> {
         let Answers { decided_at, is_suspect, .. } = *self.shared.answers.lock();
-        // A service may fail only for the keys that it knows.
+        // After a failed login, ask about a real client, because a service may fail only for the keys that it knows.
         if is_suspect && let Some(member) = self.shared.member() {
             self.shared.within_deadline(self.shared.source.ask(member)).await?;
             self.shared.answers.lock().is_suspect = false;
@@ -150,13 +152,14 @@ impl<S: Source> Cached<S> {
         self.probe_now(stranger).await
     }
 
-    /// As [`Self::probe`], however recently the source has decided.
+    /// Probes the source even if it has decided recently, unlike [`Self::probe`].
     pub(super) async fn probe_now(&self, stranger: Applicant) -> Result<(), Failure> {
         let inner = &self.shared;
         // A probe does not queue behind logins.
         let ask = |applicant| inner.within_deadline(inner.source.ask(applicant));
         let Err(failure) = ask(stranger).await else { return Ok(()) };
-        // Some services answer unknown keys with an error status, which derper accepts as a denial.
+        // Some services answer unknown keys with an error status, which derper accepts as a denial. So ask about a real client
+        // before reporting a failure.
         if failure.otherwise != inner.source.unreachable()
             && let Some(member) = inner.member()
         {
@@ -170,7 +173,7 @@ impl<S: Source> Cached<S> {
         self.ask(client).await.ok().map(|decision| decision == Decision::Allow)
     }
 
-    /// Updates [`Self::withdrawal`].
+    /// Checks whether the source now refuses the clients that it used to approve, and stores the result for [`Self::withdrawal`].
     pub(super) async fn review_approvals<F: Future<Output = Option<bool>>>(&self, allows: impl Fn(Applicant) -> F) {
         let withdrawal = self.shared.stored.tally().judge(allows).await;
         self.shared.answers.lock().withdrawal = withdrawal;
@@ -180,7 +183,7 @@ impl<S: Source> Cached<S> {
         self.shared.answers.lock().withdrawal
     }
 
-    /// See [`Availability::observe`].
+    /// Updates the source's availability metric, and then runs and records one probe: see [`Availability::observe`].
     pub(super) async fn observe(&self, network: &str, probe: impl Future<Output = Result<(), Failure>>) {
         self.shared.metrics.set_source_up(network, self.label(), self.outage().is_none());
         self.shared.availability.observe(network, self.label(), probe).await;
@@ -205,7 +208,7 @@ impl<S: Source> Cached<S> {
         self.shared.answers.lock().allowed.is_some()
     }
 
-    /// See [`Inner::member`].
+    /// A real client to ask the source about: see [`Inner::member`].
     pub(super) fn member(&self) -> Option<Applicant> {
         self.shared.member()
     }

@@ -126,7 +126,7 @@ impl Admission {
         Self { sources: Vec::new(), networks: NetworkList { is_default_closed: true, ..NetworkList::default() }, ..self.clone() }
     }
 
-    /// The problems that disable a network.
+    /// The errors of unusable files. A network with such a file admits no client.
     pub(crate) fn unusable_files(&self) -> impl Iterator<Item = &Problem> {
         let definitions = self.networks.named.iter().map(|named| &named.definition).chain(&self.networks.definition);
         definitions.flat_map(|definition| &definition.unusable)
@@ -178,7 +178,7 @@ impl Section for AdmissionSection {
 }
 
 impl AdmissionSection {
-    /// `at` is the path of the section, for errors.
+    /// Validates the sources and returns them in order. `at` is the section's path in error messages.
     fn checked_sources(&self, at: &str, check: &mut Check) -> Vec<AdmissionSource> {
         self.check_use(at, check);
         let mut sources = Vec::new();
@@ -220,7 +220,8 @@ impl AdmissionSection {
                 list.map(AdmissionSource::AllowFile).map_err(|why| check.unusable(&format!("{at}.allow_file"), why)).ok()
             }
             SourceName::DenyFile => {
-                // The list of `[admission]` applies to all networks.
+                // The deny list of `[admission]` applies to all networks, so its errors invalidate the configuration. An error in
+                // a named network's list may be tolerated, and then disables only that network.
                 let report = if at == "admission" { Check::wrong } else { Check::unusable };
                 let list = key_list(check, &self.deny_file, ListKind::Deny)?;
                 list.map(AdmissionSource::DenyFile).map_err(|why| report(check, &format!("{at}.deny_file"), why)).ok()
@@ -282,7 +283,8 @@ impl AdmissionSection {
     }
 }
 
-/// Trusts the CA in `ca_file`, or else the system's. An error names `field`.
+/// Builds a TLS configuration that trusts the CA in `ca_file` or, if that is empty, the system's roots. An error is reported for
+/// `field`.
 fn client_tls(url: &Uri, field: &str, ca_file: &str, check: &mut Check) -> Option<Arc<ClientConfig>> {
     let trust = if let Some(pem) = embedded(check, ca_file) {
         pem.and_then(|pem| Trust::ca_pem(Path::new(ca_file), pem.to_vec()).map_err(|error| error.to_string()))
@@ -295,7 +297,7 @@ fn client_tls(url: &Uri, field: &str, ca_file: &str, check: &mut Check) -> Optio
     trust.map(|trust| trust.client_config()).map_err(|why| check.unusable(field, why)).ok()
 }
 
-/// `None` if `path` is empty.
+/// Loads a key list from a file, or from the policy that embeds it. Returns `None` if `path` is empty.
 fn key_list(check: &Check, path: &str, kind: ListKind) -> Option<Result<Arc<KeyList>, String>> {
     let list = match embedded(check, path) {
         Some(bytes) => bytes.and_then(|bytes| KeyList::embedded(Path::new(path), bytes, kind).map_err(|error| error.to_string())),

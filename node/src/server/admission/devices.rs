@@ -52,7 +52,7 @@ const RESPONSE_LEN_MAX: usize = 256 << 20;
 /// A token is renewed this long before it expires.
 const TOKEN_MARGIN: Duration = Duration::from_secs(120);
 
-/// Where the API is, and the OAuth client.
+/// The address of Tailscale's API, and the OAuth client's credentials.
 #[derive(Debug, Clone)]
 pub struct DeviceApi {
     /// The API's URL, without a trailing slash.
@@ -64,7 +64,7 @@ pub struct DeviceApi {
 
 #[derive(Clone)]
 pub(super) enum ClientSecret {
-    /// Read for each token, so that the secret can be replaced without a reload.
+    /// The file is read for each new access token, so that the secret can be replaced without a reload.
     File(PathBuf),
     Embedded(Zeroizing<String>),
 }
@@ -138,7 +138,7 @@ struct Token {
     renew_at: Instant,
 }
 
-/// `devices` is required: another JSON object must not pass for an empty tailnet.
+/// The API's list of devices. `devices` has no default, so that an unrelated JSON object is not mistaken for an empty tailnet.
 #[derive(Deserialize)]
 struct DeviceList {
     devices: Vec<Device>,
@@ -158,7 +158,7 @@ struct Device {
 }
 
 impl Device {
-    /// `None` if the device is not authorised.
+    /// Converts the device to a roster entry. Returns `None` if it is not authorised or has no valid key.
     fn into_entry(self, now: SystemTime) -> Option<(NodePublic, Machine)> {
         // A key without an expiry has an empty time or one in year 1, and neither parses.
         let expiry = self.expires.and_then(|expires| humantime::parse_rfc3339_weak(&expires).ok());
@@ -171,7 +171,7 @@ impl Device {
 }
 
 impl Devices {
-    /// Knows no device until [`Self::keep_fetching`] runs.
+    /// Creates the source. It knows no device until [`Self::keep_fetching`] runs.
     pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, stored: SourceAnswers, runtime: Handle, tasks: Tasks) -> Self {
         let client = HttpClient::new(Transport::Tcp { tls: Arc::clone(&api.tls) }, runtime, tasks);
         let (roster, valid_at, fetched, fetching_since, is_rate_limited, wanted) = Default::default();
@@ -191,7 +191,7 @@ impl Devices {
         }
     }
 
-    /// Decides without a fetch. A list that is too old decides nothing.
+    /// Decides from the last fetched list. If that list is too old, the API counts as unreachable.
     pub(super) fn decide_by_list(&self, key: &NodePublic) -> Decision {
         match self.has_list() {
             true if self.roster.load().contains_key(key) && !self.stored.is_revoked(key) => Decision::Allow,
@@ -200,7 +200,7 @@ impl Devices {
         }
     }
 
-    /// Whether its list is recent enough to decide.
+    /// Whether the last fetched list is recent enough to decide from.
     pub(super) fn has_list(&self) -> bool {
         let age_max = self.lifetimes.stale.max(self.lifetimes.allow.max(FETCH_PAUSE) + RETRY_PAUSE);
         self.valid_at.lock().is_some_and(|at| at.elapsed() < age_max)
@@ -256,7 +256,7 @@ impl Devices {
         }
     }
 
-    /// Drops `token` if the API rejects the request, because it may have been revoked.
+    /// Fetches the device list. Discards `token` if the API rejects the request, because the token may have been revoked.
     async fn fetch(&self, token: &mut Option<Token>) -> Result<Roster, FetchError> {
         let current = match token.take().filter(|token| Instant::now() < token.renew_at) {
             Some(current) => current,

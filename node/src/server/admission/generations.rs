@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// The most cached decisions of each kind. A generation just fits a hash table of 65,536 slots, which doubles beyond
-/// 7/8.
+/// Maximum cached decisions of each kind. Each generation holds half, which just fits a hash table of 65,536 slots: the table
+/// would double in size once more than 7/8 full.
 pub(super) const CACHED_MAX: usize = 114_688;
 
 /// A bounded map that evicts entries that have not been used recently. It keeps two generations, and drops the older

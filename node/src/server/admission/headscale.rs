@@ -1,4 +1,5 @@
-//! Recognises a `verify_url` as Headscale's, whose approvals hold at any address because it compares only the key.
+//! Detects whether `verify_url` points to Headscale. Headscale checks only a client's key, so during an outage its stored
+//! approvals can be reused at any client address.
 //!
 //! The node detects this by querying the server, so it needs no setting. The result is stored and shared with the
 //! approvals.
@@ -19,17 +20,19 @@ use crate::base::http_client::{drain, read_body};
 const TICK: Duration = Duration::from_secs(1);
 /// The interval between tests. After an inconclusive test, the backoff grows up to this value.
 const INTERVAL: Duration = Duration::from_secs(600);
-/// Every client fetches the server's key here. Headscale refuses only protocol versions that are too old.
+/// The path at which a control server serves its public key. `v` is the client's protocol version: Headscale refuses only
+/// versions that are too old, so a high one always works.
 const KEY_PATH: &str = "/key?v=9999";
-/// Reserved for documentation, so no client has it.
+/// The address for testing whether the service ignores addresses. It is reserved for documentation, so no client has it.
 const OTHER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 255));
 
-/// Tests the service for as long as it is polled. Returns at once if its path is not Headscale's.
+/// Repeatedly tests whether the service is Headscale, for as long as it is polled. Returns at once if the URL's path does not end
+/// in `/verify`.
 pub(super) async fn keep_recognising(service: &Cached<VerifyUrl>) {
     let Some(key_url) = key_url(service.source().url()) else { return };
     let (mut due, mut pause, mut had_member) = (Instant::now(), TICK, false);
     loop {
-        // The first approved client allows a better test.
+        // Test again as soon as a client has been approved, because its key can show whether the address matters.
         let has_first_member = !had_member && service.has_allowed();
         if service.outage().is_none() && (has_first_member || Instant::now() >= due) {
             had_member |= has_first_member;
@@ -60,16 +63,17 @@ fn key_url(verify_url: &Uri) -> Option<Uri> {
     format!("{}://{}{base}{KEY_PATH}", verify_url.scheme_str()?, verify_url.authority()?).parse().ok()
 }
 
-/// `None` if the answers prove nothing, as during an outage.
+/// Tests whether the service is Headscale. Returns `None` if the answers are inconclusive, as during an outage.
 async fn is_headscale(service: &Cached<VerifyUrl>, key_url: &Uri) -> Option<bool> {
     let is_control_server = timeout(VERIFY_URL_DEADLINE, serves_key(service.source(), key_url)).await.ok()??;
     let (known, member) = (service.stored().is_key_only(), service.member());
     if !is_control_server {
-        // A proxy may answer 404 to everything while Headscale is down.
+        // A proxy may answer 404 to everything while Headscale is down, so reverse an earlier result only if `verify_url` works.
         return (known != Some(true) || service.ask(member.unwrap_or(*STRANGER)).await.is_ok()).then_some(false);
     }
     let Some(member) = member else { return (known != Some(false)).then_some(true) };
-    // A proxy may pass `/verify` to a service that also compares the address.
+    // A proxy may route `/verify` to another service that also checks the address, so ask about an approved key at a different
+    // address.
     match service.ask(Applicant { source: OTHER_ADDRESS, ..member }).await {
         Ok(Decision::Allow) => Some(true),
         Ok(Decision::Deny(_)) | Err(Failure { otherwise: Decision::Deny(Denial::UrlStatus), .. }) => {

@@ -110,12 +110,13 @@ pub struct KeyList {
     digest: Mutex<u64>,
     /// The names that the file gives beside its keys.
     pub(super) names: SharedRoster,
-    /// `None` for a list of the policy, which has no file.
+    /// The file's stamp when it was last checked for changes. `None` for a list that the fleet's policy embeds, which has no
+    /// file.
     seen: Option<Mutex<FileStamp>>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
     remarks: Mutex<Remarks>,
-    /// Set while the file is unreadable.
+    /// When to read the file again. Set only while it is unreadable.
     retry_at: Mutex<Option<Instant>>,
 }
 
@@ -235,7 +236,7 @@ impl KeyList {
         self.with_path(&self.remarks.lock().sentences())
     }
 
-    /// The remarks on keys that may or may not be commented out.
+    /// Remarks on keys for which it is unclear whether the author meant to comment them out.
     pub(super) fn doubts(&self) -> Vec<String> {
         self.with_path(&self.remarks.lock().doubts())
     }
@@ -269,7 +270,8 @@ impl KeyList {
             Err(error) => return (false, self.len(), Err(error)),
         };
         let (before, apps_before) = (self.keys.load_full(), self.apps.load_full());
-        // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
+        // An empty file is probably the work of a failed script, so keep the old entries. The exception is an allow list with a
+        // single key, which emptying the file revokes.
         if !has_content && before.len() + apps_before.len() > usize::from(self.kind == ListKind::Allow) {
             return (false, self.len(), Err(ListError::Emptied { path: self.path.clone() }));
         }
@@ -294,7 +296,7 @@ impl KeyList {
 }
 
 fn digest_of(keys: &HashSet<NodePublic>, apps: &HashSet<String>) -> u64 {
-    // Keys are random already.
+    // Keys are random, so they are summed without hashing.
     let words = keys.iter().flat_map(|key| key.as_bytes().as_chunks().0).map(|word| u64::from_be_bytes(*word));
     words.chain(apps.iter().map(|app| super::digest([app]))).fold(0, u64::wrapping_add)
 }
@@ -326,7 +328,7 @@ fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> 
         content.remarks.add(&entry);
         let Some(Row { line, text, key, names: [name, user], is_last }) = entry.into_row() else { continue };
         let entry = text.split('#').next().unwrap_or_default().trim();
-        // A spreadsheet adds quotes and empty cells.
+        // Strip the quotes and empty cells that a spreadsheet's export adds.
         let app = entry.trim_matches(['"', ',', ';']).strip_prefix("app:").map(str::trim);
         match (app.filter(|name| kind == ListKind::Deny && is_app_name(name)), key) {
             (Some(name), _) => drop(content.apps.insert(name.to_owned())),

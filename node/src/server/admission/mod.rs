@@ -51,7 +51,8 @@ pub struct Applicant {
 impl Applicant {
     const ANYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-    /// The same key with a placeholder address, for a source that checks only keys, so that one answer covers all addresses.
+    /// Replaces the client's address with a placeholder. For a source that checks only keys, one answer then covers all
+    /// addresses.
     const fn anywhere(self) -> Self {
         Self { source: Self::ANYWHERE, ..self }
     }
@@ -164,7 +165,7 @@ fn digest(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
 }
 
-/// The unknown client about which probes ask.
+/// A client with a random key that no source knows. Probes ask the sources about it.
 static STRANGER: LazyLock<Applicant> =
     LazyLock::new(|| Applicant { key: NodePrivate::generate().public(), source: Ipv4Addr::LOCALHOST.into() });
 
@@ -173,7 +174,7 @@ static STRANGER: LazyLock<Applicant> =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Denied {
     pub(crate) denial: Denial,
-    /// `None` if several networks refused the client, or a rule for all of them did.
+    /// The network that refused the client. `None` if several did, or a rule that applies to all networks did.
     pub(crate) network: Option<NetworkId>,
 }
 
@@ -183,12 +184,12 @@ impl From<Denial> for Denied {
     }
 }
 
-/// Decides on logins. Upstream derpers that present the DERP mesh key are not checked.
+/// Decides on logins. Tailscale's derper servers that present the DERP mesh key are not checked.
 pub trait Admission: Send + Sync {
     /// Decides on a login. A decision that misses the login deadline counts as a denial.
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision>;
 
-    /// As [`Self::decide`], with the network that admits the client.
+    /// As [`Self::decide`], but returns the network that admits the client.
     #[doc(hidden)]
     fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
         Box::pin(async move {
@@ -211,7 +212,7 @@ pub trait Admission: Send + Sync {
         false
     }
 
-    /// Whether it is configured to admit any key that is not in a deny list.
+    /// Whether the configuration admits any key that is not in a deny list.
     #[doc(hidden)]
     fn admits_strangers(&self) -> bool {
         false

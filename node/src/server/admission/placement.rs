@@ -51,7 +51,8 @@ impl Answers<'_> {
     }
 }
 
-/// `previous` is the network that the client was last assigned to.
+/// Asks the networks about a client, and returns the one that it is assigned to. `previous` is the network that the client was
+/// last assigned to.
 pub(super) async fn place(
     networks: &[Arc<NetworkRules>],
     applicant: Applicant,
@@ -75,7 +76,7 @@ pub(super) async fn place(
         match previous {
             // Always wait for the client's previous network, which can use its stale approval during an outage.
             Some(previous) if previous == index => answered.await,
-            // Only a cached answer is taken.
+            // Do not wait for a network that precedes the client's previous one: use its answer only if it is available at once.
             Some(previous) if previous > index => drop(timeout(Duration::ZERO, answered).await),
             _ => drop(timeout(HEAD_START, answered).await),
         }

@@ -1,4 +1,5 @@
-//! The configured networks, and their sources.
+//! The node's current admission rules: the configured networks, each with its admission sources. Decides on logins, and applies
+//! configuration reloads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl Policy {
         Self::with_networks(config, Arc::default(), runtime, tasks)
     }
 
-    /// As [`Self::new`], and keeps `networks` configured.
+    /// As [`Self::new`], but also applies the network settings of this and every later configuration to `networks`.
     pub(crate) fn with_networks(config: &config::Admission, networks: Arc<Networks>, runtime: Handle, tasks: Tasks) -> Arc<Self> {
         let policy = Self {
             rules: watch::Sender::default(),
@@ -106,7 +107,7 @@ impl Policy {
         self.rules.send_replace(Arc::new(rules));
     }
 
-    /// The rules of `config`, which share their unchanged sources with the current rules.
+    /// Builds the rules for `config`. Sources that are unchanged are shared with the current rules.
     pub(super) fn build(&self, config: &config::Admission, approvals: &Arc<Approvals>) -> Rules {
         let (networks_in_use, lists_in_use) = (&self.rules().all().cloned().collect::<Vec<_>>(), &self.lists());
         let (Self { metrics, runtime, tasks, .. }, list) = (self, &config.networks);
@@ -124,7 +125,7 @@ impl Policy {
         self.rules().networks.iter().map(|network| network.name.clone()).collect()
     }
 
-    /// Identifies each network's rules, for comparison with other nodes.
+    /// A digest of each network's rules, for comparison with other nodes.
     pub(crate) fn digests(&self) -> Vec<NetworkDigest> {
         self.rules().digests()
     }
@@ -165,7 +166,7 @@ impl Policy {
         self.rules().all().flat_map(|network| network.states()).min().unwrap_or(peer::Admission::Verified)
     }
 
-    /// The state of the best network.
+    /// Whether new clients can log in, judged by the network that is in the best state.
     pub(crate) fn admits(&self) -> peer::Admits {
         self.rules().networks.iter().map(|network| network.admits()).max().unwrap_or(peer::Admits::None)
     }
@@ -187,8 +188,10 @@ impl Policy {
         self.choose_network(client, "").await.is_ok()
     }
 
-    /// Synchronises with `stored`, in both directions, the set of URLs that answer for unknown keys with status 200. A 403 from
-    /// such a URL then counts as an outage after a restart too. Returns whether `stored` has changed.
+    /// Synchronises `stored`, in both directions, with the set of `verify_url` servers that answer with status 200 for unknown
+    /// keys. Returns whether `stored` has changed.
+    ///
+    /// A 403 from such a server is an outage rather than a denial. Storing the set keeps it so after a restart.
     pub(crate) fn merge_conforming_urls(&self, stored: &mut BTreeSet<String>) -> bool {
         let rules = self.rules();
         let urls = rules.networks.iter().flat_map(|network| network.urls());
@@ -196,7 +199,7 @@ impl Policy {
         std::mem::replace(stored, current) != *stored
     }
 
-    /// Makes the next login of `key` wait for `network`.
+    /// Records `network` as the client's network, so that the client's next login waits for that network's decision.
     pub(super) fn assign(&self, key: NodePublic, network: NetworkId) {
         self.assigned.lock().insert(key, network);
     }
@@ -247,7 +250,7 @@ impl Policy {
 }
 
 impl Rules {
-    /// Each network that has rules, once.
+    /// Iterates over the named networks that have sources, and then the default network, even if that is closed.
     fn all(&self) -> impl Iterator<Item = &Arc<NetworkRules>> {
         self.networks.iter().filter(|network| network.id != NetworkId::DEFAULT).chain(&self.default)
     }

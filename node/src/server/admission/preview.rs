@@ -1,4 +1,5 @@
-//! Predicts what other rules would do to the connected clients, by asking their sources.
+//! Predicts which connected clients a proposed admission configuration would refuse or move to another network, by querying its
+//! sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -19,7 +20,7 @@ use super::watch::{RECHECKS_MAX, applicant, name_of};
 use super::{Decision, STRANGER, config};
 use crate::dataplane::clients::ClientConnection;
 
-/// Clients for which the sources have not answered by then count as undecided.
+/// Time limit for querying the sources. Clients without an answer by then count as undecided.
 const DEADLINE: Duration = Duration::from_secs(10);
 const EXAMPLES_MAX: usize = 3;
 
@@ -29,13 +30,13 @@ enum Fate {
     Undecided,
 }
 
-/// Holds each client once, by [`id_of`], however many connections it has.
+/// The clients by predicted outcome. Each client is identified by [`id_of`] and counts once, however many connections it has.
 #[derive(Default)]
 struct Tally {
     clients: BTreeSet<u64>,
     refused: BTreeSet<u64>,
     moved: BTreeSet<u64>,
-    /// By connection, because a source may decide by address.
+    /// Maps connection IDs to client IDs. Connections are tracked separately, because a source may decide by address.
     undecided: BTreeMap<u64, u64>,
     examples: Vec<String>,
 }
@@ -74,7 +75,7 @@ impl Policy {
         let fetches = join_all(changed.iter().map(|network| network.keep_fetching(&|| ()).boxed()).collect::<Vec<_>>());
         let probes = join_all(changed.iter().map(|network| network.faults(STRANGER.key).boxed()).collect::<Vec<_>>());
         let work = async {
-            // This also waits for the first list of devices.
+            // The probes also wait for the first device list from Tailscale's API.
             faults = probes.await.concat();
             drop(timeout(DEADLINE, count(&new, clients, &mut tally)).await);
         };

@@ -11,7 +11,7 @@ use crate::base::lifecycle::clock::wall_clock;
 
 #[derive(Debug)]
 pub(super) struct RetryAfter {
-    /// A mistaken header must not lock new clients out for days.
+    /// Upper limit on a pause, so that a mistaken header does not lock new clients out for days.
     pause_max: Duration,
     /// The end of the pause, and the status that began it.
     pause: Mutex<Option<(Instant, StatusCode)>>,

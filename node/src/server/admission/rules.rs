@@ -1,4 +1,4 @@
-//! The sources of one network, asked in order: all must admit.
+//! The admission sources of one network. They are asked in order, and all of them must admit a client.
 
 mod health;
 
@@ -36,7 +36,8 @@ const MEMBERSHIP_RENEWAL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug)]
 enum Rule {
-    /// The kind is the configured source's. It can differ from the list's, because [`KeyList::load`] parses any list as a deny list.
+    /// A key list, and whether it is configured to allow or to deny. The list's own kind can differ, because [`KeyList::load`]
+    /// parses any file as a deny list.
     List(ListKind, Arc<KeyList>),
     VerifyUrl(Cached<VerifyUrl>),
     Tailscaled(Cached<Tailscaled>),
@@ -46,17 +47,17 @@ enum Rule {
 /// Why a network is asked about a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// The client may just have been added to the network, so a list of machines that lacks it is fetched again.
+    /// The client is logging in. It may just have been added to the network, so a device list that lacks it is fetched again.
     Login,
     Recheck,
 }
 
-/// What sources are built from.
+/// The settings and shared state from which a network's sources are built.
 pub(super) struct RuleParts<'a> {
     pub(super) lifetimes: Lifetimes,
     /// Lists that stay configured are reused, because they hold the last valid contents of a file that may be invalid now.
     pub(super) lists_in_use: &'a [Arc<KeyList>],
-    /// Networks whose services, with their caches, are kept if they stay configured.
+    /// The current networks. One whose settings are unchanged keeps its admission services and their caches.
     pub(super) networks_in_use: &'a [Arc<NetworkRules>],
     pub(super) approvals: &'a Arc<Approvals>,
     pub(super) metrics: &'a AdmissionMetrics,
@@ -165,7 +166,8 @@ impl NetworkRules {
     /// Decides on a client, and records its membership.
     pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
         let (decision, member) = (self.ask_sources(applicant, app_name, occasion).await, applicant.anywhere());
-        // No network comes after the default one.
+        // Membership keeps a client from moving to a later network during an outage. The default network is last, so it needs no
+        // record.
         if self.id == NetworkId::DEFAULT {
             return decision;
         }
@@ -256,7 +258,7 @@ impl NetworkRules {
         self.undecided.lock().remove(key);
     }
 
-    /// What `find` returns for the undecided keys. Those for which it returns `None` are forgotten.
+    /// Applies `find` to each undecided key and returns the results. Keys for which it returns `None` are forgotten.
     pub(super) fn undecided<T>(&self, find: impl Fn(&NodePublic) -> Option<T>) -> Vec<T> {
         let mut found = Vec::new();
         self.undecided.lock().retain(|key| find(key).map(|item| found.push(item)).is_some());
@@ -298,7 +300,7 @@ impl Rule {
                 stored(&["tailscaled", network]),
             )),
             AdmissionSource::TailscaleApi(api) => {
-                // The device list is the cache of approvals.
+                // Cache only denials, because the device list already serves as the cache of approvals.
                 let denials_only = Lifetimes { allow: Duration::ZERO, ..lifetimes };
                 let stored = stored(&["tailscale_api", &api.base_url, &api.client_id]);
                 let devices = Devices::new(api.clone(), lifetimes, stored.clone(), runtime, tasks);

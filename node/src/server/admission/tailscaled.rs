@@ -23,10 +23,10 @@ use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 /// The time limit for a query to the daemon.
 pub const TAILSCALED_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The largest status response without peers that is read.
+/// Size limit of a status response that omits the peers.
 const STATUS_LEN_MAX: usize = 1 << 20;
 
-/// The longest status with peers that is read, and how long that may take.
+/// Size and time limits for a status response that lists the peers.
 const PEERS_LEN_MAX: usize = 256 << 20;
 const PEERS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -39,7 +39,7 @@ const NAMES_PAUSE: Duration = Duration::from_secs(1);
 pub struct Tailscaled {
     pub(super) socket: PathBuf,
     client: HttpClient,
-    /// The daemon itself and its peers.
+    /// The machine names of the daemon's own device and of its peers.
     pub(super) roster: SharedRoster,
     name_missing: Notify,
 }
@@ -153,7 +153,7 @@ struct UserProfile {
 }
 
 impl DaemonStatus {
-    /// `None` while the daemon has no map of its network.
+    /// Extracts the machine names. Returns `None` unless the daemon is running, because it has no network map otherwise.
     fn into_roster(self) -> Option<Roster> {
         let users = self.user.unwrap_or_default();
         let peers = self.peer.unwrap_or_default().into_values().chain(self.own).filter_map(|peer| {

@@ -92,11 +92,11 @@ impl Server {
     }
 
     pub(crate) async fn tls(behaviour: Behaviour, acceptor: TlsAcceptor) -> (Self, SocketAddr) {
-        // A client that does not trust the certificate ends here.
+        // The handshake fails if the client does not trust the certificate, and the connection is then dropped.
         Self::listening(behaviour, move |io| acceptor.accept(io).map(Result::ok)).await
     }
 
-    /// Serves what `open` makes of each connection.
+    /// Listens on a loopback port, and serves each connection through the stream that `open` returns for it.
     async fn listening<Io, Opened>(
         behaviour: Behaviour,
         open: impl Fn(TcpStream) -> Opened + Send + 'static,
@@ -142,7 +142,7 @@ impl Server {
         self.requests.borrow().clone()
     }
 
-    /// Connections it accepted so far.
+    /// The number of connections accepted so far.
     pub(crate) fn connections(&self) -> usize {
         *self.connections.borrow()
     }

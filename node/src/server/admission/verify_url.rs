@@ -52,13 +52,14 @@ impl VerifyUrl {
         }
     }
 
-    /// Whether its latest answer was a 401 or 403 that may be its way of refusing a key.
+    /// Whether the latest response was a 401 or 403 that may be the service's way of refusing a key. It is not if the service is
+    /// known to answer for unknown keys with status 200.
     pub(super) fn is_forbidding(&self) -> bool {
         self.is_forbidding.load(Ordering::Relaxed) && !self.conforms.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the service answers for unknown keys with status 200. It counts as doing so from now on if its
-    /// origin is in `stored`.
+    /// Returns whether the service answers for unknown keys with status 200. If `stored` lists its scheme, host and port, it
+    /// counts as doing so from now on.
     pub(super) fn conforms(&self, stored: &BTreeSet<String>) -> bool {
         let is_stored = stored.contains(&self.origin());
         self.conforms.fetch_or(is_stored, Ordering::Relaxed) || is_stored

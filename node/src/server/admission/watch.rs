@@ -55,7 +55,7 @@ async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
     // Reading a long file would block the runtime.
     let (has_changed, read) = spawn_blocking(move || reading.reload()).await.ok()?;
     policy.metrics().reloaded(read.is_ok());
-    // A failure is logged and reported as a warning of the node's health.
+    // A failure is not logged here, because it is logged and reported as a health finding of the node.
     if read.is_ok() {
         tracing::info!(file = %list.path().display(), keys = list.len(), "reloaded the admission list");
         for remark in list.remarks() {
@@ -134,7 +134,7 @@ struct Recheck<'a> {
 }
 
 impl Recheck<'_> {
-    /// Disconnects the clients in `admission.deny_file`, and those whose network no longer admits any.
+    /// Disconnects the clients in `admission.deny_file`, and those whose network has been removed or closed.
     fn disconnect_banned(&self) {
         for connection in self.registry.connections() {
             if self.rules.bans(&connection.facts().key) || self.policy.denies_app(&connection.software.app_name) {
@@ -159,7 +159,8 @@ impl Recheck<'_> {
             while network.has_sources() {
                 let (members, others): (Vec<_>, _) =
                     self.registry.connections().into_iter().partition(|connection| connection.network == network.id);
-                // A client may have been added to this network since it logged in.
+                // Queue the clients of later networks for a recheck, because they may have been added to this network since they
+                // logged in.
                 others.into_iter().filter(is_later).for_each(|connection| network.note_undecided(connection.facts().key));
                 network.overlaps.lock().clear();
                 stream::iter(members).for_each_concurrent(RECHECKS_MAX, |member| self.recheck_member(network, member)).await;
@@ -169,7 +170,8 @@ impl Recheck<'_> {
         let candidates = async {
             while position + 1 < self.rules.networks.len() {
                 sleep(UNDECIDED_PERIOD).await;
-                // They stay noted until they are decided, because this future is dropped at each change.
+                // The keys stay marked as undecided until there is a decision, because every change of the rules cancels this
+                // future.
                 let connected = network.undecided(|key| self.registry.with_active(key, Arc::clone).filter(is_later));
                 stream::iter(connected).for_each_concurrent(RECHECKS_MAX, |other| self.recheck_candidate(network, other)).await;
             }
@@ -186,7 +188,8 @@ impl Recheck<'_> {
         }
     }
 
-    /// Records the later networks that admit a client of `network` too, and are cut off from it.
+    /// Records the later networks that also admit this client of `network`, but that it cannot reach because the two networks are
+    /// not peers.
     async fn note_overlaps(&self, network: &NetworkRules, connection: &ClientConnection) {
         for other in self.rules.networks.iter().skip_while(|other| other.id != network.id).skip(1) {
             let is_connected = network.peers.contains(&other.name) || other.peers.contains(&network.name);

@@ -1,7 +1,7 @@
 //! Detects an admission source that responds but refuses the clients that it used to approve, as a control server with an
 //! empty database does.
 //!
-//! Only keys that the source once approved are evidence, so strangers cannot cause the finding.
+//! Only keys that the source once approved count as evidence, so unknown clients cannot trigger the health finding.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use super::Applicant;
 /// Only answers within this period are considered.
 pub(super) const WINDOW: Duration = Duration::from_secs(3600);
 
-/// How many withdrawn keys are queried again, so that a repair shows before any client retries.
+/// How many withdrawn keys are queried again, so that a repaired source is noticed before any client retries.
 pub(super) const SAMPLE_LEN: usize = 3;
 
-/// Removing one machine is routine, even if it was the only one.
+/// The numbers of withdrawn keys needed for a warning and for a failure. Removing one machine is routine, even if it was the only
+/// one.
 const WARNING_KEYS_MIN: usize = 2;
 const FAILURE_KEYS_MIN: usize = 3;
 
@@ -43,8 +44,10 @@ pub(super) enum Withdrawal {
 }
 
 impl Tally {
-    /// Confirms a suspicion by asking whether the source `allows` some of the keys now. Without a suspicion, it asks nothing.
-    /// A query that fails confirms nothing: an outage has its own finding.
+    /// Decides whether the source has withdrawn most or all of its approvals.
+    ///
+    /// If the counts suggest so, `allows` is asked about a sample of the keys to confirm it. A query that fails confirms nothing,
+    /// because an outage is reported separately.
     pub(super) async fn judge<F: Future<Output = Option<bool>>>(self, allows: impl Fn(Applicant) -> F) -> Option<Withdrawal> {
         let is_most = self.withdrawn >= WARNING_KEYS_MIN && self.withdrawn > self.approved;
         let may_be_all = self.withdrawn_in_a_row >= FAILURE_KEYS_MIN;

@@ -36,7 +36,7 @@ use https::{Https, RetryAfter};
 use nonce::with_fresh_nonce;
 use polling::poll_until_done;
 
-/// The configuration field that errors about these files name.
+/// The configuration field that is named in errors about the cached account and certificate.
 const CACHE_FIELD: &str = "tls.acme.cache_dir";
 
 /// The account as stored on disk.
@@ -230,7 +230,8 @@ impl AcmeClient {
 
     /// Answers the challenges of an order, and waits until the server has validated them.
     async fn prove(&self, order: &mut Order, challenges: &Challenges, now: SystemTime) -> Result<(), AcmeError> {
-        // Fetch all authorizations before answering any. A retry does not fetch them twice, and so skips none.
+        // Fetch all authorizations before answering any. This step is safe to retry: the results are cached, so a retry neither
+        // repeats nor skips one.
         with_fresh_nonce!(fetch_authorizations(order)).map_err(|error| self.refused(error))?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {

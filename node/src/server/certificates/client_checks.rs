@@ -70,8 +70,8 @@ impl Default for Expected {
     }
 }
 
-/// Whether real clients have accepted a certificate. They may know the node by a name that its own map lacks, because maps can be
-/// written by hand.
+/// Whether real clients have accepted a certificate. They may do so although it does not match the node's own DERP map, because
+/// their map may be hand-written and use another name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trial {
     /// Clients have not had time to reconnect yet.
@@ -167,14 +167,15 @@ impl Expected {
         fault_by_date(leaf, now).or_else(|| issuer_out_of_date(issuer?, now))
     }
 
-    /// As [`Self::fault`], for the current certificate. If clients accept it under another name, its dates are still checked.
+    /// As [`Self::fault`], for the certificate in use. If clients accept it despite a permanent fault such as a wrong name, a
+    /// fault in its dates is reported instead.
     pub(super) fn fault_in_use(&self, leaf: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
         let fault = self.fault(leaf, now)?;
         let is_known_otherwise = self.front == Front::Open && trial == Trial::Passed && fault.is_permanent();
         Some(fault_by_date(leaf, now).filter(|_| is_known_otherwise).unwrap_or(fault))
     }
 
-    /// The fault of `other`, if it would serve clients worse than `in_use`.
+    /// Returns the fault of the replacement certificate `other`, if it would serve clients worse than `in_use`.
     pub(super) fn worse(&self, other: &Leaf, in_use: &Leaf, now: SystemTime, trial: Trial) -> Option<Fault> {
         let by_another_name = trial == Trial::Passed && self.fault(in_use, now).is_some_and(|fault| fault.is_permanent());
         let before = if by_another_name { Prospect::Now } else { self.prospect(in_use, now) };
@@ -182,7 +183,8 @@ impl Expected {
             let is_as_good = by_another_name && in_use.names().is_subset(&other.names());
             return self.fault(other, now).filter(|_| !is_as_good);
         }
-        // The same CA signed both, but the new chain omits the CA's certificate (`cert.pem` in place of `fullchain.pem`).
+        // Detect a new chain that omits the certificate of the same CA, as when `cert.pem` is installed in place of
+        // `fullchain.pem`.
         let (issuer, before) = (other.issuer.as_ref()?, in_use.issuer.as_ref()?);
         let is_lost =
             issuer.name == before.name && issuer.shown.is_none() && before.shown.is_some_and(|shown| now < shown.not_after);

@@ -1,4 +1,5 @@
-//! Certificates that the node generates: the MetaCert, a self-signed one, and the answer to a TLS-ALPN-01 challenge.
+//! Certificates that the node generates: a self-signed one, the answer to a TLS-ALPN-01 challenge, and the MetaCert, which DERP
+//! appends to the TLS chain to announce the server's public key.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -47,8 +48,8 @@ pub(super) fn meta_cert(server_key: &NodePublic, now: SystemTime) -> Result<Cert
     params.serial_number = Some(SerialNumber::from(u64::from(PROTOCOL_VERSION)));
     params.not_before = (now - META_CERT_VALIDITY).into();
     params.not_after = (now + META_CERT_VALIDITY).into();
-    // Not `IsCa::ExplicitNoCa`: that adds a subject key identifier, which makes upstream probers monitor the certificate's
-    // expiry.
+    // Encode BasicConstraints by hand. `IsCa::ExplicitNoCa` would add a subject key identifier, which makes Tailscale's probers
+    // monitor the certificate's expiry.
     let mut not_a_ca = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0x00]);
     not_a_ca.set_criticality(true);
     params.custom_extensions = vec![not_a_ca];

@@ -33,7 +33,7 @@ pub(super) struct Leaf {
     pub(super) is_for_servers: bool,
     /// The SHA-256 of the whole certificate in lower-case hex, as used in a pin.
     pub(super) digest: String,
-    /// Why upstream clients cannot parse the certificate, if they cannot.
+    /// Why Tailscale's clients cannot parse the certificate, if they cannot.
     pub(super) malformed: Option<&'static str>,
     /// `None` if the certificate is self-signed.
     pub(super) issuer: Option<Issuer>,
@@ -87,8 +87,9 @@ impl Leaf {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(ToString::to_string)).collect()
     }
 
-    /// Whether the certificate covers `host`, by the rules of Go's verifier, which upstream clients use: case and a trailing dot
-    /// are ignored, `*` matches one whole first label, and an IP address must be listed as an address.
+    /// Whether the certificate covers `host`, by the rules of Go's verifier, which Tailscale's clients use.
+    ///
+    /// Case and a trailing dot are ignored, `*` matches one whole first label, and an IP address must be listed as an address.
     pub(super) fn is_for(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
@@ -112,7 +113,7 @@ impl Issuer {
             return None;
         }
         let others: Vec<_> = others.iter().filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1)).collect();
-        // If several have the same name and key, clients use the valid one, so take the one that expires last.
+        // If the chain has several certificates of the issuer, clients use a valid one, so take the one that expires last.
         let shown = others.iter().filter(|other| is_signed_by(certificate, other)).max_by_key(|other| other.validity().not_after);
         let is_outdated = |certificate: &X509Certificate<'_>| {
             let is_own_root = certificate.issuer().as_raw() == certificate.subject().as_raw();
@@ -132,7 +133,8 @@ impl Issuer {
     }
 }
 
-/// Checks the signature, because a CA may have the same name as a certificate that it issues.
+/// Whether the certificate is signed by its own key. Comparing names is not enough, because a CA may have the same name as a
+/// certificate that it issues.
 pub(super) fn is_self_signed(der: &CertificateDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
     let (key, signature) = (&certificate.public_key().subject_public_key.data, &certificate.signature_value.data);

@@ -1,5 +1,7 @@
 //! The TLS certificate of the DERP listener. It comes from files, which are reloaded when they change, or from an ACME server, or
-//! is self-signed and pinned. The MetaCert is last in every chain.
+//! is self-signed and pinned.
+//!
+//! Every chain ends with the MetaCert, an extra certificate in which DERP announces the server's public key.
 //!
 //! `files` reads and writes PEM, `generate` creates the certificates that the node signs, and `self_signed` stores one of them.
 //! `acme` orders a certificate when `renewal` says that it is due, and `challenges` holds the responses for validation. `leaf`
@@ -70,7 +72,8 @@ const TRIAL: Duration = Duration::from_secs(6);
 /// The time limit for an order. Some CAs require manual approval.
 const ORDER_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 
-/// How many checks wait for the first DERP map, which gives the name of a load balancer.
+/// For how many checks after startup a fault is not logged while there is no DERP map. The map may show that clients verify a
+/// load balancer's name instead.
 const CHECKS_WITHOUT_MAP: u32 = 5;
 
 /// The certificate cannot be used.
@@ -161,7 +164,8 @@ pub struct ServerCertificate {
     is_retry_requested: AtomicBool,
     /// Why the last order failed.
     problem: Mutex<Option<String>>,
-    /// Reloads the files, or renews by ACME.
+    /// The background job that reloads the files or renews the certificate by ACME. Its failures are reported in the node's
+    /// health.
     pub(crate) update: Job,
     expected: Mutex<Expected>,
     shown: Mutex<Reception>,
@@ -277,7 +281,8 @@ impl ServerCertificate {
         }
     }
 
-    /// As [`Self::note_failed`], for a DERP client at `source`.
+    /// Records a failed handshake of a DERP client at `source`, if its alert blames the certificate, in order to detect repeated
+    /// rejections.
     pub(crate) fn note_derp_client_failed(&self, error: &io::Error, source: std::net::IpAddr) {
         if is_about_certificate(error) {
             self.rejections.lock().record(source.to_canonical(), crate::base::lifecycle::clock::now());
@@ -329,7 +334,7 @@ impl ServerCertificate {
             // otherwise.
             config.alpn_protocols.push(ACME_TLS.to_vec());
         }
-        // Upstream clients do not resume sessions, so tickets would only cost memory and time.
+        // Tailscale's clients do not resume sessions, so tickets would only cost memory and time.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.max_early_data_size = 0;
@@ -406,7 +411,7 @@ impl ServerCertificate {
         }
     }
 
-    /// Where the certificate comes from, as the configuration has it.
+    /// Describes where the certificate comes from, for the log: the configuration field and its value.
     fn place(&self) -> String {
         match &self.source {
             Source::Files(files, _) => format!("tls.cert_file: {}", files.cert.display()),
@@ -523,7 +528,7 @@ impl ServerCertificate {
                 renewal.failed(clock());
                 let wait = renewal.apply_retry_after(client.take_retry_after());
                 *self.problem.lock() = Some(error.to_string());
-                // The lack of a first certificate has its own finding.
+                // Report only a failed renewal here. The lack of a first certificate has its own health finding.
                 if !self.placeholder.load(Ordering::Acquire) {
                     self.update.failed(&error);
                 }

@@ -1,4 +1,5 @@
-//! Finds a certificate for one of the node's previous entries in the DERP map.
+//! Finds a certificate for a DERP map entry that the node published before a configuration change, because clients may still hold
+//! that entry.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use super::files::{self, Files};
 use super::leaf::Leaf;
 use super::{Expected, Pair, ServerCertificate, Source, with_meta_cert};
 
-/// Where an entry's certificate is. Not `Debug`, because it may hold a key.
+/// Where the certificate for a DERP map entry is stored. Not `Debug`, because it may hold a private key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Origin {
-    /// These are never copied, so that deleting or overwriting them withdraws the certificate.
+    /// PEM files. Their contents are never copied, so that deleting or overwriting them withdraws the certificate.
     Files {
         cert: PathBuf,
         key: PathBuf,

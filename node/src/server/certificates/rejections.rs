@@ -1,6 +1,7 @@
 //! Notices a DERP client that keeps rejecting the certificate while others accept it, as Tailscale before 1.84 does with a pin.
 //!
-//! Current clients ignore the pin too when they ask for bootstrap DNS. Those requests offer ALPN, and a DERP connection does not.
+//! Only DERP connections count, because current clients also ignore the pin when they request bootstrap DNS. Those requests can
+//! be told apart: they offer ALPN, and a DERP connection does not.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -9,9 +10,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use rustls::server::ClientHello;
 
-/// A client's longest backoff is 7.5 s, so a longer pause ends a series.
+/// A longer pause between rejections ends a series. A client that keeps retrying waits at most 7.5 s.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// One run of `doctor` is shorter, and so is the delivery of a new map.
+/// How long a series of rejections must last to be reported. One run of `causeway doctor` takes less time, and so does the
+/// delivery of a new DERP map.
 const DURATION_MIN: Duration = Duration::from_secs(20);
 const COUNT_MIN: u32 = 4;
 
@@ -19,8 +21,8 @@ tokio::task_local! {
     static LACKS_ALPN: Cell<bool>;
 }
 
-/// Runs a handshake, and also returns whether its ClientHello was that of a DERP client. rustls exposes the ClientHello only to
-/// the resolver.
+/// Runs a handshake, and also returns whether the client is a DERP client, which offers no ALPN. This uses a task-local, because
+/// rustls shows the ClientHello only to the certificate resolver.
 pub(crate) fn watch_hello<T>(handshake: impl Future<Output = T>) -> impl Future<Output = (T, bool)> {
     LACKS_ALPN.scope(Cell::new(false), handshake.map(|outcome| (outcome, LACKS_ALPN.with(Cell::get))))
 }
@@ -46,7 +48,7 @@ impl Rejections {
         self.0 = Some(Series { began, latest: now, count: count.saturating_add(1), source });
     }
 
-    /// The source of the latest rejection, if they keep coming.
+    /// Returns the source of the latest rejection, if the current series is long enough to report.
     pub(super) fn persistent(&self, now: Instant) -> Option<IpAddr> {
         let series = self.current(now)?;
         (series.count >= COUNT_MIN && series.latest >= series.began + DURATION_MIN).then_some(series.source)

@@ -1,7 +1,9 @@
-//! Selects the certificate for a connection while the node serves several DERP map entries (`certificates.md`).
+//! Selects the certificate for a connection after a configuration change, while clients may hold the node's old or new DERP map
+//! entry (`certificates.md`).
 //!
-//! A client reveals its entry only by the server name, the port and the address. Where those are the same, as between a pin and
-//! a CA, no certificate suits both. A client that rejects one is then shown the next when it reconnects.
+//! A client reveals its entry only by the server name, the port and the address that it dials. Two entries may agree in all three
+//! and still need different certificates, as after a change from a pinned certificate to one from a CA. A client that rejects one
+//! certificate is then served the next when it reconnects.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -17,9 +19,9 @@ use rustls::sign::CertifiedKey;
 use super::{ServerCertificate, is_challenge};
 use crate::base::lifecycle::clock::now;
 
-/// Tailscale's longest backoff is 7.5 s.
+/// How long a rejection is remembered for the client's next connection. Tailscale's clients reconnect within 7.5 s.
 const RETRY_TIME: Duration = Duration::from_secs(10);
-/// Beyond this, the oldest rejection is forgotten.
+/// Maximum number of remembered rejections. Beyond this, the oldest is forgotten.
 const RETRIES_MAX: usize = 1024;
 
 /// One DERP map entry: what its clients dial, and the certificate that they accept.
@@ -30,7 +32,7 @@ pub(crate) struct Offer {
     pub(crate) port: u16,
     /// Those of the entry's addresses that this machine has.
     pub(crate) addresses: Vec<IpAddr>,
-    /// `None` for the node's current certificate.
+    /// The certificate that the entry's clients accept. `None` means the node's current certificate.
     pub(crate) certificate: Option<Arc<CertifiedKey>>,
     /// Set when a connection is attributed to this entry.
     pub(crate) is_dialled: Arc<AtomicBool>,
@@ -70,7 +72,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// The distinct certificates that such a client may want, the most likely first.
+    /// The distinct certificates that a client may expect if it dials `server_name` at `local`, the most likely first.
     fn candidates(&self, server_name: Option<&str>, local: SocketAddr, current: &Arc<CertifiedKey>) -> Vec<Candidate> {
         let offers = self.offers.lock();
         let mut ranked: Vec<_> = offers.iter().map(|offer| (offer.mismatch(server_name, local), offer)).collect();
@@ -86,7 +88,8 @@ impl Selection {
         candidates
     }
 
-    /// Each rejection counts for one connection, because clients behind one NAT may hold different maps.
+    /// Returns the index of the candidate to serve to `source`. Each rejection affects only one later connection, because clients
+    /// behind one NAT may hold different maps.
     fn take_attempt(&self, source: IpAddr, now: Instant) -> usize {
         let mut retries = self.retries.lock();
         retries.retain(|retry| now < retry.until);
@@ -104,18 +107,19 @@ impl Selection {
 }
 
 impl ServerCertificate {
-    /// Among equal matches the first offer wins. Without offers, every client is shown the current certificate.
+    /// Sets the DERP map entries to select from. Among equal matches the first wins. Without any, every client is served the
+    /// current certificate.
     pub(crate) fn set_offers(&self, offers: Vec<Offer>) {
         *self.selection.offers.lock() = offers;
     }
 
-    /// Whether a previous entry is published because the configured one has no certificate yet.
+    /// Whether the node still publishes its old DERP map entry, because the newly configured one has no certificate yet.
     pub(crate) fn is_change_postponed(&self) -> bool {
         let offers = self.selection.offers.lock();
         !offers.is_empty() && offers.iter().all(|offer| offer.certificate.is_some())
     }
 
-    /// `None` if there is nothing to select from.
+    /// Creates the certificate selector for one connection. Returns `None` if there is nothing to select from.
     pub(crate) fn selector(self: &Arc<Self>, socket: &tokio::net::TcpStream, source: IpAddr) -> Option<Arc<Selector>> {
         if self.selection.offers.lock().is_empty() {
             return None;
@@ -141,7 +145,10 @@ impl Selector {
         Arc::new(config)
     }
 
-    /// Any failure counts, because a client that closes with unread data resets the connection, and its alert may be lost.
+    /// Records a failed handshake, so that the client is served the next candidate when it reconnects.
+    ///
+    /// Any failure counts as a rejection, because a client that closes with unread data resets the connection, and its TLS alert
+    /// may be lost.
     pub(crate) fn note_failed(&self, error: &std::io::Error) {
         match self.next_attempt.get() {
             Some(attempt) => self.certificate.selection.add_retry(self.source, *attempt, now()),

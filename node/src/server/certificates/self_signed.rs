@@ -16,11 +16,12 @@ use super::{CertificateError, Pair, generate};
 
 const FIELD: &str = "tls.self_signed";
 
-/// A damaged file is not replaced automatically, because clients may have its pin.
+/// The error text for a damaged file. The file is not replaced automatically, because clients may have pinned its certificate.
 const DAMAGED: &str = "a PEM certificate and its private key: restore the file from a backup, or remove it to generate a new \
                        certificate with a new pin";
 
-/// A certificate with less validity left than this is regenerated at start. Only those from earlier releases expire.
+/// A certificate with less validity left than this is regenerated at start. This affects only certificates that earlier releases
+/// generated, because new ones never expire.
 pub(super) const LEFT_MIN: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// The start of 2026. An earlier time means that the clock is not set yet, as during boot on a machine without a clock battery.
@@ -47,7 +48,7 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
     Ok(minted.into_pair())
 }
 
-/// Clients verify only the host name, which is the first of `names`.
+/// Whether the `covered` names include the host name, which is the first of `names`. Clients verify no other name.
 fn covers_host(covered: &BTreeSet<String>, names: &[String]) -> bool {
     names.first().is_some_and(|host| covered.contains(&host.parse::<IpAddr>().map_or_else(|_| host.clone(), |ip| ip.to_string())))
 }

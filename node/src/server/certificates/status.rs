@@ -19,7 +19,7 @@ pub enum CertificateStatus {
         /// When the fault began.
         since: SystemTime,
     },
-    /// No client can verify this node, so it would only keep them from using other nodes.
+    /// No client can verify this node. Accepting connections would only keep clients from trying other nodes.
     Unusable {
         /// What is wrong.
         fault: Fault,

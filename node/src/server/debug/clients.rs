@@ -18,7 +18,7 @@ const LIMIT_MAX: usize = 1_000;
 /// A parsed request.
 #[derive(Debug)]
 pub(in crate::server) struct Query {
-    /// All but the cursor, for the link to the next page.
+    /// The query parameters without the cursor, for building the URL of the next page.
     parameters: Vec<(String, String)>,
     network: Option<Cidr>,
     key: Option<NodePublic>,
@@ -86,7 +86,7 @@ pub(crate) struct Client {
     pub(crate) tx_pkts: u64,
     pub(crate) tx_bytes: u64,
     senders: u64,
-    /// These three are not in derper's JSON.
+    /// `network`, `machine` and `user` are additions to derper's JSON.
     pub(crate) network: String,
     pub(crate) machine: String,
     pub(crate) user: String,

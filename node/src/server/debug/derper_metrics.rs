@@ -1,4 +1,4 @@
-//! The mapping from the node's metrics to those of upstream derper. `docs/operations/metrics.md` has the same table, and
+//! Maps the node's metrics to those of derper, Tailscale's own DERP server. `docs/operations/metrics.md` has the same table, and
 //! a test compares the two.
 
 use std::time::UNIX_EPOCH;
@@ -53,8 +53,8 @@ enum Source {
     Drops(&'static str),
     /// One of our histograms.
     Histogram(&'static str),
-    /// A histogram that derper exports as a labelled counter: one label value per non-cumulative bucket, and one for
-    /// another of our metrics.
+    /// The histogram `of`, which derper exports as a labelled counter. `words` are the label values of its non-cumulative
+    /// buckets, and `beside` adds one label value with the sum of another metric.
     Buckets { label: &'static str, of: &'static str, words: &'static [&'static str], beside: (&'static str, &'static str) },
     /// Computed for each request.
     Here(fn(&DebugParts) -> f64),
@@ -87,7 +87,7 @@ const UNTYPED: [&str; 7] = [
     "version",
 ];
 
-/// Group, key, source.
+/// One derper metric: its JSON group, its JSON key, and where its value comes from.
 type Row = (&'static str, &'static str, Source);
 
 const CLIENT: Labels = &[("from", "client")];
@@ -248,7 +248,8 @@ fn clients_local(parts: &DebugParts) -> f64 {
     parts.registry.key_count() as f64
 }
 
-/// A key that has just connected may be in the registry but not yet in the presence view.
+/// The number of client keys in the region. It is at least the local count, because a key that has just connected may not be in
+/// the presence view yet.
 fn clients_total(parts: &DebugParts) -> f64 {
     (parts.view.count(KeySpace::Derp).keys_in_region as f64).max(clients_local(parts))
 }

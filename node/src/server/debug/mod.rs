@@ -25,7 +25,8 @@ pub const VARZ_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// `Content-Type` of [`DebugPages::vars`].
 pub const VARS_CONTENT_TYPE: &str = "application/json; charset=utf-8";
 
-/// What [`DebugPages::check`] returns on success. Monitoring for upstream derper looks for it (`docs/operations/metrics.md`).
+/// What [`DebugPages::check`] returns on success. Monitoring that was set up for derper looks for this text
+/// (`docs/operations/metrics.md`).
 pub const CHECK_OKAY: &str = "derp.Server ConsistencyCheck okay";
 
 /// The data sources of the debug pages.

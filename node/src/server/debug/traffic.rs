@@ -12,8 +12,11 @@ use crate::dataplane::clients::Registry;
 /// Time between two rounds.
 pub const TRAFFIC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// An endless page: a line of JSON for each connection that moved bytes since the last round, then an empty line. `Sent` and `Recv` are
-/// bytes of DERP frames since the client connected, from the node's point of view, so that rates are the differences.
+/// A page that streams forever. Each round is a line of JSON for each connection with traffic since the last round, and then an
+/// empty line.
+///
+/// `Sent` and `Recv` are the total bytes of DERP frames since the client connected, from the node's point of view. Rates are the
+/// differences between rounds.
 #[derive(Debug)]
 pub struct TrafficPage {
     registry: Arc<Registry>,

@@ -180,7 +180,7 @@ impl BootstrapDns {
             if let Some(only) = self.unpublished(&answers, query, client) {
                 return only;
             }
-            // A name that is in neither list counts as one that is not published yet.
+            // A name that is in neither list counts as a miss among the unpublished names.
             match answers.published.get(query) {
                 Some(addresses) if addresses.is_empty() => self.metrics.published_misses.inc(),
                 Some(_) => self.metrics.published_hits.inc(),
@@ -249,7 +249,7 @@ impl BootstrapDns {
             self.metrics.failures.inc();
             tracing::warn!("bootstrap DNS refresh timed out; unresolved names keep their previous addresses");
         }
-        // The names stay out of the finding, because some are unpublished.
+        // The health finding does not list the failed names, because some of them may be unpublished.
         self.refreshing.record(&if self.metrics.failures.get() == failures { Ok(()) } else { Err("see the node's log") });
         let document = if published.is_empty() { Bytes::new() } else { document(&published) };
         self.answers.store(Arc::new(Answers { published, document, unpublished }));

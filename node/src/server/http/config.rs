@@ -73,7 +73,7 @@ impl std::str::FromStr for DebugKey {
     }
 }
 
-/// A shorter key could be guessed.
+/// Minimum length of the debug key. A shorter key could be guessed.
 const DEBUG_KEY_LEN_MIN: usize = 16;
 
 impl Section for HttpSection {

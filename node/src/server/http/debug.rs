@@ -16,7 +16,7 @@ use super::{Port, Visitor};
 use crate::base::config::Cidr;
 use crate::server::debug::{DebugPages, VARS_CONTENT_TYPE, VARZ_CONTENT_TYPE};
 
-/// Addresses of Tailscale nodes, without the part that ChromeOS uses for its own.
+/// The address ranges of Tailscale nodes. `NOT_TAILSCALE` is excluded from them, because ChromeOS uses that part itself.
 const TAILSCALE: [Cidr; 2] = [
     Cidr { address: IpAddr::V4(std::net::Ipv4Addr::new(100, 64, 0, 0)), prefix_len: 10 },
     Cidr { address: IpAddr::V6(std::net::Ipv6Addr::new(0xfd7a, 0x115c, 0xa1e0, 0, 0, 0, 0, 0)), prefix_len: 48 },
@@ -30,19 +30,19 @@ pub struct DebugEndpoint {
     pub networks: Vec<Cidr>,
     /// The key that grants access from any address.
     pub key: Option<DebugKey>,
-    /// Whether upstream derpers may mesh with this node.
+    /// Whether Tailscale's derper servers may mesh with this node.
     pub has_mesh_key: bool,
     /// When the process started.
     pub started: Instant,
-    /// Their content.
+    /// The contents of the pages.
     pub pages: DebugPages,
 }
 
 impl DebugEndpoint {
     /// Whether this request may open the pages.
     ///
-    /// derper opens them to loopback and Tailscale addresses on every listener. Here only the metrics listener does: behind a
-    /// proxy on the same machine every client would have a loopback address.
+    /// derper allows loopback and Tailscale addresses on every listener. This node allows them only on the metrics listener,
+    /// because behind a proxy on the same machine every client would have a loopback address.
     #[must_use]
     pub fn allows(&self, port: Port, head: &RequestHead, visitor: &Visitor) -> bool {
         let key = head.query_value("debugkey").filter(|_| head.method == "GET");
@@ -114,7 +114,7 @@ async fn check(pages: DebugPages) -> Response {
     }
 }
 
-/// 0.0.0.0/8 and :: reach this machine too.
+/// Whether `address` refers to this machine. That includes `0.0.0.0/8` and `::`.
 pub(super) fn is_loopback(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.is_loopback() || v4.octets()[0] == 0,

@@ -12,7 +12,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-/// A document and its entity tag.
+/// The encoded DERP map and its HTTP entity tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
     /// JSON.

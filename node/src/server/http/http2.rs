@@ -144,7 +144,7 @@ mod tests {
     use crate::base::lifecycle::health::Health;
     use crate::base::lifecycle::tasks::Tasks;
 
-    /// A connection of a trusted proxy that may last a minute: its client, and how it ended.
+    /// Opens a connection from a trusted proxy, with a deadline of one minute. Returns the client's end and the server's task.
     async fn connection(tasks: &Tasks) -> (SendRequest<Empty<Bytes>>, JoinHandle<Result<(), RefusalReason>>) {
         let (client, server) = tokio::io::duplex(64 * 1024);
         let executor = Executor::new(Handle::current(), tasks.clone());

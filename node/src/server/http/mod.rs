@@ -36,7 +36,7 @@ pub use connection::{Ended, serve};
 pub use debug::DebugEndpoint;
 pub use derp_map::DerpMapDocument;
 
-// As named in release 96b31bc.
+// The name that release 0.1.0 (96b31bc) exported, kept so that code written against it still compiles.
 pub use Port as Door;
 
 /// The listener that a request arrived on.
@@ -62,7 +62,7 @@ impl Port {
     }
 }
 
-/// The origin of a request.
+/// The addresses from which a request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visitor {
     /// The peer address of the connection.

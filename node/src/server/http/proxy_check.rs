@@ -1,4 +1,5 @@
-//! Reports what a reverse proxy has failed to pass, for `init` and `join` (`http.md` section 1).
+//! Answers the request with which `causeway init` and `causeway join` test a reverse proxy. The response lists the headers that
+//! the proxy has failed to forward (`http.md` section 1).
 
 use causeway_client::probe::reverse_proxy::{CHECK_HEADER, HOST, MISSING_HEADER};
 use causeway_proto::derp::upgrade::RequestHead;
@@ -7,7 +8,8 @@ use super::request::without_port;
 use super::response::Response;
 use super::{Port, Site, Visitor};
 
-/// `None` unless the request is such a check, from a trusted proxy. The response repeats nothing that the proxy has added.
+/// Returns the response if the request is a proxy check from a trusted proxy. The response echoes nothing that the proxy has
+/// added.
 pub(super) fn answer(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Option<Response> {
     let host = head.header(CHECK_HEADER)?;
     if port != Port::Plain || !site.trusts(&visitor.connection) {

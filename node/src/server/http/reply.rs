@@ -12,7 +12,7 @@ use crate::server::debug::traffic::TrafficPage;
 pub enum Reply {
     /// Send this response, and possibly serve further requests. The string is the metric label.
     Respond(&'static str, Response),
-    /// The same, for a response that is computed asynchronously.
+    /// Like `Respond`, but the response is computed asynchronously.
     Later(&'static str, BoxFuture<'static, Response>),
     /// Stream the traffic page until the client disconnects.
     Traffic(TrafficPage),

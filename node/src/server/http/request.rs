@@ -110,7 +110,7 @@ mod tests {
         RequestHead::take(&mut BytesMut::from(format!("{request}\r\n\r\n").as_str())).expect("a head").expect("whole")
     }
 
-    /// The path, or the status of the answer and where it leads.
+    /// Returns the path to route, or else the response's status and `Location`.
     fn path(request: &str) -> Result<String, (u16, Option<String>)> {
         let location = |response: &Response| response.headers.iter().find(|(name, _)| *name == "Location").cloned();
         path_of(&head(request)).map_err(|response| (response.status, location(&response).map(|(_, value)| value.into_owned())))

@@ -91,7 +91,8 @@ pub(crate) fn derp_upgrade(head: &RequestHead) -> Result<Option<Handshake>, Resp
     }
 }
 
-/// Whether the request asks for the WebSocket of a tunnel protocol, or that for tokens.
+/// Whether the request asks for the WebSocket of a tunnel protocol, or for the WebSocket that the holders of `causeway join` and
+/// `causeway link` tokens use.
 pub(crate) fn is_tunnel(head: &RequestHead) -> bool {
     [TX3_PATH, WEBSOCKET_PATH, TOKEN_PATH].contains(&head.path.as_str()) && head.lists("Upgrade", "websocket")
 }
@@ -127,7 +128,7 @@ fn metrics_port(site: &Site, head: &RequestHead, path: &str) -> (&'static str, R
     }
 }
 
-/// Browsers measure latency across origins here.
+/// Answers a latency probe. Any origin is allowed, because browsers measure latency here too.
 fn probe(head: &RequestHead) -> Response {
     match head.method.as_str() {
         "GET" | "HEAD" => Response::empty(200).with("Access-Control-Allow-Origin", "*"),
@@ -135,7 +136,7 @@ fn probe(head: &RequestHead) -> Response {
     }
 }
 
-/// The challenge proves that no captive portal answered.
+/// Answers a captive portal check. Echoing the client's challenge proves that this node answered rather than a portal.
 fn generate_204(head: &RequestHead) -> Response {
     let response = Response::empty(204).with("Cache-Control", NEVER_CACHE);
     let good = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
@@ -156,12 +157,13 @@ fn acme_challenge(site: &Site, path: &str) -> Response {
     }
 }
 
-/// The map is public, and needs no credentials.
+/// Adds the CORS headers that let any web page read the DERP map, which is public and needs no credentials.
 fn readable_from_any_origin(response: Response) -> Response {
     response.with("Access-Control-Allow-Origin", "*").with("Access-Control-Expose-Headers", "ETag")
 }
 
-/// Errors are never JSON: Headscale ignores the status, and would read one as an empty map.
+/// Serves the DERP map. Error responses are never JSON, because Headscale ignores the status and would read a JSON error as an
+/// empty map.
 fn derp_map(site: &Site, head: &RequestHead) -> Response {
     if head.method == "OPTIONS" {
         return Response::empty(204).with("Access-Control-Allow-Headers", "If-None-Match");
@@ -186,7 +188,7 @@ fn ready(site: &Site, with_reasons: bool) -> Response {
     state("ready", &site.health.not_ready_because(), with_reasons)
 }
 
-/// Whether the node accepts clients, which it does without a quorum.
+/// Reports whether the node accepts clients. Unlike readiness, this does not require a quorum.
 fn serving(site: &Site, with_reasons: bool) -> Response {
     state("serving", &site.health.not_serving_because(), with_reasons)
 }
@@ -200,7 +202,8 @@ fn state(name: &str, reasons_against: &[String], with_reasons: bool) -> Response
     }
 }
 
-/// Serves the addresses of a few names to a client whose DNS does not work. It makes only one request, so the connection closes.
+/// Serves the addresses of a few names to a client whose DNS does not work. Such a client makes only one request, so the
+/// connection is closed afterwards.
 fn bootstrap_dns(site: &Site, head: &RequestHead, visitor: &Visitor) -> Response {
     let query = head.query_value("q").filter(|name| !name.is_empty());
     let answer = site.bootstrap_dns.answer(query.as_deref(), visitor.client.ip());
@@ -229,7 +232,7 @@ fn to_https(site: &Site, head: &RequestHead, path: &str) -> Response {
     let host = head.header("Host").map(without_port).filter(|host| is_host(host)).unwrap_or(&site.host_name);
     let port = if site.https_port == 443 { String::new() } else { format!(":{}", site.https_port) };
     let query = if head.query.is_empty() { String::new() } else { format!("?{}", head.query) };
-    // The parser lets no control character into a request target.
+    // The path and query are safe in a header, because the parser rejects control characters in a request target.
     redirect(302, head, format!("https://{host}{port}{path}{query}"))
 }
 

@@ -1,4 +1,4 @@
-//! A site without a node.
+//! Builds the state of the HTTP endpoints (`Site`) for tests that run no node.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

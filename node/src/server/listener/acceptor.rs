@@ -25,7 +25,7 @@ use crate::dataplane::limits::turn::Turn;
 /// How long one connection of an HTTP proxy may carry requests.
 const PROXY_CONNECTION_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Connections from load balancers whose PROXY header has not arrived yet, unless the listener sets another limit.
+/// Default limit on the connections from load balancers whose PROXY header has not arrived yet.
 const PROXIED_MAX: usize = 1024;
 
 /// Admits the connections of one listener.
@@ -38,13 +38,13 @@ pub struct Acceptor {
     pub balancers: Vec<Cidr>,
     /// HTTP proxies. Limits apply to the clients that their requests name.
     pub http_proxies: Vec<Cidr>,
-    /// Bounds the connections of both kinds whose client is not known yet.
+    /// Limits the connections from load balancers and HTTP proxies whose real client address is not known yet.
     pub proxied: Arc<Semaphore>,
     /// Whether the certificate that the listener serves is usable.
     pub has_certificate: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Where connections run until they are authenticated.
+    /// The runtime on which connections run until they are authenticated.
     pub control: Handle,
-    /// Where connections run after that.
+    /// The runtime on which authenticated connections run.
     pub packet: Handle,
     /// The runtime whose reactor owns a socket at first: `packet`, unless the protocol moves it there later.
     pub reactor: Handle,
@@ -60,11 +60,11 @@ impl Debug for Acceptor {
     }
 }
 
-/// A connection's slot in the queue.
+/// A connection that has been accepted but not yet admitted, with the slot that it holds while it waits.
 enum Queued {
     Client(Turn),
     HttpProxy(OwnedSemaphorePermit),
-    /// Its PROXY header will name the client.
+    /// A connection from a load balancer, whose PROXY header will name the client.
     Balancer(OwnedSemaphorePermit),
 }
 
@@ -73,7 +73,7 @@ enum Queued {
 pub enum Admitted {
     /// A direct client's permit.
     Client(Permit),
-    /// An HTTP proxy's slot. A request that it upgrades needs a permit of its own.
+    /// A connection from an HTTP proxy. If one of its requests is upgraded, the client of that request needs a permit of its own.
     Proxy {
         /// Released on upgrade.
         slot: OwnedSemaphorePermit,
@@ -104,7 +104,8 @@ impl Admitted {
         }
     }
 
-    /// Leaves this listener's limits, for those of another protocol.
+    /// Releases this listener's connection slot but keeps the descriptor reservation, so that another protocol can admit the
+    /// connection under its own limits.
     pub fn into_descriptor(self) -> Option<Descriptor> {
         match self {
             Self::Client(permit) => permit.into_descriptor(),
@@ -145,7 +146,8 @@ impl Acceptor {
         }
     }
 
-    /// Admits a socket and runs `serve` with it and the client's address, in a task of its own. `refused` counts a failure.
+    /// Admits a socket, and runs `serve` with it and the client's address in a new task. If either step fails, `refused` is
+    /// called with the reason.
     pub fn accept<E, F>(
         self: &Arc<Self>,
         socket: std::net::TcpStream,
@@ -156,7 +158,7 @@ impl Acceptor {
         E: From<RefusalReason> + Debug + Send,
         F: Future<Output = Result<(), E>> + Send,
     {
-        // Refusing here costs no task.
+        // Check the limits before spawning, so that a connection that is refused here costs no task.
         let (mut socket, queued, descriptor) = match self.enqueue(socket, remote) {
             Ok(enqueued) => enqueued,
             Err(reason) => return refused(reason.into()),
@@ -242,7 +244,7 @@ impl Acceptor {
         Arc::clone(&self.proxied).try_acquire_owned().map_err(|_| RefusalReason::ProxiedTotal)
     }
 
-    /// Waits for the connection's turn. Returns the client's address too.
+    /// Waits until the limits admit the connection. Also returns the client's address, which a PROXY header may supply.
     async fn wait(
         &self,
         socket: &mut TcpStream,
@@ -285,7 +287,8 @@ fn contains(networks: &[Cidr], remote: SocketAddr) -> bool {
     networks.iter().any(|network| network.contains(remote.ip()))
 }
 
-/// The protocol's future is allocated only now, so that queued connections stay small.
+/// Runs `serve` until it completes or the connection is evicted. Its future is created and boxed here, after admission, so that
+/// the tasks of queued connections stay small.
 async fn unless_evicted<E: From<RefusalReason>, F: Future<Output = Result<(), E>>>(
     evicted: CancellationToken,
     serve: impl FnOnce() -> F,

@@ -1,4 +1,5 @@
-//! The addresses of the node's listeners, keyed by the listener names that the ready file and the CLI show. Disabled listeners are omitted.
+//! The addresses of the node's listeners, keyed by the listener names that the ready file and the CLI show. Disabled listeners
+//! are omitted.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

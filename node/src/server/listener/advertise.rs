@@ -54,7 +54,7 @@ pub struct Advertise {
     pub cert_name: String,
     /// Tells clients to skip certificate checks.
     pub insecure_for_tests: bool,
-    /// `HOST:PORT` peers dial; `None` means the host name (or IPv4) with the bound port.
+    /// The `HOST:PORT` that other nodes dial. `None` means the bound mesh port at the advertised address or host name.
     pub mesh: Option<String>,
 }
 

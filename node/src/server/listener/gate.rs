@@ -1,5 +1,5 @@
 //! Opens and closes the DERP listener at run time. A node that cannot serve must refuse connections, because only then do
-//! upstream clients try the next node of the region.
+//! Tailscale's clients try the next node of the region.
 
 use std::time::Duration;
 

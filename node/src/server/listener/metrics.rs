@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use super::refusal::RefusalReason;
 use super::round_trips::RoundTripMetrics;
 
-// As named in release 96b31bc.
+// The name that release 0.1.0 (96b31bc) exported, kept so that code written against it still compiles.
 pub use Counted as ActiveTls;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -157,7 +157,7 @@ impl IngressMetrics {
         Counted::new(&self.tls_active.get_or_create(&TlsVersion { version }))
     }
 
-    /// Counts a connection that waits for its turn, until the guard is dropped.
+    /// Counts a connection that is queued for login, until the guard is dropped.
     #[must_use]
     pub fn waiting(&self, door: &'static str) -> Counted {
         Counted::new(&self.waiting.get_or_create(&Door { door }))

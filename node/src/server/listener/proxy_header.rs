@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::refusal::RefusalReason;
 
-/// A load balancer sends the header before anything else, at once.
+/// Time limit for receiving the PROXY header, which a load balancer sends immediately after connecting.
 const HEADER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How many bytes are peeked at a time. Most headers are shorter.

@@ -6,12 +6,12 @@ use causeway_proto::proxy_protocol::ProxyError;
 
 use crate::dataplane::limits::connections::Refusal;
 
-/// Each is a value of the label `reason` of `causeway_ingress_refused_connections_total`.
+/// The reason for a refusal. Each variant is a value of the `reason` label of `causeway_ingress_refused_connections_total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalReason {
     /// A limit on connections.
     Limit(Refusal),
-    /// Too many connections of proxies at the same time.
+    /// Too many connections from proxies and load balancers whose client is not known yet.
     ProxiedTotal,
     /// Clients have used up their share of the limit on open files.
     OpenFiles,
@@ -23,7 +23,7 @@ pub enum RefusalReason {
     Shutdown,
     /// The embedding program passed a connection while the node's health keeps clients out.
     NotServing,
-    /// Closed to make room for others.
+    /// The connection was evicted before login, to make room for newer connections.
     Evicted,
     /// The client sent nothing before the deadline.
     Silent,

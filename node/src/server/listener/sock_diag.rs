@@ -1,5 +1,5 @@
-//! Asks the kernel about TCP sockets over netlink, as `ss` does (sock_diag(7)). Reading socket options one by one would require
-//! the sockets themselves, which TLS and the packet pump own by then.
+//! Queries the kernel about TCP sockets over netlink, as `ss` does (sock_diag(7)). `getsockopt` would need the sockets
+//! themselves, which the TLS streams and forwarding tasks own by then.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,13 +31,13 @@ const NLMSG_DONE: u16 = 3;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST | NLM_F_DUMP`.
 const REQUEST_DUMP: u16 = 0x1 | 0x300;
-/// Bit of the attribute that is wanted.
+/// The request flag that asks for the `INET_DIAG_INFO` attribute, which holds `struct tcp_info`.
 const WANT_INFO: u8 = 1 << (INET_DIAG_INFO - 1);
 const INET_DIAG_INFO: u16 = 2;
 
 const HEADER_LEN: usize = 16;
 const REQUEST_LEN: usize = HEADER_LEN + 56;
-/// `struct inet_diag_msg`, and where it holds its fields.
+/// The size of `struct inet_diag_msg`, and the offsets of its fields.
 const DIAG_LEN: usize = 72;
 const PORTS_AT: usize = 4;
 const ADDRESSES_AT: usize = 8;
@@ -46,7 +46,7 @@ const UID_AT: usize = 64;
 const INODE_AT: usize = 68;
 const ATTRIBUTE_HEADER_LEN: usize = 4;
 
-/// The kernel fills at most 32 KiB at a time.
+/// Size of the read buffer. The kernel returns at most 32 KiB per read.
 const BUFFER_LEN: usize = 64 * 1024;
 
 /// The kernel answers synchronously. This timeout only keeps a fault from blocking the thread.
@@ -60,7 +60,7 @@ pub(crate) struct Socket {
     pub(crate) remote: SocketAddr,
     pub(crate) is_listening: bool,
     pub(crate) uid: u32,
-    /// 0 if no process has it open.
+    /// The socket's inode, or 0 if no process has it open.
     pub(crate) inode: u32,
     pub(crate) sent: Option<TcpSent>,
     pub(crate) delivery: Option<TcpDelivery>,
@@ -116,7 +116,7 @@ fn dump(request: &[u8], mut found: impl FnMut(Socket)) -> io::Result<()> {
     }
 }
 
-/// Port 0 matches all.
+/// Builds a request for all TCP sockets of `family` in `states` with the local port `port`. Port 0 matches all ports.
 fn request(family: u8, states: u32, port: u16) -> [u8; REQUEST_LEN] {
     let mut request = [0; REQUEST_LEN];
     let mut at = 0;
@@ -136,7 +136,7 @@ fn request(family: u8, states: u32, port: u16) -> [u8; REQUEST_LEN] {
     request
 }
 
-/// Reads the messages of one datagram. True if the last one was among them.
+/// Calls `found` for each socket in one netlink datagram. Returns true if the datagram ends the dump.
 fn take(mut datagram: &[u8], found: &mut impl FnMut(Socket)) -> io::Result<bool> {
     while !datagram.is_empty() {
         let len = u32_at(datagram, 0).ok_or_else(malformed)? as usize;

@@ -41,7 +41,7 @@ pub struct BindError {
 }
 
 impl BindError {
-    /// Names the configuration field and what to do.
+    /// Creates the error for the configuration field `field`, with a hint at the remedy.
     pub fn new(field: &'static str, address: SocketAddr, source: io::Error) -> Self {
         let hint = match source.kind() {
             io::ErrorKind::AddrInUse => " (stop the program that uses it, or choose another port)",
@@ -173,7 +173,8 @@ impl Listener {
         }
     }
 
-    /// Accepts one connection with the reserved descriptor and closes it, so that a client learns at once.
+    /// Accepts one connection with the reserved descriptor and closes it, so that the client fails at once rather than waiting in
+    /// the backlog.
     fn shed(&mut self, metrics: &AcceptMetrics) {
         drop(self.reserve.take());
         if let Ok((socket, _)) = self.socket.get_ref().accept() {

@@ -34,7 +34,7 @@ impl Fleet {
         self.claims.release(key, rank, false);
     }
 
-    /// As [`elsewhere`].
+    /// Returns the winning claim on `key` if another node holds it: see [`elsewhere`].
     pub fn elsewhere(&self, key: &ClaimKey) -> Option<Rank> {
         elsewhere(key, &self.view)
     }
@@ -50,8 +50,10 @@ impl Fleet {
     }
 }
 
-/// The rank of the winning claim on `key`, if another node holds it. The newest claim wins, as it does within a node, but a claim
-/// of a late node wins only if there is no other. `None` if the key is on this node or unclaimed.
+/// The rank of the winning claim on `key`, if another node holds it. `None` if the key is on this node or unclaimed.
+///
+/// The newest claim wins, as it does within a node. However, the claim of a node whose heartbeat is overdue wins only if there is
+/// no other.
 pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
     let claims = view.claims(key);
     let newest =

@@ -33,11 +33,11 @@ use crate::server::listener::metrics::IngressMetrics;
 
 /// Passed to each protocol when it starts.
 pub struct NodeContext {
-    /// Where handshakes and requests run.
+    /// The runtime on which handshakes and requests run.
     pub control: Handle,
     /// The runtime that forwards packets, and whose reactor owns their sockets.
     pub packet: Handle,
-    /// Root of the tasks.
+    /// Spawns and tracks the node's tasks, and cancels them at shutdown.
     pub tasks: Tasks,
     /// Open while the node accepts new clients. It closes during a drain or a shutdown, without affecting connected clients.
     pub accepting: Arc<Gate>,
@@ -59,7 +59,7 @@ pub struct NodeContext {
     pub server_key: NodePrivate,
     /// The certificate that clients verify.
     pub certificate: Arc<ServerCertificate>,
-    /// TLS with that certificate.
+    /// Accepts TLS connections with `certificate`.
     pub tls: TlsAcceptor,
     /// The state of the HTTP endpoints.
     pub site: Arc<Site>,

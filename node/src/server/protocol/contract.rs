@@ -23,7 +23,7 @@ pub trait Door: Sized + Send + 'static {
     /// [`BindError`], naming the field of the address.
     fn bind(settings: Self::Settings) -> Result<Self, BindError>;
 
-    /// Its addresses as bound, by the names that operators see.
+    /// The bound addresses, each with the listener name that operators see.
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)>;
 
     /// Starts serving clients, using the shared parts in `node`.
@@ -55,7 +55,8 @@ pub trait OpenDoor<Settings>: Send + Sync + 'static {
     /// Applies reloaded settings. Those that need a restart are unchanged.
     fn reload(&self, _settings: Settings) {}
 
-    /// Disconnects its clients, with a notice where the protocol has one. New ones are refused already. Returns how many streams it cut.
+    /// Disconnects the protocol's clients, with a notice if the protocol has one. New clients are already being refused. Returns
+    /// the number of streams that were cut.
     fn let_go(&self, _plan: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(std::future::ready(0))
     }

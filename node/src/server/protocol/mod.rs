@@ -1,4 +1,4 @@
-//! The interface between the node and the protocols in `ingress`. Nothing here names a particular protocol.
+//! The interface between the node and the client protocols in `ingress`.
 
 pub mod claims;
 pub mod context;

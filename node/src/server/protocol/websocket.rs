@@ -16,7 +16,7 @@ use crate::dataplane::transport::websocket::{WebSocketStream, switching_protocol
 
 /// A protocol that takes WebSocket connections from the DERP port.
 pub trait WebSocketService: Send + Sync {
-    /// Whether it is served there now. If not, requests get status 404.
+    /// Whether the protocol is currently served on the DERP port. If not, requests get status 404.
     fn is_enabled(&self) -> bool;
 
     /// Takes a connection, which is no longer subject to DERP's limits.

@@ -1,4 +1,5 @@
-//! Takes connections from the tx3 listener and from the DERP port, and sorts them by their first bytes (`tx3.md` section 3.1).
+//! Accepts connections from the tx3 listener and from the DERP port, and classifies them by their first bytes (`tx3.md` section
+//! 3.1).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::server::listener::acceptor::Admitted;
 use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
 impl Relay {
-    /// Takes a plain TCP socket that counts as a connection to `port`.
+    /// Accepts a plain TCP socket. The access rules of `port` apply to it.
     pub(in super::super) fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
         let (relay, metrics) = (Arc::clone(self), self.metrics.clone());
         let serve = move |socket, remote, admitted: Admitted| async move {
@@ -34,7 +35,7 @@ impl Relay {
         self.acceptor.accept(socket, remote, serve, move |why| metrics.refused(why));
     }
 
-    /// Takes a target's connection that arrived at another node, with a token of this one.
+    /// Accepts a target's connection that another node forwards here because this node issued its token.
     pub(in super::super) fn take_claim(self: &Arc<Self>, mut stream: PeerStream) {
         let relay = Arc::clone(self);
         self.tasks.spawn_on(&self.acceptor.control, async move {

@@ -34,7 +34,7 @@ use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::{Client, Membership};
 use crate::dataplane::transport::Transport;
 
-/// TCP keepalive of a control stream. These are the values of upstream programs.
+/// TCP keepalive of a control stream. The values are those of the original tx3 relay.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(7);
 const KEEPALIVE_PROBES: u32 = 3;
 
@@ -124,12 +124,12 @@ impl Relay {
         let (client, is_registered) = (Client::other(NAME, &target.to_string(), &user), rules.handle(&target).is_some());
         let membership =
             self.networks.join(self.networks.of_tenant(&network), client, is_registered).map_err(|_| Refused::NetworkFull)?;
-        // The limit per source protects against strangers; an office of invited users shares one address.
+        // The limit per source applies only to anonymous targets, because an office of invited users may share one address.
         let source = matches!(grant, Grant::Anonymous(_)).then_some(remote.ip());
         let registered =
             Target { mailbox: mailbox.clone(), grant, port, meter: Arc::clone(&membership.meter), since_us: wall_clock_us() };
         let registration = rules.register(target, source, registered).map_err(Refused::Rule)?;
-        // Under the lock, so that the newest registration has the newest claim.
+        // Claim under the lock, so that the newest registration has the newest claim.
         let claim = self.fleet.claim(key(&target));
         self.count(&rules);
         drop(rules);
@@ -174,8 +174,8 @@ struct Registered {
 }
 
 impl Registered {
-    /// Claims the target as soon as the fleet takes such claims. Closes its control stream when its access is withdrawn, or a
-    /// registration at another node replaces it.
+    /// Retries the target's presence claim until the fleet accepts it. Closes the control stream when the target's access is
+    /// withdrawn, or a registration at another node replaces it.
     async fn maintain(&mut self) -> Infallible {
         let Self { relay, target, grant, mailbox, generation, claim, .. } = self;
         let claiming = async {
@@ -186,7 +186,8 @@ impl Registered {
                     *claim = relay.fleet.claim(key(target));
                 }
             }
-            // Plain tx3 targets may register at several nodes on purpose.
+            // Only an invited target is replaced by a newer registration elsewhere. Other targets may register at several nodes
+            // on purpose.
             if matches!(grant, Grant::Invitation(_)) {
                 while relay.fleet.elsewhere(&key(target)) < *claim {
                     sleep(TAKEOVER_CHECK_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! One source's answers about one key.
+//! The stored approvals and the latest denial that one admission source has given for one client key.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -21,7 +21,7 @@ pub(super) enum Entry {
 }
 
 impl Entry {
-    /// The newest first.
+    /// The approved addresses with the time of each approval, newest first.
     pub(super) fn approvals(&self) -> impl Iterator<Item = (IpAddr, Time)> {
         let (single, several) = match self {
             Self::Approved(address, at) => (Some((IpAddr::V4(*address), *at)), &[][..]),
@@ -107,15 +107,15 @@ impl Entry {
 
 #[derive(Default)]
 pub(super) struct History {
-    /// The newest first. None is older than the denial.
+    /// The approved addresses with the time of each approval, newest first. No approval is older than the denial.
     approvals: Vec<(IpAddr, Time)>,
-    /// Boxed, because few keys have one.
+    /// The latest denial. Boxed, because few keys have one.
     denied: Option<Box<Denied>>,
 }
 
 struct Denied {
     at: Time,
-    /// The first denial after an approval. A refused client's retries do not renew it.
+    /// The time of the first denial after an approval. A refused client's retries do not update it.
     withdrawn_at: Time,
 }
 

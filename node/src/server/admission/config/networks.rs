@@ -1,4 +1,5 @@
-//! `[[admission.networks]]`: the named networks.
+//! Validates `[[admission.networks]]`: named groups of clients that are isolated from each other, each with its own admission
+//! sources and limits.
 
 use std::collections::HashMap;
 
@@ -41,7 +42,8 @@ impl NetworkSection {
     }
 }
 
-/// All that a network's services depend on. While it stays the same, they keep their caches.
+/// The settings from which a network's admission sources are built. While they stay the same across reloads, the sources keep
+/// their caches.
 #[derive(Debug, Clone)]
 pub(crate) struct Definition {
     pub(crate) section: AdmissionSection,
@@ -52,7 +54,7 @@ pub(crate) struct Definition {
 }
 
 impl Definition {
-    /// Call this once the sources of `section` are checked.
+    /// Takes over the file errors that `check` has collected, so the sources of `section` must be validated first.
     fn new(section: AdmissionSection, check: &mut Check) -> Self {
         let files = [&section.verify_url_ca_file, &section.tailscale_client_secret_file];
         let credentials = digest(files.into_iter().filter_map(|name| embedded(check, name)?.ok()));
@@ -68,7 +70,7 @@ impl Definition {
 /// What `[admission]` says about networks, apart from the sources of the default one.
 #[derive(Debug, Clone, Default)]
 pub struct NetworkList {
-    /// In the order in which they are asked.
+    /// The named networks, in the order in which they are asked about a client.
     pub(crate) named: Vec<NamedNetwork>,
     pub(crate) default: NetworkSettings,
     /// The default network admits no DERP client.
@@ -140,7 +142,7 @@ impl AdmissionSection {
         NamedNetwork { settings, sources: definition.checked_sources(&at, check), definition: Definition::new(definition, check) }
     }
 
-    /// The `[admission]` section that has the sources of `network`, files first.
+    /// Converts the sources of `network` to an equivalent `[admission]` section, with the list files first.
     fn sources_of(&self, network: &NetworkSection) -> Self {
         let network = network.clone();
         let fields = [

@@ -9,7 +9,7 @@ use causeway_secret_file::input;
 use super::{Admission, AdmissionSection, AdmissionSource, NetworkSection, SourceName};
 use crate::base::config::Check;
 
-/// The `tailscaled_socket` of a policy. Each node takes the path from its own file.
+/// The value that a policy gives for `tailscaled_socket`. Each node replaces it with the path in its own configuration file.
 const LOCAL_SOCKET: &str = "local";
 
 /// The contents of the file `name`, if it is set and a policy is being checked.
@@ -19,7 +19,10 @@ pub(super) fn embedded<'a>(check: &'a Check, name: &str) -> Option<Result<&'a [u
 }
 
 impl AdmissionSection {
-    /// The rules that this section of a policy gives a node whose own section and rules are `own`.
+    /// Validates this section of a policy, and returns the admission settings that result on this node.
+    ///
+    /// `own` and `own_rules` are the node's own `[admission]` section and its validated form. They supply the socket paths and
+    /// the node's deny list.
     pub(crate) fn of_policy(mut self, (own, own_rules): (&Self, &Admission), check: &mut Check) -> Admission {
         if self.require_policy {
             check.wrong("admission.require_policy", "belongs in a node's configuration: remove it from the policy");
@@ -44,7 +47,7 @@ impl AdmissionSection {
         for (index, network) in self.networks.iter_mut().enumerate() {
             let same = own.networks.iter().find(|own| own.id() == network.id() && !own.tailscaled_socket.is_empty());
             let own_socket = same.map_or(&own.tailscaled_socket, |same| &same.tailscaled_socket);
-            // An empty path would drop the source.
+            // Fall back to the default path, because an empty path would disable the tailscaled check.
             let own_socket = if own_socket.is_empty() { &default_socket } else { own_socket };
             localise(
                 &format!("admission.networks[{index}]"),
@@ -76,7 +79,8 @@ impl AdmissionSection {
         of_networks.chain([&self.allow_file]).filter(|path| !path.is_empty())
     }
 
-    /// This section of a node's file as a policy, with each file under its path. Blocks.
+    /// Converts this section of a node's configuration to a policy, which embeds each referenced file under its path. Blocks
+    /// while it reads the files.
     pub(crate) fn to_policy(&self) -> anyhow::Result<Content> {
         let mut section = Self { require_policy: false, tailscaled_socket: Self::default().tailscaled_socket, ..self.clone() };
         let mut networks = Vec::new();

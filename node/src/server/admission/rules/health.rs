@@ -15,7 +15,7 @@ use crate::server::admission::verify_url::VerifyUrl;
 use crate::server::admission::withdrawal::Withdrawal;
 use crate::server::admission::{Applicant, Decision, Denial, STRANGER, headscale};
 
-/// The interval between reviews of a source's approvals.
+/// The interval between checks of whether a source now refuses the clients that it used to approve.
 const REVIEW_PAUSE: Duration = Duration::from_secs(5);
 
 impl Rule {
@@ -47,7 +47,7 @@ impl Rule {
 }
 
 impl NetworkRules {
-    /// Probes its services for as long as it is polled.
+    /// Probes the network's admission services for as long as it is polled.
     pub(in crate::server::admission) async fn keep_probing(&self) {
         let probes = self.sources.iter().map(|rule| async move {
             loop {
@@ -69,7 +69,7 @@ impl NetworkRules {
         join3(join_all(probes), join_all(reviews), join_all(recognitions)).await;
     }
 
-    /// Queries its services at once, and returns whether it can admit a new client.
+    /// Queries the network's admission services now, and returns whether the network can admit a new client.
     pub(in crate::server::admission) async fn admits_now(&self) -> bool {
         let probes = self.sources.iter().map(|rule| async move {
             match rule {
@@ -142,7 +142,7 @@ impl NetworkRules {
             Rule::VerifyUrl(url) if !url.has_decided() && !url.source().is_forbidding() => Admission::Pending,
             Rule::Tailscaled(daemon) if !daemon.has_decided() => Admission::Pending,
             Rule::Devices(api) if !api.source().has_list() => Admission::Pending,
-            // An idle node notices its outage only minutes later.
+            // Tailscale's API is not probed continuously, so an idle node would notice an outage only minutes later.
             Rule::Devices(_) => Admission::Unverified,
             Rule::List(..) | Rule::VerifyUrl(_) | Rule::Tailscaled(_) => Admission::Verified,
         });
@@ -176,7 +176,8 @@ impl NetworkRules {
                     _ => "start the service, let this node reach it, or correct `verify_url` or `verify_url_ca_file`",
                 };
                 let source = format!("verify_url ({})", url.source().origin());
-                // Some services refuse unknown keys this way. A failure would take an idle node out of the DERP map permanently.
+                // Only warn, because some services refuse unknown keys with 401 or 403. A failure would take an idle node out of
+                // the DERP map permanently.
                 if otherwise == Decision::Deny(Denial::UrlStatus) && url.source().is_forbidding() && !url.has_decided() {
                     return Some((
                         Severity::Warning,
@@ -207,7 +208,7 @@ impl NetworkRules {
                     "all logins are refused"
                 };
                 let (severity, remedy) = if devices.has_list() && devices.is_rate_limited() {
-                    // Strangers can cause this, because an unknown key triggers a fetch.
+                    // Only warn, because anyone can exhaust the rate limit: each login with an unknown key triggers a fetch.
                     (Severity::Warning, "wait for the API's rate limit to reset")
                 } else {
                     (Severity::Failure, "restore this node's access to the API")

@@ -8,7 +8,7 @@ use instant_acme::RetryPolicy;
 pub(super) const FAST: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_millis(250)).backoff(1.5).timeout(Duration::from_secs(60));
 
-/// The policy after that, until the order's deadline.
+/// The polling policy once `FAST` has timed out. It applies until the order's deadline.
 pub(super) const SLOW: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_secs(10)).backoff(1.0).timeout(Duration::from_secs(600));
 

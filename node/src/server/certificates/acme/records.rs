@@ -9,14 +9,15 @@ use tokio::time::Instant;
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// CAs limit failed validations, so a name whose address keeps changing must not cause an order each time.
+/// Maximum number of DNS changes that trigger an early retry. CAs limit failed validations, so a name whose address keeps
+/// changing must not cause an order each time.
 const CHANGES_MAX: u32 = 3;
 
 /// The addresses seen since orders began to fail.
 #[derive(Debug, Default)]
 pub(in crate::server::certificates) struct Records {
     looked_up_at: Option<Instant>,
-    /// `None` before the first lookup.
+    /// Every address seen, with the index of its domain. `None` before the first lookup.
     seen: Option<BTreeSet<(usize, IpAddr)>>,
     changes: u32,
 }
