@@ -21,7 +21,7 @@ use crate::client::names::node_id_text;
 use crate::operate::release::Release;
 use crate::operate::rollout::{self, RolloutArgs};
 
-/// Prints the machine's architecture, and then its node's status, or its name if it is down.
+/// A script that prints the machine's architecture, and then its node's status, or only the node's name if it is down.
 const IDENTIFY: &str = r#"
 systemctl --quiet is-enabled causeway 2>/dev/null || [ -d /run/causeway ] ||
     { echo "no service runs a node there: upgrade containers and foreground nodes with causeway rollout" >&2; exit 1; }
@@ -29,7 +29,8 @@ uname -m
 /usr/bin/causeway node get -o json 2>/dev/null ||
     dd if=/var/lib/causeway/identity/name iflag=nofollow,nonblock count=1 status=none
 "#;
-/// Prints the machine's architecture if its node should run, but does not. A service that was stopped on purpose stays so.
+/// A script that prints the machine's architecture if its node should be running but is not. A service that was stopped on
+/// purpose is not reported, so it stays stopped.
 const IS_DOWN: &str = r#"
 case $(systemctl show --property=ActiveState --value causeway 2>/dev/null) in
 failed | activating) echo "down $(uname -m)" ;;
@@ -122,10 +123,11 @@ pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
     done
 }
 
-/// Installs the release at once if the node that is to be asked has failed, as after an upgrade to a release that does not start.
+/// Installs the release immediately if the node at `destination`, which must answer for the fleet, has failed. That happens after
+/// an upgrade to a release that does not start.
 async fn revive(ssh: &Ssh<'_>, destination: &str, packages: &Packages) -> Result<(), Failure> {
     let printed = ssh.script(IS_DOWN, &[]).await?;
-    // A login script may print too.
+    // Search for the line, because a login script may also print something.
     let Some(architecture) = printed.lines().find_map(|line| line.strip_prefix("down ")) else { return Ok(()) };
     note(&format!("the node at {destination} is down, so it gets the release first"));
     let release = packages.choose(ssh, architecture).await?;
@@ -167,7 +169,7 @@ async fn prepare(Server { node, destination, .. }: &Server<'_>, release: &Releas
     note(&format!("{}: copying and checking {}", node.name, release.source));
     let ssh = Ssh::as_user(destination)?;
     staging::check(&ssh, release).await?;
-    // Only warnings, because one file has to serve a fleet with both kinds.
+    // A mismatch is only a warning, because one file must serve a fleet that has both package and archive installations.
     match (ssh.script(IS_PACKAGED, &[]).await?.contains("yes"), release.source.ends_with(".deb")) {
         (true, false) => note(&format!("warning: {destination} has the package, so dpkg will keep reporting the old version")),
         (false, true) => note(&format!("warning: {destination} was installed from an archive, and will get the package")),
@@ -176,7 +178,7 @@ async fn prepare(Server { node, destination, .. }: &Server<'_>, release: &Releas
     Ok(())
 }
 
-/// The user's SSH aliases for the node, and then its addresses with the user of `first`.
+/// The SSH destinations to try for a node: the user's SSH aliases for it, and then its addresses with the user name of `first`.
 async fn candidates(node: &v1::NodeRecord, first: &str) -> Vec<String> {
     let user = first.trim_start_matches("ssh://").rsplit_once('@').map(|(user, _)| format!("{user}@")).unwrap_or_default();
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Which nodes have claimed a key.
+//! Looks up a key's presence: which nodes have claimed the key, which a node does for each client that connects to it.
 
 use bytes::Bytes;
 use causeway_proto::presence::KeySpace;

@@ -22,7 +22,7 @@ use crate::client::monitor::FleetClient;
 
 /// Nodes sample their traffic this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// Keeps the age of stale data current.
+/// The screen is redrawn at least this often, to keep the displayed age of stale data current.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 const CLIENTS_PRINTED: u32 = 10;
 const CLIENTS_ON_SCREEN: u32 = 50;
@@ -63,7 +63,7 @@ pub(crate) async fn run(once: bool, settings: &Settings, output: &mut Output<'_>
         return Ok(output.one(&snapshot, || text::plain(&snapshot))?);
     }
     let (sender, latest) = watch::channel(Latest::new(Snapshot::fetch(&client, CLIENTS_ON_SCREEN).await?));
-    // Before the terminal changes, so that a signal always restores it.
+    // Install the signal handler before changing the terminal's mode, so that a signal always restores the terminal.
     let stop = interrupted()?;
     let mut terminal = FullScreen::enter().context("failed to set up the terminal; use --once")?;
     tokio::select! {

@@ -34,8 +34,8 @@ impl Trace {
         Ok(Self::fetch_with_start(operator, src, dst).await?.0)
     }
 
-    /// Fetches the trace, and the reason why the path starts where it does or why there is none. A node before 0.5.0
-    /// gives no reason.
+    /// Fetches the trace, and the reason why the path starts where it does or why there is none. Releases before 0.5.0 give no
+    /// reason.
     pub(crate) async fn fetch_with_start(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<(Self, String), Failure> {
         let names = Names::fetch(operator).await?;
         let key = |key: KeyArg| bytes::Bytes::copy_from_slice(key.0.as_bytes());

@@ -37,7 +37,7 @@ pub(crate) use sealed::Selection;
 /// The file format's version. A backup without the mesh key has version 2, and one without sealed items version 1, so
 /// that older releases can read it.
 const VERSION: u32 = 3;
-/// Comments, which older releases ignore. A file with the first but not the last is truncated.
+/// The comment lines that enclose a backup. Older releases ignore them. A file that has the first but not the last is truncated.
 const FIRST_LINE: &str = "# Start of the backup.";
 const LAST_LINE: &str = "# End of the backup.";
 /// Below this feature level, a fleet can be rolled back to a release that reads only version 1.
@@ -51,7 +51,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so the backup may lack recent changes";
 
-/// The file, TOML.
+/// The contents of a backup file, which is TOML.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Backup {
@@ -74,7 +74,7 @@ pub(crate) struct Backup {
     mesh_keys: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sealed: Vec<Sealed>,
-    /// Required and last, so that a file which is cut off before it is refused.
+    /// This field is required and written last, so that a file that is truncated before it fails to parse.
     derp_map: MapSettings,
 }
 
@@ -93,7 +93,7 @@ impl Backup {
         Ok(backup)
     }
 
-    /// DER, or empty.
+    /// The operator CA's certificate as DER, or empty if the backup has none.
     fn operator_ca(&self) -> Result<Vec<u8>, String> {
         match self.operator_ca.as_str() {
             "" => Ok(Vec::new()),
@@ -340,10 +340,11 @@ pub(crate) async fn restore(
     let mut operator = settings.open().await?;
     let fleet = operator.cluster_status().await?;
     let is_whole = selection.node.is_none();
-    // The backup's CA may have been retired since, so it never replaces another.
+    // The backup's CA may have been retired since, so it never replaces a CA that the fleet already has.
     let new_ca = Some(&ca[..]).filter(|ca| is_whole && !ca.is_empty() && fleet.operator_ca_der.is_empty());
     let has_other_ca = !ca.is_empty() && new_ca.is_none() && fleet.operator_ca_der != ca;
-    // The access change counts as unsigned, and our certificate need not be from the CA that it installs.
+    // If this restore installs a CA, send the later requests unsigned, unless the backup requires signatures. The access change
+    // counts as unsigned, and the operator's certificate need not be from that CA.
     let may_sign = new_ca.is_none() || backup.signed_changes;
     let mut outcome = Outcome::default();
     if is_whole {
@@ -407,8 +408,9 @@ async fn restore_settings(
         crate::operate::access::change_access(&mut operator, access).await?;
     }
     let mut operator = if may_sign { operator } else { operator.unsigned() };
-    // Writing even the default settings would change the map, and turn off failover for new links.
-    // The node refuses a missing signature with the remedy, and before the rest is restored.
+    // Write the map settings only if they differ: even writing the defaults would change the map, and turn off failover for a new
+    // `causeway link`. If a required signature is missing, send the request anyway, so that the node rejects it with the remedy
+    // before the rest is restored.
     let is_refused = fleet.signed_changes && operator.signer(false).await?.is_none();
     let applied = if map_differs || is_refused { operator.set_derp_map_settings(map).await.map(drop) } else { Ok(()) };
     let changes = [

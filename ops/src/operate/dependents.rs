@@ -1,4 +1,4 @@
-//! Keeps a node in the fleet while clients or links know no other.
+//! Keeps a node from leaving the fleet while clients, or a `causeway link`, know no other node.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::base::output::{note, one_line};
 use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 
-/// A link polls every 30 s, and its manager may wait 15 s before it restarts Headscale.
+/// How long to wait for a new DERP map to be delivered. `causeway link` polls every 30 s, and may wait another 15 s before it
+/// restarts Headscale.
 pub(super) const LINK_WAIT: Duration = Duration::from_secs(100);
 
 /// How long `leave` waits.
@@ -21,11 +22,12 @@ pub(super) struct Patience {
     pub(super) for_links: Duration,
     /// How long to wait for other nodes to return to service.
     pub(super) for_nodes: Duration,
-    /// The command is rerun automatically when its connection breaks, and must not repeat a trial that has failed.
+    /// The command is rerun automatically when its connection breaks, so it must not repeat a trial drain that has failed.
     pub(super) is_unattended: bool,
 }
 
-/// Returns when the node may be drained, at least on trial. Disturbs no client.
+/// Returns when the node may be drained, at least on trial: such a drain is undone if the clients reach no other node.
+/// Disconnects no client.
 pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeRecord, patience: Patience) -> Result<(), Failure> {
     let name = &node.name;
     let started = Instant::now();

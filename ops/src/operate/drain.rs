@@ -19,8 +19,10 @@ use crate::client::api::Operator;
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between attempts to get the maintenance lease.
 pub(crate) const TURN_INTERVAL: Duration = Duration::from_secs(2);
-/// A successor that has not appeared within this time is not coming. A waiting command gives up before the fleet does. Otherwise
-/// an apply that cannot create machines would remove one node after another.
+/// How long to wait for another node's replacement machine before giving up.
+///
+/// This is shorter than the fleet's own limit, so that a waiting command fails before the lease is released. Otherwise a
+/// Terraform apply that cannot create machines would remove one node after another.
 const SUCCESSOR_OVERDUE: Duration = v1::Lease::SUCCESSOR_MAX.saturating_sub(Duration::from_secs(60));
 
 pub(super) const FORCE_HINT: &str = "to cut them off instead, run `causeway node leave` with --force";
@@ -44,7 +46,7 @@ pub(crate) async fn begin(
                 return Ok(answer.into_inner());
             }
             Ok(answer) => owned_by_another(name, answer.get_ref()),
-            // Nodes before 0.4.0 quote another operator's reason as it was typed.
+            // Releases before 0.4.0 quote another operator's reason without escaping it, so escape it here.
             Err(refused) if refused.code() == Code::FailedPrecondition => {
                 tonic::Status::failed_precondition(one_line(refused.message()))
             }
@@ -70,7 +72,8 @@ async fn awaits_successor(operator: &mut Operator) -> bool {
 
 /// Whether a command whose reason is `wanted` may continue a drain whose reason is `current`.
 ///
-/// The reason identifies a drain, so that a command can be rerun at any node. A rollout holds the rollout lock, so an earlier one has stopped.
+/// The reason identifies a drain, so that a command can be rerun at any node. A rollout may continue another rollout's drain: it
+/// holds the rollout lock, so the earlier one has stopped.
 fn may_continue(current: Reason<'_>, wanted: Reason<'_>) -> bool {
     current == Reason::Maintenance("")
         || current == wanted
@@ -96,7 +99,7 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     let deadline = Instant::now() + v1::RolloutLock::TTL;
     loop {
         let is_last_try = Instant::now() >= deadline;
-        // After an error, the caller's own requests report what is wrong.
+        // Errors are ignored here, because the caller's own requests will report what is wrong.
         let is_locked = matches!(operator.coordinate_rollout(Action::EndAbandonedDrain(true)).await, Ok(Some(_)));
         if !is_locked || is_last_try {
             return;
@@ -105,7 +108,7 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     }
 }
 
-/// The failure of a drain on trial.
+/// The error for a trial drain that was undone, so that the node serves again.
 pub(super) fn undone(name: &str, why: &str) -> Failure {
     anyhow::anyhow!("{name} serves again, because {}; {FORCE_HINT}", one_line(why)).into()
 }

@@ -93,7 +93,7 @@ pub(crate) async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings,
 }
 
 async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<MapEdited, Failure> {
-    // A forwarded change takes five round trips.
+    // Allow extra time, because a change that is forwarded to the leader takes five round trips.
     let mut operator = node.open(QUESTION_TIMEOUT * 4).await?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(settings), ..Default::default() };
     let made = operator.set_derp_map_settings(request).await?.into_inner();

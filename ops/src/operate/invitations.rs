@@ -47,7 +47,8 @@ pub(crate) async fn extend(
     Ok(expires_at_us)
 }
 
-/// Ends those of these invitations that the leader has not ended yet. A leader of release 0.3.0 ends none.
+/// Ends the named invitations of a removed network, unless the leader already has. A leader on release 0.3.0 does not end them
+/// itself.
 pub(crate) async fn end_with_network(operator: &mut Operator, names: &[String]) -> Result<(), Failure> {
     if names.is_empty() {
         return Ok(());

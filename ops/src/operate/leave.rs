@@ -27,8 +27,9 @@ use crate::client::api::{Operator, receive};
 use crate::client::connection::{DEFAULT_TIMEOUT, QUESTION_TIMEOUT, Settings, Target};
 use crate::client::names::{Names, node_id_text};
 
-/// A drain and a change of voters may each be followed by an election. Each attempt reads the fleet again, so it may also follow
-/// one whose outcome is unknown.
+/// How long to retry a removal, because a drain and a change of voters may each cause an election.
+///
+/// Each attempt reads the fleet's state again, so it is safe to retry after an attempt whose outcome is unknown.
 const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
 /// If this variable is `1`, the whole fleet is being destroyed, so no node needs to leave gracefully.
@@ -184,7 +185,7 @@ pub(crate) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, setti
         return done;
     }
     let late = format!("{node} did not leave within {} s", limit.as_secs());
-    // A change that was still being retried has the exit code of any other.
+    // If a missing quorum caused the timeout, use the same exit code as any other change that fails for that reason.
     if machine.unreachable.is_none() && lacks_quorum(settings).await {
         return Err(Failure::Unreachable(format!("{late}, because the fleet has no quorum: see `causeway cluster status`")));
     }
@@ -215,7 +216,7 @@ async fn try_to_leave(
     let wanted = machine.id.as_deref().unwrap_or(node);
     let summary = match names.find(wanted) {
         Ok(summary) => summary,
-        // A script that passes --unreachable also removes machines that never joined.
+        // An unknown name is not a typo with --unreachable: a script that passes it also removes machines that never joined.
         Err(unknown @ Failure::NotFound(_)) => {
             let is_typo = machine.unreachable.is_none() && was_never_member(&mut operator, wanted).await;
             return if is_typo { Err(unknown) } else { Ok(Left::Already) };
@@ -259,7 +260,7 @@ async fn try_to_leave(
     if summary.heard {
         let before = operator.drain_status(&node_id_text(record.node_id)).await?;
         started_drain = before.stage() == v1::DrainStage::Serving;
-        // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
+        // Continue an existing drain under its own reason: draining a node and then removing it counts as one operation.
         let reason = if started_drain { reason } else { before.reason() };
         let without_lease = how.without_lease || votes::may_skip_lease(&mut operator, &record).await?;
         let how = DrainArgs { without_lease, ..how.clone() };
@@ -279,7 +280,8 @@ async fn try_to_leave(
     removed.map(|()| Left::Now)
 }
 
-/// Votes move only now, so that a refused or undone drain leaves them as they were.
+/// Hands over the node's Raft vote and evicts it. This runs after the drain, so that a refused or undone drain leaves the voters
+/// unchanged.
 async fn remove(operator: &mut Operator, record: &v1::NodeRecord, is_running: bool) -> Result<(), Failure> {
     let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: is_running, ..Default::default() };
     let deadline = Instant::now() + ELECTION_WAIT;
@@ -293,7 +295,7 @@ async fn remove(operator: &mut Operator, record: &v1::NodeRecord, is_running: bo
             })
             .await?;
             match operator.evict_node(evict.clone()).await {
-                // An attempt that timed out has taken effect.
+                // The node is already gone, because an earlier attempt took effect although it timed out.
                 Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
                 answer => answer.map(drop).map_err(Failure::from),
             }
@@ -319,7 +321,7 @@ async fn drain_to_leave(
     drain(operator, record, reason, how).await
 }
 
-/// Whether the fleet says that no node ever had this name or id. Older releases do not say.
+/// Whether the fleet reports that no node ever had this name or ID. Older releases do not report that, so the result is false.
 async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
     operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
 }
@@ -355,7 +357,7 @@ fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
 /// Warns unless another node has the final usage records of a node that is leaving.
 pub(crate) async fn warn_unless_handed_over(operator: &Operator, node: &v1::NodeRecord) {
     let listed = async { receive(operator.networks()?.list_ledgers(ListLedgersRequest {}).await).await };
-    // A node before 0.3.0 cannot report this.
+    // Releases before 0.3.0 cannot list the usage records, so an error is ignored.
     let Ok(Report { holdings, .. }) = listed.await else { return };
     let copies = holdings.iter().filter(|held| held.node_id != node.node_id).flat_map(|held| held.copies.values());
     let newest = copies.filter(|ledger| ledger.node_ids.contains(&node.node_id)).max_by_key(|ledger| ledger.version);

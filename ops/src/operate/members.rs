@@ -33,10 +33,10 @@ pub struct Members {
 /// Which absent members may be evicted.
 #[derive(Clone, Copy)]
 enum Evictable<'a> {
-    /// The caller knows of every node.
+    /// Any absent member, because the caller knows of every node.
     All,
     Listed(&'a Roster),
-    /// The names of those that were removed from a fleet without a roster.
+    /// The names of the nodes that were removed from the deployment. Used if the fleet has no roster yet.
     Removed(&'a [String]),
 }
 
@@ -110,7 +110,8 @@ pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::
     formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
 }
 
-/// As [`form`], with the roster in `store`. A fleet is not healthy `before_policy`, so that skips the wait.
+/// Like [`form`], but evicts only the nodes in the roster in `store`. With `before_policy` it does not wait for health, because a
+/// fleet is not healthy until it has its policy.
 pub(crate) async fn provision(
     nodes: &[Asked],
     members: &Members,
@@ -126,7 +127,7 @@ pub(crate) async fn provision(
     Ok(())
 }
 
-/// As [`provision`], for a fleet that is formed. Does not wait for health.
+/// Like [`provision`], but for a fleet that is already formed. Does not wait until the fleet is healthy.
 pub(crate) async fn update(nodes: &[Asked], members: &Members, store: &impl Store, wait: Duration) -> Result<(), Failure> {
     with_roster(members, store, async |evictable| update_members(nodes, members, evictable, wait).await).await
 }
@@ -154,12 +155,12 @@ async fn reconcile(nodes: &[Asked], members: &Members, evictable: Evictable<'_>,
     formation::init(first.socket.clone(), request).await.map(drop)
 }
 
-/// Does nothing unless a fleet is formed.
+/// Evicts the removed nodes and sets the voters. Does nothing unless a fleet is formed.
 async fn update_members(nodes: &[Asked], members: &Members, evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
     let (inside, outside): (Vec<_>, Vec<_>) =
         statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
     let Some((member, fleet)) = inside.first() else { return Ok(()) };
-    // Initialising opens a fleet of one, such as that of a node that was standalone.
+    // A fleet of one, such as that of a formerly standalone node, is exempt: initialising it opens it to new nodes.
     if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
         return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
     }
@@ -222,7 +223,8 @@ impl Members {
                 operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
                 note(&format!("evicted {name} ({id}), which was removed or replaced"));
             } else if may_fall_silent || !matches!(evictable, Evictable::All) {
-                // Without a roster, a node that stays reachable is taken for one that runs elsewhere.
+                // The node may have only just stopped, so fail this attempt. With `Evictable::All`, a node that stays reachable
+                // is later assumed to run elsewhere.
                 return Err(Failure::Failed(anyhow::anyhow!(
                     "{name} is no longer listed, but still runs in the fleet: list it again, or run `causeway node leave {id}` on \
                      another node and uninstall it"

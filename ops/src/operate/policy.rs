@@ -81,7 +81,7 @@ impl Document {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // The line is not quoted, because it may hold a secret.
+        // The error does not quote the offending line, because it may hold a secret.
         let mut toml: DocumentMut = crate::base::text::toml_head(text)
             .parse::<DocumentMut>()
             .and_then(|_| text.parse())
@@ -107,13 +107,13 @@ impl Document {
         Ok(document)
     }
 
-    /// Rules that a node has sent.
+    /// Parses a policy that a node has sent, with its embedded files.
     pub(crate) fn of_content(content: &Content) -> Result<Self, String> {
         let files = content.files.iter().map(|file| (file.name.clone(), String::from_utf8_lossy(&file.data).into_owned()));
         Ok(Self { files: files.collect(), ..Self::parse(&content.toml)? })
     }
 
-    /// The IDs of its networks. Empty if it leaves them to the nodes' files.
+    /// The IDs of the policy's networks. Empty if the policy leaves admission to each node's configuration file.
     fn network_ids(mut self) -> Vec<String> {
         let mut ids = Vec::new();
         for_each_network(&mut self.toml, |id, _| ids.push(id.to_owned()));
@@ -229,7 +229,7 @@ fn text_of<'a>(table: &'a dyn TableLike, key: &str) -> &'a str {
     table.get(key).and_then(Item::as_str).unwrap_or_default()
 }
 
-/// Keeps the comments around an existing value.
+/// Sets the string at `key`, and keeps the comments around an existing value.
 fn set_text(table: &mut dyn TableLike, key: &str, text: String) {
     let mut new = Value::from(text);
     if let Some(old) = table.get_mut(key).and_then(Item::as_value_mut) {

@@ -16,7 +16,7 @@ pub(crate) async fn list(operator: &mut Operator, add: bool) -> Result<Vec<Strin
 
 /// Removes one key, and revokes its invitations.
 pub(crate) async fn remove(operator: &mut Operator, key: CertDigest) -> Result<(), Failure> {
-    // Release 0.1.0 has no invitations, and an unreachable node fails the removal too.
+    // Ignore an error here: release 0.1.0 has no invitations, and if the node is unreachable the removal below fails too.
     let terms = operator.tunnels(false).await.unwrap_or_default().terms.into_iter();
     let ended: Vec<_> = terms.filter(|(_, terms)| terms.relay_digest == key.to_string()).map(|(name, _)| name).collect();
     announce(&ended);
@@ -54,7 +54,7 @@ async fn end(
         let remove = key.as_bytes().to_vec().into();
         operator.change_tx3_certificates(ChangeTx3CertificatesRequest { remove, ..Default::default() }).await?;
     }
-    // Every node that had the key has also seen their secrets.
+    // Revoke the invitations too, because every node that had the key has also seen their secrets.
     for name in invitations {
         operator.change_tunnels(Action::Revoke(name)).await?;
     }

@@ -11,14 +11,14 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::api::Operator;
 
-/// Since this release, a node takes a lease without a drain for other reasons than a rollout.
+/// The first release in which a node can take the maintenance lease without draining for any reason, not only for a rollout.
 const ANY_LEASE_RELEASE: (u64, u64) = (0, 5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Method {
     Drain,
     Restart,
-    /// The node's release takes this lease only with a drain.
+    /// Restart without the maintenance lease, because the node's release can take it only together with a drain.
     RestartWithoutLease,
 }
 
@@ -69,7 +69,7 @@ async fn choose(operator: &mut Operator, node: NodeId, is_rollout: bool) -> Resu
     let fleet = operator.cluster_status().await?;
     let own = fleet.nodes.iter().filter_map(|summary| summary.node.as_ref()).find(|record| record.node_id == node.0);
     Ok(match own {
-        // Releases before 0.4.0 do not decide.
+        // Releases before 0.4.0 do not report whether their clients can move, so drain if the region has another available node.
         Some(own) if can_move.is_none() && has_neighbour(&fleet, own) => Method::Drain,
         Some(own) if Version::parse(&own.version).is_ok_and(|own| (own.major, own.minor) >= ANY_LEASE_RELEASE) => Method::Restart,
         _ => Method::RestartWithoutLease,

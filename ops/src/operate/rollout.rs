@@ -34,17 +34,17 @@ use crate::client::api::Operator;
 use crate::client::connection::{Asked, Settings, Target};
 use crate::client::names::Names;
 
-/// Stands for a node's name in the command.
+/// The placeholder for a node's name in the operator's command.
 const PLACE: &str = "{node}";
 /// Interval between checks of the fleet.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
+/// How long to wait for the first probe of a node that has passed none yet, as in a fleet that has just formed.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 
-/// A lease ends once its node has served for 5 s.
+/// How long to wait for the last node's maintenance lease to end, which happens once the node has served for 5 s.
 const LEASE_END_WAIT: Duration = Duration::from_secs(10);
 
-/// Findings about a node in its first seconds are expected, and are not shown.
+/// Findings about a node are not shown for this long after its restart, because they are expected while it starts.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// Options of `local rollout` and `machine rollout`.
@@ -117,7 +117,7 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
     run_with(args, async |node: &str| run_command(&command, node).await, "--to", settings, output).await
 }
 
-/// Runs the operator's command. Its output is not a result of ours, so it goes to standard error.
+/// Runs the operator's command. Its output goes to standard error, because standard output is for the rollout's result.
 async fn run_command(command: &[String], node: &str) -> Result<(), Failure> {
     let mut parts = command.iter().map(|part| part.replace(PLACE, node));
     let program = parts.next().unwrap_or_default();
@@ -126,7 +126,8 @@ async fn run_command(command: &[String], node: &str) -> Result<(), Failure> {
     if ended.success() { Ok(()) } else { Err(anyhow!("COMMAND failed ({ended})").into()) }
 }
 
-/// A rollout in which `install` upgrades and restarts the named node. `way_back` says what to roll back with.
+/// Runs a rollout in which `install` upgrades and restarts the named node. `way_back` completes the advice "roll back with" in
+/// errors.
 pub(crate) async fn run_with(
     args: RolloutArgs,
     install: impl AsyncFn(&str) -> Result<(), Failure>,
@@ -228,8 +229,8 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         Ok(())
     }
 
-    /// Waits until the last node's lease has ended. With a short `--watch`, the last lease is still held, and a failure
-    /// of its node would pass for maintenance.
+    /// Waits until the last node's maintenance lease has ended. With a short `--watch` it is still held, and a failure of that
+    /// node would be mistaken for maintenance.
     async fn await_end_of_lease(&mut self) {
         let deadline = Instant::now() + LEASE_END_WAIT;
         while Instant::now() < deadline
@@ -240,7 +241,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         }
     }
 
-    /// The status with its findings, which release 0.2.0 serves separately.
+    /// The cluster status including its findings. Release 0.2.0 returns those in a separate call.
     async fn status(&mut self) -> Result<v1::ClusterStatus, Failure> {
         let (status, health) = self.operator.cluster_health().await?;
         Ok(v1::ClusterStatus { health: Some(health), ..status })
@@ -257,7 +258,8 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
             if self.replaced.is_empty() {
                 self.unrelated = gate::Unrelated::new(&status, &self.rollout.to);
             }
-            // A rollout that tolerates every fault goes ahead without leases instead.
+            // Treat the fleet as healthy if it has only unrelated faults. A rollout that tolerates every fault continues without
+            // leases instead.
             status.healthy |= !tolerates_faults && self.unrelated.explains(&status);
             let emptied = if status.healthy { None } else { self.emptied(&status).await };
             let obstacle = match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
@@ -283,7 +285,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
     /// The node that an earlier rollout, to any version, has left drained.
     async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
         for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
-            // A node that does not answer, or does not support drains, is not drained.
+            // Treat a node that does not answer, or does not support drains, as not drained.
             let Ok(told) = self.operator.drain_status(&node.id).await else { continue };
             if told.stage() != v1::DrainStage::Serving && told.reason().is_rollout() {
                 return Some(Next { is_away: true, ..node });
@@ -324,14 +326,14 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         restart::prepare(&mut self.operator, &node.name, node.node, drain, deadline).await
     }
 
-    /// Waits until the node has run the release for long enough, with nothing worse than `before`.
+    /// Waits until the node has run the new release for `--watch`, with the fleet no less healthy than `before`.
     async fn wait_restored(&mut self, node: &Next, before: &Before) -> Result<(), Failure> {
         note(&format!("{}: checking the new process", node.name));
         let began = Instant::now();
         let deadline = began + self.args.wait + self.args.watch;
         let mut restored_since = None;
         poll(LOOK_INTERVAL, async || {
-            // The connected node may be the one that restarts.
+            // Retry after an error, because the connected node may be the one that is restarting.
             let status = self.status().await.map_err(|failure| failure.to_string());
             match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
                 Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {

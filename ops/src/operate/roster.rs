@@ -14,7 +14,7 @@ use crate::base::failure::Failure;
 
 const VERSION: u32 = 1;
 
-/// Removed nodes stay listed, because an ID is never reused.
+/// The IDs of the nodes that were created. Removed nodes stay listed, which is safe because an ID is never reused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Roster(pub(crate) BTreeSet<NodeId>);
 
@@ -26,7 +26,7 @@ pub(crate) trait Store {
     fn removals(&self) -> Removals;
 }
 
-/// The working data of the Terraform root that runs this command.
+/// The data directory of the Terraform root module that runs this command.
 fn terraform_data_dir() -> PathBuf {
     std::env::var_os("TF_DATA_DIR").unwrap_or_else(|| ".terraform".into()).into()
 }
@@ -40,9 +40,9 @@ impl Removals {
         Self(terraform_data_dir().join("causeway-removed"))
     }
 
-    /// If this fails, as it does outside Terraform, `init` asks the operator to evict the node.
+    /// Records a removal. If that fails, as it does outside Terraform, `init` later asks the operator to evict the node.
     pub(crate) fn add(&self, name: &str) {
-        // One write, because Terraform removes machines in parallel.
+        // Append the line in a single write, because Terraform removes machines in parallel.
         let line = format!("{name}\n");
         let file = OpenOptions::new().create(true).append(true).open(&self.0);
         if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {

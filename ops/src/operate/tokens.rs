@@ -32,7 +32,7 @@ pub(crate) async fn create_join(operator: &mut Operator, ttl: Duration, uses_max
     if ttl > TTL_MAX {
         return Err(Failure::Usage("--ttl: a join token lasts at most 30d".to_owned()));
     }
-    // The fleet's clock counts, not this machine's.
+    // Compute the expiry from the fleet's clock, not from this machine's.
     let expires_at_us = operator.tokens().await?.now_us + whole_us(ttl);
     create(operator, Kind::Join, Token { expires_at_us, uses_max, ..Token::default() }).await
 }

@@ -7,10 +7,10 @@ use causeway_proto::id::RegionId;
 use super::fault::{Fault, Symptom, fault_of};
 use super::map::{Entry, Map, Role};
 
-/// How many changes, and how many restarts, are reported.
+/// How many recent map changes, and how many restarts of Headscale, are reported.
 pub(super) const KEPT: usize = 8;
 
-/// A short sentence that names the cause, if that is one of `faults`.
+/// Describes the change from `old` to `new` in a short sentence, and names its cause if that is one of `faults`.
 pub(super) fn describe(old: &Map, new: &Map, faults: &[Fault]) -> String {
     if old.regions.is_empty() {
         return "published the first map".to_owned();
@@ -19,7 +19,7 @@ pub(super) fn describe(old: &Map, new: &Map, faults: &[Fault]) -> String {
     let (before, after) = (relay_names(old), relay_names(new));
     let mut parts: Vec<String> = after.difference(&before).map(|name| format!("added {name}")).collect();
     parts.extend(before.difference(&after).map(|name| format!("removed {name}")));
-    // A relay that comes or goes changes every region.
+    // Adding or removing a relay changes every region, so the regions' other edits are not listed in that case.
     let has_same_relays = parts.is_empty();
     for id in old.regions.keys().chain(new.regions.keys()).filter(|id| old.regions.get(id) != new.regions.get(id)) {
         let (old_entries, new_entries) = (relays_in(old, *id), relays_in(new, *id));

@@ -1,4 +1,4 @@
-//! What a link knows about the control server that it supplies.
+//! What `causeway link` knows about the control server (Headscale or Tailscale) to which it delivers the DERP map.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::other_regions::OtherRegion;
 const MANAGER_STOPPED: &str = "the service that restarts Headscale is not running, so new maps do not reach clients: run `causeway link --manage` on Headscale's machine";
 const MANAGER_SILENT: &str =
     "the service that restarts Headscale is not reporting: if that lasts, run `causeway link --manage` on Headscale's machine";
-/// A manager whose status is older has missed two heartbeats.
+/// The age at which the manager's status file counts as late. The manager has then missed two heartbeats.
 const AGE_LATE: Duration = Duration::from_secs(AGE_MAX.as_secs() / 3);
 
 pub(super) enum ControlServer<'a> {
@@ -44,7 +44,7 @@ impl<'a> ControlServer<'a> {
                 Ok((read, age)) => {
                     *status = Some(Box::new(read));
                     *is_late = age > AGE_LATE;
-                    // After a reboot, the link may start first.
+                    // Count from this process's start at most, because after a reboot it may start before the manager.
                     *is_stopped = age.min(started.elapsed()) > AGE_MAX;
                 }
                 Err(_) => (*is_late, *is_stopped) = (true, started.elapsed() > AGE_MAX),
@@ -102,7 +102,7 @@ impl<'a> ControlServer<'a> {
         self.problem().or(matches!(self, Self::Managed { is_late: true, .. }).then_some(MANAGER_SILENT))
     }
 
-    /// Which clients no map would help, with the remedy.
+    /// Describes the clients that get no failover from any map of the fleet, with the remedy.
     pub(super) fn uncovered(&self) -> Option<&str> {
         match self {
             Self::Managed { status: Some(status), .. } => status.uncovered.as_deref(),
@@ -110,7 +110,7 @@ impl<'a> ControlServer<'a> {
         }
     }
 
-    /// What the operator should know, although maps are delivered.
+    /// Warnings for the operator about problems that do not block the delivery of maps.
     pub(super) fn warnings(&self) -> &[String] {
         match self {
             Self::Tailscale | Self::Managed { status: None, .. } => &[],

@@ -21,7 +21,7 @@ use crate::base::map_file::MapFile;
 use crate::base::output::note;
 use crate::base::text;
 
-/// How often the update is attempted if the policy is being edited concurrently.
+/// How many times to attempt the update if the policy is being edited concurrently.
 const POLICY_ATTEMPTS: usize = 3;
 
 pub(super) enum Destination<'a> {
@@ -111,7 +111,7 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<Published, Fa
     }
     let new = for_headscale(&serde_json::to_value(map).context("failed to encode the DERP map")?);
     if new != old && !dry_run {
-        // Another user reads the file.
+        // The file is world-readable, because Headscale runs as another user.
         let written = atomic_file::replace(file, new.as_bytes(), Mode::Exact(0o644));
         written.map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => unusable(&format_args!("{error}: remove it, or name the file itself")),

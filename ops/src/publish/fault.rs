@@ -1,4 +1,4 @@
-//! A relay that is not known to work, as the link's probes have found it.
+//! Describes a relay that is not known to work, according to the probes of `causeway link`.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use super::map::Entry;
 /// How a relay fails a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Symptom {
-    /// Clients try the next entry at once.
+    /// The port refuses connections, so clients try the next entry at once.
     Refusing,
-    /// Clients try the next entry after 1.5 s.
+    /// The relay does not answer, so clients try the next entry after 1.5 s.
     Silent,
-    /// It accepts the TCP connection, so clients try no other entry.
+    /// The relay accepts the TCP connection and then fails, so clients try no other entry.
     Failing,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Fault {
     pub(super) name: String,
     pub(super) server: Endpoint,
     pub(super) symptom: Symptom,
-    /// It has been away for so long that the fleet's own map has dropped it.
+    /// The relay has been down for so long that the fleet's own map no longer lists it.
     pub(super) is_unlisted: bool,
     /// The regions through which clients were connected to it when the outage began.
     pub(super) regions: BTreeSet<RegionId>,

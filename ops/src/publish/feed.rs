@@ -1,4 +1,4 @@
-//! Supplies maps that are fit to be published.
+//! Fetches the fleet's DERP map and verifies its new entries, so that it can be published.
 
 use causeway_rpc::wire::tokens::MapReport;
 
@@ -14,7 +14,8 @@ pub(super) struct Feed<'a> {
     pub(super) sources: Sources<'a>,
     /// The roots for verifying entries. `None` with `--no-verify`.
     pub(super) roots: Option<&'a Roots>,
-    /// Whether this process is a link. Only a link learns of the relays' own ports.
+    /// Whether this process runs as `causeway link`. Only then does it learn the direct ports (`--own-port`) of relays behind a
+    /// reverse proxy.
     pub(super) is_link: bool,
 }
 

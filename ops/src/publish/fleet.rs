@@ -1,4 +1,4 @@
-//! What the link knows about the fleet: its map, and the state of each relay. No I/O.
+//! What `causeway link` knows about the fleet: its DERP map, and the state of each relay. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,10 @@ pub(super) struct Fleet {
     pub(super) heard: Vec<String>,
     /// The names of the nodes that run, but fail the fleet's probes or cannot admit this network's clients.
     pub(super) broken: Vec<String>,
-    /// The names of the nodes in service that share the link's server.
+    /// The names of the nodes in service that run on the same server as `causeway link`.
     pub(super) beside_link: Vec<String>,
-    /// Every member by its name, listed or not. Empty without a link token, and if a node before 0.5.0 has answered.
+    /// Every member by name, whether or not the map lists it. Empty without a link token, or if the answering node runs a release
+    /// before 0.5.0.
     pub(super) relays: BTreeMap<String, RelayFacts>,
     /// Why entries are missing from `map`, or are not the fleet's latest.
     pub(super) held_back: Vec<String>,
@@ -27,7 +28,8 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// The fleet that `published` was made for. It stands in for an answer if the link starts while there is no quorum.
+    /// Reconstructs the fleet from the `published` map. This replaces the fleet's answer if `causeway link` starts while there is
+    /// no quorum.
     pub(super) fn behind(published: &Map) -> Self {
         let mut fleet = Self::default();
         let mut regions = Vec::new();
@@ -36,7 +38,7 @@ impl Fleet {
                 fleet.fixed_regions.push(region.id());
             }
             let mut entries: Vec<Entry> = region.entries.iter().filter(|entry| !entry.is_stun_copy()).cloned().collect();
-            // Undoes the moves for outages. The fleet lists a region's own nodes first, by name.
+            // Undo any reordering for outages. The fleet lists a region's own nodes first, by name.
             let last = region.listed_last();
             entries.sort_by_key(|entry| match entry.role {
                 Role::Own => (u8::from(last == Some(entry)), entry.relay.clone()),
@@ -52,7 +54,7 @@ impl Fleet {
         self.relays.get(relay).filter(|facts| !facts.clients.is_empty())
     }
 
-    /// The network's clients on a relay. One that reports nothing is assumed to have those of its own region.
+    /// This network's clients on a relay. A relay that reports nothing is assumed to have the clients of its own region.
     pub(super) fn clients_of(&self, relay: &str) -> NetworkClients {
         let reported = self.facts_of(relay).and_then(|facts| facts.clients.first());
         reported.cloned().unwrap_or_else(|| NetworkClients { as_first_entry: true, ..NetworkClients::default() })

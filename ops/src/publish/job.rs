@@ -1,4 +1,4 @@
-//! A task of a link that retries by itself. The link reports it to the fleet while it keeps failing.
+//! Tracks a task of `causeway link` that retries by itself, so that a lasting failure can be reported to the fleet.
 
 use causeway_proto::outage::{LOCAL_GRACE, Outage, REMOTE_GRACE};
 use causeway_proto::text::printable;
@@ -15,9 +15,9 @@ impl Job {
         self.0.send_modify(Outage::end);
     }
 
-    /// `effect` says what the failure means for the operator.
+    /// Records a failed attempt. `effect` says what the failure means for the operator.
     pub(super) fn failed(&self, effect: &str, failure: &Failure) {
-        // A rejected key or a wrong setting does not end by itself.
+        // Report a rejected key or a wrong setting sooner, because it does not go away by itself.
         let grace = if matches!(failure, Failure::Usage(_)) { LOCAL_GRACE } else { REMOTE_GRACE };
         let why = format!("{effect}: {}", printable(&failure.to_string()));
         self.0.send_modify(|outage| outage.failed(why, grace, Instant::now().into_std()));

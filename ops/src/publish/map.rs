@@ -1,6 +1,7 @@
 //! A DERP map whose entries have roles. It is parsed from the wire format once, and rendered to it once.
 //!
-//! The published map is also the link's only memory, so [`Map::parse`] reads back exactly what [`Map::render`] wrote.
+//! The published map is also the only state that `causeway link` keeps, so [`Map::parse`] reads back exactly what [`Map::render`]
+//! wrote.
 
 mod entry;
 
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::entry::{Entry, Role, Suffix};
 
-/// Tailscale leaves the IDs from 900 to self-hosted relays.
+/// Whether `id` is in the range of Tailscale's public regions. The IDs from 900 on are for self-hosted relays.
 pub(crate) const fn is_public_id(id: RegionId) -> bool {
     id.0 > 0 && id.0 < 900
 }
@@ -62,7 +63,8 @@ impl Map {
         self.render_with(|_| true, |entry| Some(entry.render()))
     }
 
-    /// The map that the link reports to the fleet: only entries that lead to its nodes, without their suffixes.
+    /// The map that `causeway link` reports to the fleet: only the entries that lead to the fleet's nodes, without their
+    /// suffixes.
     pub(crate) fn render_for_fleet(&self) -> DerpMap {
         let entry = |entry: &Entry| (!entry.is_stun_copy()).then(|| entry.with_suffix(Suffix::None).render());
         self.render_with(|region| region.kind() != Kind::PublicCopy, entry)
@@ -113,7 +115,8 @@ impl Map {
         self.entries().filter(|entry| entry.is_proxy() && entry.relay == relay).last()
     }
 
-    /// Where each node advertises that it is reached. For one with an own port, that is its proxy.
+    /// The endpoint that each node advertises. For a node that has both a reverse proxy and a direct port (`--own-port`), that is
+    /// the proxy.
     pub(crate) fn advertised_endpoints(&self) -> impl Iterator<Item = Endpoint> {
         self.own_entries().filter_map(|own| {
             let advertised = own.with_port_of(self.proxy_of(&own.relay).unwrap_or(own));
@@ -175,7 +178,8 @@ impl Region {
         self.entries.iter().all(|entry| entry.role != Role::Own)
     }
 
-    /// The own node that a plan has listed last out of turn, because it shares the link's server.
+    /// The region's own node that was moved to the end, against the order by name, because it runs on the same server as
+    /// `causeway link`.
     pub(crate) fn listed_last(&self) -> Option<&Entry> {
         let entries = || self.entries.iter().filter(|entry| !entry.is_stun_copy());
         let own: Vec<&Entry> = entries().take_while(|entry| entry.role == Role::Own).collect();

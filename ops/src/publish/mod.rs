@@ -1,7 +1,8 @@
-//! Publishes the DERP map to Headscale and Tailscale.
+//! Publishes the DERP map to Headscale and Tailscale, for `causeway derpmap sync` and for `causeway link`, which keeps it
+//! current.
 //!
-//! `feed` fetches and verifies the fleet's map, and `silence` probes its relays. From those facts, `plan` decides what clients get,
-//! and `publisher` writes it. `headscale::manager` then makes Headscale serve it.
+//! `feed` fetches and verifies the fleet's map, and `silence` probes its relays. From those facts, `plan` decides what clients
+//! get, and `publisher` writes it. `headscale::manager` then makes Headscale serve it.
 
 mod changes;
 mod control_server;

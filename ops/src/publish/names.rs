@@ -56,8 +56,8 @@ impl NamePusher<'_> {
         }
     }
 
-    /// Pushes the whole list when it changes, and after each `interval`, which supplies new nodes. Never ends, because that would
-    /// stop the map too.
+    /// Pushes the whole list when it changes, and after each `interval` so that new nodes get it. Never returns, because that
+    /// would also stop the map's publication.
     pub(super) async fn keep_pushing(&self, interval: Duration, job: &Job) -> Infallible {
         let mut news = News::default();
         let retrying = |failure: Failure| format!("{}; retrying", printable(&failure.to_string()));
@@ -75,7 +75,7 @@ impl NamePusher<'_> {
                         due = asked_at + interval;
                         let sent = self.send(machines).await;
                         match &sent {
-                            // A node that is down has its own finding.
+                            // An unreachable node is not a failure of this job, because the fleet reports it separately.
                             Ok(_) | Err(Failure::Unreachable(_)) => job.succeeded(),
                             Err(failure) => job.failed(NOT_UPDATED, failure),
                         }

@@ -27,7 +27,8 @@ impl OtherRegion {
         self.region.nodes.is_empty() || !self.region.nodes.iter().all(is_ours)
     }
 
-    /// Why its clients get no failover from the fleet, unless a region of `map` replaces it or it has no relay.
+    /// A warning that this region's clients get no failover from the fleet. `None` if a region of `map` replaces it, or if it has
+    /// no relay.
     pub(crate) fn lack_of_failover(&self, map: &Map) -> Option<String> {
         let id = self.region.region_id;
         (!map.regions.contains_key(&id) && self.region.nodes.iter().any(|node| !node.stun_only)).then(|| {

@@ -13,8 +13,8 @@ use super::map::{Entry, Map};
 use super::roots::Roots;
 use super::verify::own_port_obstacle;
 
-/// Adds the own ports that the fleet has verified to its map. One that is not in `known` must pass from here too, unless `roots` is
-/// `None`.
+/// Adds the direct ports (`--own-port`) that the fleet has verified to its map. A port that is not in `known` must also pass a
+/// check from this machine, unless `roots` is `None`.
 pub(super) async fn add_own_ports(fleet: &mut Fleet, known: &Map, roots: Option<&Roots>) {
     let mut own_ports = offered(fleet, known);
     let check = async |(name, (proxy, own)): (&String, &(Entry, Entry))| {
@@ -45,7 +45,8 @@ pub(super) async fn add_own_ports(fleet: &mut Fleet, known: &Map, roots: Option<
 fn offered(fleet: &Fleet, known: &Map) -> BTreeMap<String, (Entry, Entry)> {
     let own_port = |proxy: &Entry| match fleet.facts_of(&proxy.relay) {
         Some(facts) => verified(proxy, facts.second_entry.as_ref()?),
-        // The answering node is of an earlier release, or has not heard from this relay since it started.
+        // Keep the published port: the answering node runs an earlier release, or has had no report from this relay since it
+        // started.
         None if known.proxy_of(&proxy.relay).is_some_and(|before| before.server() == proxy.server()) => {
             known.own_entries().find(|own| own.relay == proxy.relay).map(|own| proxy.with_port_of(own))
         }
@@ -55,7 +56,10 @@ fn offered(fleet: &Fleet, known: &Map) -> BTreeMap<String, (Entry, Entry)> {
     relays.filter_map(|proxy| Some((proxy.relay.clone(), (proxy.clone(), own_port(proxy)?)))).collect()
 }
 
-/// A relay marks its own port `stun_only` until another node has reached it. After a change, its report may precede its entry.
+/// The entry for a relay's direct port (`--own-port`), once it is verified.
+///
+/// A relay marks that port `stun_only` until another node has reached it. After a change, its report may arrive before its new
+/// map entry, so both must name the same host.
 fn verified(proxy: &Entry, own: &RelayEndpoint) -> Option<Entry> {
     let port = u16::try_from(own.derp_port).ok()?;
     let is_same_host = (&own.host_name, &own.ipv4, &own.ipv6) == (&proxy.node.host_name, &proxy.node.ipv4, &proxy.node.ipv6);

@@ -23,9 +23,10 @@ use super::fleet::Fleet;
 use super::map::{Entry, Map, Region, Role, Suffix};
 use super::other_regions::OtherRegion;
 
-/// A client waits 1.5 s for each entry that its firewall drops, and gives up after 10 s.
+/// Maximum number of relay entries that precede the proxy entries. A client waits 1.5 s for each entry that its firewall drops,
+/// and gives up after 10 s.
 const ENTRIES_BEFORE_PROXY_MAX: usize = 5;
-/// A client measures a region with one STUN request to each of its first three entries.
+/// The number of entries with which a client measures a region: it sends one STUN request to each of the first three.
 pub(super) const STUN_ENTRIES: usize = 3;
 
 /// All that a map depends on.
@@ -47,18 +48,18 @@ pub(super) enum Failover {
     On,
     /// The fleet's regions are published as they are.
     Off,
-    /// It is wanted, but the control server would shuffle substitutes to the front.
+    /// Failover is wanted, but the control server would shuffle substitutes to the front.
     Impossible,
 }
 
 /// How a new map reaches clients.
 #[derive(Clone, Copy)]
 pub(super) enum Delivery<'a> {
-    /// Within seconds, so the map follows these faults.
+    /// A new map arrives within seconds, so the plan reacts to these faults.
     Prompt(&'a [Fault]),
-    /// Whenever an unmanaged Headscale reads the file.
+    /// A new map arrives whenever an unmanaged Headscale reads the file.
     Unobserved,
-    /// Like `Unobserved`, but the link checks Headscale's debug page, which shows this map if it can be read.
+    /// Like `Unobserved`, but `causeway link` checks Headscale's debug page. Holds the map on that page, if it can be read.
     Observed(Option<&'a Map>),
 }
 
@@ -98,10 +99,11 @@ fn resolve_conflicts(members: &Map, facts: &Facts<'_>, plan: &mut Plan) -> BTree
     for other in facts.others.iter().filter(|other| other.conflicts_with(members)) {
         let region = &members.regions[&other.region.region_id];
         if region.is_retired() {
-            // It may have been renumbered to end this conflict.
+            // Drop a retired region without a warning: its nodes may have got a new region ID to end this very conflict.
             left_out.insert(region.id());
         } else if !matches!(facts.delivery, Delivery::Prompt(_)) && facts.published.regions.contains_key(&region.id()) {
-            // Clients may depend on a region that is published already. A manager leaves it out in any case.
+            // Keep a region that is already published, because clients may depend on it. Headscale's manager would leave it out
+            // in any case.
             plan.warnings.push(format!("clients get only one of two regions, because {}", other.conflict()));
         } else if left_out.insert(region.id()) {
             plan.held_back.push(format!("the region {} is held back, because {}", region.labels.region_code, other.conflict()));
@@ -139,8 +141,10 @@ fn finish(mut region: Region, members: &Map, facts: &Facts<'_>) -> Region {
     region
 }
 
+/// Adds the entries of the relays' reverse proxies.
+///
 /// A proxy accepts connections for a dead relay, and a client tries no other entry once a port has accepted it. Proxies therefore
-/// come last, for clients that can reach no own port.
+/// come last, for clients that can reach no relay's direct port (`--own-port`).
 fn add_proxies(entries: &mut Vec<Entry>, members: &Map) {
     let relays = || entries.iter().enumerate().filter(|(_, entry)| !entry.node.stun_only);
     let proxies: Vec<Entry> =
@@ -149,8 +153,10 @@ fn add_proxies(entries: &mut Vec<Entry>, members: &Map) {
     entries.splice(at..at, proxies);
 }
 
+/// Repeats the region's first STUN entry until the region has `STUN_ENTRIES` of them.
+///
 /// Substitutes answer no STUN, so without copies one lost packet would hide the region. The copies follow their entry wherever it
-/// is, so the region keeps its size. Headscale's shuffle depends on that.
+/// is, so that the region keeps its size, on which Headscale's shuffle depends.
 fn add_stun_copies(entries: &mut Vec<Entry>) {
     let has_stun = |entry: &Entry| entry.node.stun_port().is_some();
     let Some(first) = entries.iter().position(has_stun) else { return };

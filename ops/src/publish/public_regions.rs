@@ -42,13 +42,13 @@ pub(super) struct PublicRegions<'a> {
     pub(super) is_attended: bool,
 }
 
-/// Where the link with this map file stores the ages of its public regions.
+/// The file beside `map_file` in which `causeway link` stores the ages of its public regions.
 pub(crate) fn times_file(map_file: &Path) -> PathBuf {
     map_file.with_extension("public.json")
 }
 
 impl<'a> PublicRegions<'a> {
-    /// If the stored times are lost, every wait starts again.
+    /// Loads the stored times. If they are lost, every waiting period starts again.
     pub(super) fn open(map_file: &Path, public_map: Option<&'a PublicMap>, dropped: &[u64]) -> Self {
         let file = times_file(map_file);
         let stored = serde_json::from_slice::<Times>(&input::read(&file, input::SMALL).unwrap_or_default());
@@ -78,7 +78,7 @@ impl<'a> PublicRegions<'a> {
         }
     }
 
-    /// Call it after `new` has been published in place of `old`, even if they are equal.
+    /// Updates and stores the times. Call this after `new` has been published in place of `old`, even if they are equal.
     pub(super) fn record(&mut self, old: &Map, new: &Map, others: &[OtherRegion]) {
         let aliases = new.ids_of(Kind::Alias);
         if !aliases.is_subset(&old.ids_of(Kind::Alias)) {

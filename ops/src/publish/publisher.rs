@@ -31,7 +31,7 @@ pub(super) struct Publisher<'a> {
     written: Written,
     /// The latest changes that this process has published, oldest first.
     changes: Vec<MapChange>,
-    /// Only for a managed Headscale, as is `forbids_fault_restarts`.
+    /// This field and `forbids_fault_restarts` are set only for a managed Headscale.
     pub(super) public_regions: Option<PublicRegions<'a>>,
     pub(super) forbids_fault_restarts: bool,
 }
@@ -57,7 +57,7 @@ impl<'a> Publisher<'a> {
         &self.written.map
     }
 
-    /// Whether the map follows faults, because a new map can reach clients within seconds.
+    /// Whether the map is rearranged when a relay fails. That is done only if a new map can reach clients within seconds.
     pub(super) const fn follows_faults(&self) -> bool {
         match self.server {
             ControlServer::Tailscale => self.wants_failover,
@@ -107,7 +107,7 @@ impl<'a> Publisher<'a> {
         })
     }
 
-    /// `faults` are those that the plan has taken into account.
+    /// Writes the plan's map, and records the change. `faults` are those that the plan has taken into account.
     pub(super) async fn publish(&mut self, plan: &Plan, faults: &[Fault], dry_run: bool) -> Result<Published, Failure> {
         if plan.map.regions.is_empty() {
             return Err(anyhow::anyhow!("nothing was published: {}", plan.held_back.join("; ")).into());
@@ -125,7 +125,7 @@ impl<'a> Publisher<'a> {
         Ok(published)
     }
 
-    /// `failure` is that of the latest attempt to publish.
+    /// Builds the report for the fleet. `failure` is the error of the latest attempt to publish.
     pub(super) fn report(&self, interval: Duration, mut problems: Vec<String>, failure: Option<&str>) -> MapReport {
         let observed = self.destination.observed();
         let off = (!self.wants_failover).then_some(FAILOVER_OFF);

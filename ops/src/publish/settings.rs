@@ -99,7 +99,7 @@ impl MapSettings {
     /// # Errors
     /// A message that names the line or field.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // A failed command leaves empty input in a pipe or a file.
+        // Reject empty input, because a failed command leaves that in a pipe or a file.
         if text.trim().is_empty() {
             return Err("the input is empty: to reset all settings, pass a comment such as `# defaults`".to_owned());
         }

@@ -1,8 +1,10 @@
 //! Detects the nodes that do not work for clients, as after a power cut.
 //!
-//! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
-//! is broken, because the link's own path may differ from that of the clients. That excludes a relay's own port: the fleet probes
-//! its proxy. In turn, the link reports to the fleet which nodes answer it, so that it does not call them broken for a fault
+//! `causeway link` probes the nodes itself, so this works without a quorum. Its network path may differ from that of the clients,
+//! so the fleet overrules the probes if it knows that a node works or is broken. The exception is the direct port (`--own-port`)
+//! of a relay behind a reverse proxy, because the fleet probes only the proxy.
+//!
+//! In turn, `causeway link` reports which nodes answer it, so that the fleet does not mark them as broken because of a fault
 //! between the servers.
 
 mod probe;
@@ -41,7 +43,7 @@ const VERDICT_LAG: u32 = 20;
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Probed {
     pub(super) faults: Vec<Fault>,
-    /// The names of the nodes that answer, whatever the fleet says about them.
+    /// The names of the nodes that answer the probes, whatever the fleet reports about them.
     pub(super) answering: Vec<String>,
 }
 
@@ -52,11 +54,12 @@ pub(super) struct History {
     failures: u32,
     /// The node's current symptom. `None` if it works.
     symptom: Option<Symptom>,
-    /// The regions affected by the present outage, which lasts until the node answers the link.
+    /// The regions affected by the current outage, which lasts until the node answers a probe.
     regions: Option<BTreeSet<RegionId>>,
-    /// The number of the present or the next outage. It is 1 until the node has answered, so a restarted link renames no entry again.
+    /// The number of the current or the next outage. It is 1 until the node has answered, so that `causeway link` renames no
+    /// entry again after its own restart.
     number: u32,
-    /// The link's own probes in a row that were silent.
+    /// The number of consecutive probes that got no response at all.
     silences: u32,
     /// What is left of [`VERDICT_LAG`].
     verdict_lag: u32,
@@ -68,17 +71,18 @@ pub(super) struct Round<'a> {
     /// The fleet has answered the latest request.
     pub(super) is_fresh: bool,
     pub(super) published: &'a Map,
-    /// If no node answers, the link itself may be offline, and no map would help.
+    /// Whether any node has answered. If none has, `causeway link` itself may be offline, and no map would help.
     pub(super) has_answer: bool,
 }
 
 impl History {
-    /// A node that has not been probed yet keeps its place, like one that refuses.
+    /// A node that has not been probed yet is treated like one that refuses connections, so it keeps its position in the map.
     pub(super) const fn new() -> Self {
         Self { misses: 0, failures: 0, symptom: Some(Symptom::Refusing), regions: None, number: 1, silences: 0, verdict_lag: 0 }
     }
 
-    /// The reply counts as failed if the fleet calls the node broken. A verdict that lags may prolong an outage, but starts none.
+    /// Combines a probe's reply with the fleet's verdict: it counts as failed if the fleet reports the node as broken. An
+    /// outdated verdict may prolong an outage, but never starts one.
     fn with_verdict(&mut self, reply: Reply, is_broken: bool) -> Reply {
         self.silences = if reply == Err(Symptom::Silent) { self.silences.saturating_add(1) } else { 0 };
         self.verdict_lag = if self.silences >= MISSES_MIN { VERDICT_LAG } else { self.verdict_lag.saturating_sub(1) };
@@ -109,7 +113,8 @@ impl History {
                 self.symptom = Some(symptom);
                 self.regions.get_or_insert_with(|| {
                     let mut clients = round.fleet.clients_of(name);
-                    // The fleet's last answer may be half a minute old, and the node took clients then.
+                    // Assume that the node had clients if the fleet's last answer, which may be half a minute old, says that it
+                    // accepted them.
                     clients.as_first_entry |= is_heard;
                     used_regions(round.published, &server, &clients)
                 });
@@ -170,7 +175,7 @@ pub(super) async fn keep_probing(
         let answering =
             probed.iter().filter(|(target, _)| target.misses < MISSES_MIN).map(|(target, _)| target.entry.relay.clone());
         let mut found = Probed { answering: answering.collect(), faults: Vec::new() };
-        // No edit would help the clients of a single relay.
+        // With a single relay, report no fault, because no change to the map would help its clients.
         if let Some(fleet) = fleet.borrow().as_ref().filter(|_| probed.len() > 1) {
             for ((target, history), reply) in probed.iter_mut().zip(&mut replies) {
                 *reply = history.with_verdict(*reply, fleet.broken.contains(&target.entry.relay));

@@ -30,7 +30,7 @@ const MAP_PATH: &str = "/derpmap";
 /// How many failed sources an error lists.
 const FAILURES_SHOWN: usize = 5;
 
-/// How often, and at what interval, a link asks again while the RTTs of a new relay are being measured.
+/// How many times, and at what interval, `causeway link` fetches the map again while the RTTs of a new relay are being measured.
 const RTT_ATTEMPTS: u32 = 5;
 const RTT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -81,14 +81,14 @@ impl<'a> Sources<'a> {
         Ok(Self { settings, token, roots, known: named.clone(), named, fallback: News::default() })
     }
 
-    /// Fetches the fleet's map. Only a link learns more than the map, and delivers `report`.
+    /// Fetches the fleet's map. With a link token, it also fetches the state of the relays, and delivers `report`.
     pub(super) async fn fetch(&mut self, published: &Map, report: Option<MapReport>) -> Result<Fleet, Failure> {
         let Some(token) = self.token else {
             return Ok(Fleet { map: self.fetch_from_any(published).await?, ..Fleet::default() });
         };
         token.learn(published.advertised_endpoints());
         let mut fleet = ask(token, report.clone()).await?;
-        // A later correction of the order would make clients reconnect again.
+        // Wait for the RTTs of a new relay, because correcting the order later would make clients reconnect again.
         for _ in 0..RTT_ATTEMPTS {
             if !fleet.lacks_new_rtt(published) {
                 break;
@@ -99,10 +99,13 @@ impl<'a> Sources<'a> {
         Ok(fleet)
     }
 
-    /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
-    /// named another fleet, which must win once it answers.
+    /// Asks the known sources, and then the nodes of the `published` map.
+    ///
+    /// Those nodes are not added to the known sources, because the operator may have named another fleet, which must win once it
+    /// answers.
     ///
     /// # Errors
+    ///
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
     async fn fetch_from_any(&mut self, published: &Map) -> Result<Map, Failure> {
         let mut failures = Vec::new();

@@ -30,14 +30,14 @@ use crate::base::values::parse_duration;
 use crate::client::connection::Settings;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
 
-// A link stores these options as variables, which an older release ignores.
+// `causeway link` stores these options as environment variables, which an older release ignores.
 pub(crate) const FAILOVER_VARIABLE: &str = "CAUSEWAY_LINK_FAILOVER";
 pub(crate) const CONFIG_VARIABLE: &str = "CAUSEWAY_HEADSCALE_CONFIG";
 pub(crate) const METRICS_VARIABLE: &str = "CAUSEWAY_HEADSCALE_METRICS";
 pub(crate) const MANAGER_VARIABLE: &str = "CAUSEWAY_LINK_MANAGER_STATUS";
 pub(crate) const PUBLIC_MAP_VARIABLE: &str = "CAUSEWAY_LINK_PUBLIC_MAP";
 pub(crate) const NO_FAULT_RESTARTS_VARIABLE: &str = "CAUSEWAY_LINK_NO_FAULT_RESTARTS";
-/// This one is not stored.
+/// Unlike the other variables, `causeway link` does not store this one.
 pub(crate) const DROPPED_REGIONS_VARIABLE: &str = "CAUSEWAY_LINK_DROPPED_REGIONS";
 
 /// Publish the fleet's DERP map to Headscale or Tailscale.
@@ -125,7 +125,8 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     let token = std::env::var(LINK_TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
     let token = token.map(|token| TokenClient::new(Kind::Link, &token)).transpose()?;
     let names = args.names.as_deref().map(headscale).transpose()?;
-    // A link's service must keep publishing the map after its machine's address has changed.
+    // With a link token, skip this check: the service of `causeway link` must keep publishing the map after its machine's address
+    // has changed.
     if token.is_none() {
         names.iter().try_for_each(headscale::api::Api::check_address)?;
     }
@@ -140,7 +141,7 @@ pub(crate) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Outpu
     let sources = Sources::new(&args.from, link, &roots, settings).await?;
     let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots), is_link: link.is_some() };
     if args.watch {
-        // Side by side, so that an outage of Headscale's API does not hold up the map.
+        // Run these concurrently, so that an outage of Headscale's API does not delay the map.
         let stop = interrupted()?;
         let pushing = Job::default();
         let push = names.as_ref().map(|names| names.keep_pushing(args.interval, &pushing));
@@ -183,7 +184,8 @@ fn publisher<'a>(
         let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch, observed: Observed::default() };
         return Ok(Publisher::new(Destination::Tailscale(Box::new(tailnet)), ControlServer::Tailscale, args.failover));
     };
-    // `link` has checked it as root. Its service must start without access to the file, and during an edit.
+    // `causeway link` has already checked the file as root. Its service must start even without access to the file, or during an
+    // edit.
     if let Some(config) = &args.headscale_config
         && !is_link
     {

@@ -23,7 +23,7 @@ pub(super) fn map(text: &str) -> Map {
     Map::parse(&map)
 }
 
-/// Leaves out the entries that serve only STUN.
+/// Formats `map` in the test notation, without the entries that serve only STUN.
 pub(super) fn entries(map: &Map) -> String {
     let names = |region: &Region| {
         let relays = region.entries.iter().filter(|entry| !entry.node.stun_only);

@@ -13,7 +13,7 @@ const CHECKS_AT_ONCE: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Verified {
-    /// An entry that is held back is as it was published, or absent.
+    /// The verified map. An entry that is held back keeps its published version, or is absent if it has none.
     pub(super) map: Map,
     pub(super) held_back: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -78,8 +78,10 @@ pub(super) async fn verify(roots: &Roots, map: Map, published: &Map) -> Verified
     verified
 }
 
-/// Why a relay's own port should not precede its proxy. Unlike other entries it is held back if it is unreachable, unless the proxy is
-/// too, as behind a NAT without hairpinning.
+/// Why a relay's direct port (`--own-port`) should not be listed before its reverse proxy.
+///
+/// Unlike other entries, the port is held back if it is unreachable, unless the proxy is unreachable too, as behind a NAT without
+/// hairpinning.
 pub(super) async fn own_port_obstacle(roots: &Roots, own: &Endpoint, proxy: &Endpoint) -> Option<String> {
     match examine(roots, own, &[]).await {
         Outcome::Passed => None,
@@ -96,7 +98,8 @@ async fn examine(roots: &Roots, endpoint: &Endpoint, published: &[Endpoint]) -> 
         Ok(client) => client,
         Err(unusable_proxy) => return Outcome::Unknown(unusable_proxy.to_string()),
     };
-    // The node does not count this check as a client's rejection, so it comes first.
+    // Check the certificate first, because the node does not count a failure of this check as a client's rejection of its
+    // certificate.
     let mut certificate = probe::check_certificate(&client, endpoint).await;
     if let (Some(Code::CertificateUntrusted), Some(ca)) = (certificate.code, roots.ca()) {
         client = client.trust(ca.clone());
@@ -123,7 +126,7 @@ async fn loses_pin(client: &ClientBuilder, endpoint: &Endpoint, published: &[End
     endpoint.cert_name.is_empty() && !probe::check_certificate(client, pinned).await.has_failed()
 }
 
-/// Clients may trust a CA that this machine does not, so only the other checks can fail.
+/// Runs the remaining checks without verifying the certificate, because clients may trust a CA that this machine does not.
 async fn examine_without_ca(client: &ClientBuilder, endpoint: &Endpoint, untrusted: &Check) -> Outcome {
     let (client, endpoint) = probe::without_verification(client, endpoint);
     match examine_upgrade(&client, &endpoint).await {

@@ -24,7 +24,7 @@ use crate::client::token::TokenClient;
 
 /// Interval between observations of the control server.
 const OBSERVE_PERIOD: Duration = Duration::from_secs(2);
-/// The least time from a poll to one that a changed report causes.
+/// Minimum time between a poll of the fleet and an extra poll that delivers a changed report.
 const REPORT_PAUSE: Duration = Duration::from_millis(250);
 
 /// What the three tasks share.
@@ -32,7 +32,8 @@ struct Link {
     interval: Duration,
     /// The fleet's latest answer. `None` before the first map.
     fleet: watch::Sender<Option<Fleet>>,
-    /// `None` until every node has been probed. Otherwise a restarted link would move a failing node back to the front.
+    /// The probe results. `None` until every node has been probed, because a restarted process would otherwise move a failing
+    /// node back to the front.
     probed: watch::Sender<Option<Probed>>,
     published: watch::Sender<Map>,
     report: watch::Sender<MapReport>,
@@ -47,7 +48,7 @@ struct Attempt {
     map: Map,
     repeat_at: Option<Instant>,
     failure: Option<String>,
-    /// `map` has been published, so a failure to repeat that keeps nothing from clients yet.
+    /// `map` has been published once, so a failure to publish it again does not affect clients yet.
     is_published: bool,
     has_ever_succeeded: bool,
 }
@@ -63,7 +64,7 @@ pub(super) async fn run(
     let mut failures = News::default();
     while let Err(failure) = publisher.load().await {
         if let Some(token) = token {
-            // The fleet should name this cause, and not take the link for dead.
+            // Report the cause, so that the fleet can show it and does not conclude that `causeway link` is dead.
             let why = retrying(&failure);
             drop(token.get_map(Some(publisher.report(interval, vec![why.clone()], Some(&why)))).await);
         }
@@ -92,7 +93,8 @@ pub(super) async fn run(
 }
 
 impl Link {
-    /// While the fleet does not answer, only the link's own probes count.
+    /// Forgets which nodes the fleet has reported as broken. While the fleet does not answer, only this process's own probes
+    /// count.
     fn forget_verdicts(&self) {
         self.fleet.send_if_modified(|fleet| {
             if let Some(fleet) = fleet {
@@ -119,7 +121,7 @@ impl Link {
                 Err(failure) => {
                     failures.tell(retrying(&failure));
                     match failure {
-                        // The fleet has its own findings for that.
+                        // Unreachable nodes are not a failure of this job, because the fleet reports them itself.
                         Failure::Unreachable(_) => self.fetching.succeeded(),
                         _ => self.fetching.failed("the map is not updated", &failure),
                     }

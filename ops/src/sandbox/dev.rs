@@ -1,7 +1,7 @@
 //! Runs a whole fleet under one foreground process, for `causeway dev` and for the demo without Terraform.
 //!
 //! All state is in files, so that `causeway dev stop|start|kill` can act from other processes. The nodes exit when this process
-//! releases a lock file, the leash. If this process is killed, a sweeper process removes what is left.
+//! releases a lock file (`leash` in the code). If this process is killed, a cleanup process, the sweeper, removes what is left.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -71,11 +71,11 @@ pub struct DevFleet {
     watches: TaskTracker,
     stop_watching: CancellationToken,
     progress: Progress,
-    /// The last field, so that the lock is released last.
+    /// The lock that keeps the nodes running. It is the last field, so that it is released last.
     _leash: FileLock,
 }
 
-/// With `1`, a fleet has only the protocols that `--set` enables.
+/// If this variable is `1`, a fleet serves only DERP and the protocols that `--set` enables.
 pub const DERP_ONLY_VARIABLE: &str = "CAUSEWAY_DEV_DERP_ONLY";
 
 fn is_derp_only() -> bool {
@@ -158,9 +158,10 @@ pub(crate) fn node_specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
 }
 
 impl DevFleet {
-    /// Creates the fleet's files and locks its leash. Starts no node.
+    /// Creates the fleet's files, and takes the lock that keeps its nodes running. Starts no node.
     ///
     /// # Errors
+    ///
     /// If the directory is in use or not empty, or a file cannot be created.
     pub(crate) fn lay_out_nodes(args: &DevRunArgs, specs: Vec<NodeSpec>, progress: Progress) -> anyhow::Result<Self> {
         if let Some(file) = &args.derp_mesh_key_file

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::base::quote;
 use crate::install::host::programs;
 
-/// The word that runs this program in the current directory.
+/// The path, quoted for a shell, that runs this program from the current directory.
 pub(super) fn word() -> String {
     word_for(&path(), std::env::current_dir().ok().as_deref())
 }

@@ -13,9 +13,11 @@ use crate::install::host::leash;
 use crate::install::host::process::Identity;
 use crate::install::local::{background, node, prepare};
 
-/// Starts the process that takes the fleet in `dir` down once `leash` is free, and then removes the directory `remove`.
+/// Starts the process that stops the fleet in `dir` once the lock on the file `leash` is released, and then removes the directory
+/// `remove`.
 ///
 /// # Errors
+///
 /// If it cannot be started.
 pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Result<Identity> {
     let mut command = std::process::Command::new(node::causeway()?);

@@ -23,16 +23,18 @@ use crate::base::output::note;
 use crate::base::signals::{Signals, Stop};
 use crate::base::stdio::{close_standard_output, complete_input};
 
-/// Open streams of one listener, which is below the default limits of a node. Further connections wait in the kernel's backlog.
+/// Maximum number of open streams for one listener. It is below a node's default limits. Further connections wait in the kernel's
+/// backlog.
 const STREAMS_MAX: usize = 240;
 
-/// Streams being opened at once. Nodes of release 0.1.0 refuse more from one source.
+/// Maximum number of streams that are being opened at once, for compatibility with release 0.1.0, whose nodes refuse more from
+/// one source.
 const OPENING_MAX: usize = 8;
 
 /// The delay after a failure to accept, which may mean that no file descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long data still flows after a hangup, for the last message of ssh.
+/// How long data is still forwarded after a hangup, so that the last message of ssh gets through.
 const HANGUP_GRACE: Duration = Duration::from_millis(300);
 
 const STOPPED: &str = "`causeway connect` was stopped";
@@ -43,10 +45,10 @@ pub(crate) trait Remote {
 
     async fn open(&self) -> Result<Channel<Self::Stream>, Failure>;
 
-    /// Names the cause of a stream's failure. `was_silent`: the stream is a plain one, on which nothing has arrived.
+    /// Names the cause of a stream's failure. `was_silent` is true for a `Channel::Plain` stream on which nothing has arrived.
     fn explain(&self, error: &io::Error, was_silent: bool) -> String;
 
-    /// Ends what the streams share, and reports a `failure` to the other end.
+    /// Closes the connection that the streams share, and reports a `failure` to the other end.
     async fn close(&self, _failure: Option<&str>) {}
 }
 
@@ -73,12 +75,12 @@ pub(crate) async fn run(remote: impl Remote, listen: Option<SocketAddr>) -> Resu
     match signal {
         _ if listen.is_some() => Ok(()),
         Stop::Interrupt => Err(Failure::Failed(anyhow::anyhow!("interrupted before the end of the stream"))),
-        // The process that could read a message has gone.
+        // Exit without a message, because the process that could read it has gone.
         Stop::Hangup => Err(Failure::Other { code: 1, text: String::new() }),
     }
 }
 
-/// Dropping this future resets all open connections.
+/// Accepts connections at `listen`, and forwards each over its own stream. Dropping this future resets all open connections.
 async fn serve(remote: &impl Remote, listen: SocketAddr) -> Result<(), Failure> {
     let failed = |error| Failure::Failed(anyhow::Error::new(error).context(format!("--listen {listen}")));
     let listener = bind(listen).map_err(failed)?;
@@ -110,7 +112,7 @@ async fn serve(remote: &impl Remote, listen: SocketAddr) -> Result<(), Failure> 
 /// Binds a listener with a backlog that is large enough for bursts.
 fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
-    // On Windows, this would let another program take the port.
+    // Set `SO_REUSEADDR` only on Unix. On Windows, it would let another program take the port.
     socket.set_reuseaddr(cfg!(unix))?;
     socket.bind(listen)?;
     socket.listen(4096)

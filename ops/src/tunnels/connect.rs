@@ -1,4 +1,5 @@
-//! `causeway connect`.
+//! Implements `causeway connect`: forwards standard input and output, or a local port, to a service that `causeway expose`
+//! offers.
 
 use std::io;
 use std::net::SocketAddr;

@@ -42,7 +42,7 @@ impl Reported {
         if reminders == 0 {
             return Some(when);
         }
-        // This machine's clock may be ahead of the relay's.
+        // Omit a remaining time of zero, because this machine's clock may be ahead of the relay's.
         let left = if left.is_zero() { String::new() } else { format!(", in {}", milliseconds(whole_ms(left))) };
         Some(format!("warning: {when}{left}: ask the operator to renew it with `causeway tunnel extend`"))
     }

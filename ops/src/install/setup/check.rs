@@ -11,7 +11,7 @@ use crate::install::daemon::{self, Rejected};
 use crate::install::host::programs::causewayd;
 use crate::install::plan::Plan;
 
-/// Stands for the file in errors.
+/// Replaces the temporary file's path in error messages.
 const LABEL: &str = "the configuration";
 
 /// The keys that `--set` names.
@@ -43,7 +43,7 @@ pub(super) fn check(config: &str, has_left: bool) -> Result<(), Failure> {
     plan.write(&file, config, 0o600);
     let mut variables = vec![("CAUSEWAYD_MESH_KEY_FILE", key_file.as_path())];
     if has_left {
-        // The check refuses the old identity, which joining discards.
+        // The check would reject the identity of a node that has left its fleet. Joining discards that identity anyway.
         variables.push(("CAUSEWAYD_DATA_DIR", dir.path()));
     }
     plan.apply().and_then(|()| daemon::check(&causewayd()?, &file, &variables)).map_err(|error| usage(error, &file))

@@ -36,20 +36,21 @@ const FAILURE_FILE: &str = "failure";
 pub(crate) struct Container {
     pub(crate) volume: PathBuf,
     link_token_file: Option<PathBuf>,
-    /// The digest of its command, which may contain secrets.
+    /// The digest of the container's command. The command itself may contain secrets.
     command: String,
 }
 
 pub(crate) enum Role<'a> {
     Init,
-    /// The token is as typed.
+    /// The token as the operator typed it, not yet parsed.
     Join {
         token: &'a str,
     },
 }
 
 impl Role<'_> {
-    /// `None` for a token that cannot be read, which a member does not need.
+    /// The ID of the join token. `None` if the token cannot be read, which is no error because an existing member does not need
+    /// it.
     fn token_id(&self) -> Option<String> {
         match self {
             // Standard input can be read only once.
@@ -59,7 +60,7 @@ impl Role<'_> {
     }
 }
 
-/// What was applied last.
+/// The record, in the volume, of the container command that was applied last.
 #[derive(Serialize, Deserialize)]
 struct Record {
     version: u32,
@@ -89,7 +90,8 @@ pub(crate) fn failed_edit(socket: &Path) -> Option<String> {
     Record::read(socket.parent()?)?.failure
 }
 
-/// Why the container in whose volume `socket` is has ended, if it could not set up a node. Its engine keeps restarting it.
+/// The error with which the container exited if it could not set up a node. `socket` is in its volume. The container engine keeps
+/// restarting such a container.
 pub(crate) fn failed_setup(socket: &Path) -> Option<String> {
     input::read_string(socket.parent()?.join(VOLUME_DIR).join(FAILURE_FILE)).ok()
 }
@@ -148,11 +150,12 @@ impl Container {
         let token_id = role.token_id();
         if let Some(last) = &last {
             let has_new_token = token_id.is_some() && token_id != last.token_id;
-            // With its old token, a restart would undo `causeway node leave`.
+            // Do not join again with the old token: a container restart would then undo `causeway node leave`.
             if !has_new_token && (last.command == self.command || self.has_left()) {
                 return Ok(());
             }
-            // A change can fail halfway, and the previous command must then be applied again too.
+            // Clear the recorded command first. A change can fail halfway, and the previous command must then be applied again
+            // too.
             drop(self.write(String::new(), last.token_id.clone(), None));
         }
         let Err(failure) = set_up(installation).await else { return Ok(self.record(token_id)?) };
@@ -191,7 +194,7 @@ impl Container {
             return Ok(ended?);
         }
         self.record(role.token_id().or_else(|| Record::read(&self.volume)?.token_id))?;
-        // After an exit, the engine would restart the container again and again.
+        // Stay idle, because the container engine would keep restarting a container that exits.
         note("this node has left its fleet, and stays stopped: remove the container, or restart it with `join` and a new token");
         pending().await
     }
@@ -228,7 +231,7 @@ async fn await_exit(installation: &mut Installation, mut signals: BoxStream<'_, 
 mod tests {
     use super::*;
 
-    /// Otherwise an upgrade would apply the container's command again.
+    /// If the record were not recognised, an upgrade would apply the container's command again.
     #[test]
     fn the_command_that_release_0_5_0_recorded_is_recognised() {
         let stored = causeway_test_support::document("control/tests/released/0.5.0/container/setup/command.json");

@@ -70,7 +70,8 @@ async fn answers(client: &ClientBuilder, endpoint: &Endpoint, host: &str) -> boo
     if status("/key").await != Some(400) || !is_site_of(client, endpoint, host).await {
         return false;
     }
-    // It has this path only with the embedded relay, and the block of `--proxy` leaves it alone. Its DNS lookups may time out.
+    // Headscale serves this path only with the embedded relay, and the proxy configuration that `--proxy` prints does not
+    // redirect it. The DNS lookups behind it may time out, so fall back to `/derp`.
     match status("/bootstrap-dns").await {
         Some(200) => true,
         Some(404) => false,

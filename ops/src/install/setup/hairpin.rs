@@ -18,7 +18,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Nonce = [u8; 16];
 
-/// The node must not be running. False behind a NAT without hairpinning.
+/// Whether a test message sent to `address` arrives at this machine. The node must not be running. Returns false behind a NAT
+/// without hairpinning.
 pub(super) async fn leads_here(address: IpAddr, is_proxied: bool, config: &Config) -> bool {
     let ports = PublicPorts::of(config);
     let arrival = async {
@@ -37,7 +38,7 @@ pub(super) fn bind_addresses(listen: SocketAddr) -> Vec<SocketAddr> {
     if listen.ip().is_unspecified() { vec![listen, (Ipv4Addr::UNSPECIFIED, listen.port()).into()] } else { vec![listen] }
 }
 
-/// Returns when the bytes have arrived at `listen`.
+/// Sends random bytes to `to` over TCP, and returns when they have arrived at `listen`.
 async fn send_tcp(to: SocketAddr, listen: SocketAddr) -> io::Result<()> {
     let listener = TcpListener::bind(&*bind_addresses(listen)).await?;
     let sent: Nonce = rand::random();
@@ -50,7 +51,7 @@ async fn send_tcp(to: SocketAddr, listen: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-/// As [`send_tcp`].
+/// Sends random bytes to `to` over UDP, repeatedly, and returns when they have arrived at `listen`.
 async fn send_udp(to: SocketAddr, listen: SocketAddr) -> io::Result<()> {
     let listener = UdpSocket::bind(&*bind_addresses(listen)).await?;
     let sender = udp_socket_to(to).await.ok_or(io::ErrorKind::NetworkUnreachable)?;

@@ -1,4 +1,4 @@
-//! Starts a fleet of one on this machine.
+//! Implements `causeway init`: starts a new fleet with a single node on this machine.
 
 use std::time::Duration;
 
@@ -30,9 +30,10 @@ use crate::operate::policy::plan::apply_first;
 use crate::operate::policy::{Document, edit};
 use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
 
-/// Headscale orders its certificate when a handshake needs it, at most once in this time.
+/// Time allowed for one ACME attempt by Headscale. It orders its certificate when a handshake needs it, at most once in this
+/// time.
 const ACME_ATTEMPT_TIME: Duration = Duration::from_secs(45);
-/// The pauses between later tests. Let's Encrypt allows five failed validations an hour.
+/// The pauses between later tests while Headscale has no certificate. Let's Encrypt allows five failed validations an hour.
 const ACME_PAUSES: [Duration; 4] =
     [Duration::from_mins(3), Duration::from_mins(10), Duration::from_mins(20), Duration::from_mins(30)];
 
@@ -46,7 +47,8 @@ pub(crate) struct Request {
     pub(crate) admission: Admission,
     /// Time for the relay to pass its checks.
     pub(crate) wait: Duration,
-    /// Headscale is in another container of the same stack, so an exit would only start this one again.
+    /// Headscale runs in another container of the same Compose stack. Exiting would only restart this container, so the command
+    /// waits.
     pub(crate) is_in_stack: bool,
 }
 
@@ -62,7 +64,7 @@ pub(crate) enum Admission {
 pub(crate) struct Started {
     #[serde(flatten)]
     pub(crate) relay: Relay,
-    /// Absent if an earlier run has created them, and in a container.
+    /// This token and `join_token` are absent if an earlier run has created them, and in a container.
     pub(crate) link_token: Option<String>,
     pub(crate) join_token: Option<String>,
 }
@@ -90,7 +92,8 @@ impl Request {
         Ok(config)
     }
 
-    /// Waits only in a stack, whose `status` could not run in a container that keeps restarting.
+    /// Checks that the host name resolves. In a Compose stack it waits instead of failing, because `causeway status` cannot run
+    /// in a container that keeps restarting.
     async fn await_dns(&self, installation: &Installation) -> Result<(), Failure> {
         let mut step = None;
         poll(DNS_PAUSE, async || {
@@ -114,7 +117,7 @@ impl Request {
         let is_adopted = installation.adopted_key.is_some();
         let mesh_key = installation.adopted_key.take().unwrap_or_else(MeshKey::generate);
         let plan = installation.plan_new_member(config, &[mesh_key.expose_hex()]);
-        // A member of a fleet must not forget its votes or its log.
+        // Take no snapshot of an existing fleet member: a rollback would make it forget its Raft votes and log.
         let snapshot = if is_adopted { None } else { Some(Snapshot::take(installation).await?) };
         let install = async { self.complete(&mut installation.install(&plan).await?, installation).await };
         let started = stop.run_until_cancelled(install).await;
@@ -137,14 +140,14 @@ impl Request {
             let relay = verify(operator, Run::Unchanged, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
-        // A container starts together with Headscale.
+        // In a container, wait for Headscale, which starts at the same time.
         let wait = if installation.is_in_volume { self.wait } else { Duration::ZERO };
         self.apply_policy(operator, wait, &step).await?;
         step.set("`init` is checking that clients can connect");
         let run = if self.admission == Admission::Everybody { Run::NewOrChanged } else { Run::NewAndClosed };
         let wait = if self.is_in_stack { Duration::MAX } else { self.wait };
         let relay = verify_with(operator, run, wait, &[], Some(&step)).await?;
-        // A container's output goes to a log.
+        // Create no tokens in a container, because its output goes to a log.
         if installation.is_in_volume {
             return Ok(Started { relay, link_token: None, join_token: None });
         }
@@ -186,7 +189,7 @@ impl Request {
 }
 
 impl Admission {
-    /// Names the URL of a source that has failed its test.
+    /// Adds Headscale's verification URL to the failure of an admission test.
     async fn explain(&self, failure: Failure) -> Failure {
         if let (Self::Headscale { url, allows_http }, Failure::Failed(_)) = (self, &failure)
             && let Ok(url) = verify_url(url, *allows_http)

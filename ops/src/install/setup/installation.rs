@@ -49,19 +49,19 @@ pub(crate) struct Installation {
     /// The configuration that was there before.
     pub(crate) existing: Option<Config>,
     pub(super) host: Host,
-    /// The mesh key file is already that of the node to install.
+    /// The existing mesh key file already has the key of the node that is being installed.
     pub(super) has_own_key: bool,
     /// The fleet has evicted the node, which has not learned of that yet.
     pub(super) is_evicted: bool,
     pub(super) is_in_volume: bool,
     /// The mesh key of a node that is in the data directory already, and that gets its first configuration file.
     pub(super) adopted_key: Option<MeshKey>,
-    /// Keeps out a second command.
+    /// The lock that keeps a second `init` or `join` from running at the same time.
     lock: Option<File>,
 }
 
 impl Installation {
-    /// A dry run creates nothing.
+    /// Locks the installation at `location` and reads its configuration. A dry run creates and locks nothing.
     pub(crate) fn open(location: Location<'_>, is_dry_run: bool) -> Result<Self, Failure> {
         let (file, data_dir) = match location {
             Location::Dir(dir) => {
@@ -202,7 +202,7 @@ impl Installation {
         plan
     }
 
-    /// The node must be stopped.
+    /// Writes the files of `plan`, starts the node and connects to it. The node must be stopped beforehand.
     pub(super) async fn install(&mut self, plan: &Plan) -> anyhow::Result<Operator> {
         let announce = || note(&format!("wrote {}; starting the node", self.file.display()));
         let started = self.host.install(plan, START_TIMEOUT, announce).await;
@@ -241,7 +241,7 @@ impl Installation {
     /// Restarts the node without a drain, and waits until it serves.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         if self.has_systemd() {
-            // Otherwise its limit on quick starts could block the return to a working configuration.
+            // Reset systemd's start rate limit, which could otherwise block the rollback to a working configuration.
             drop(succeed("systemctl", &["reset-failed", "causeway"]).await);
         }
         let started = self.host.restart(START_TIMEOUT).await;
@@ -285,8 +285,8 @@ impl Installation {
         }
     }
 
-    /// Reports a failure of a node that stays installed. In the foreground it is a warning, because exiting would stop the node.
-    /// A container handles it itself.
+    /// Reports a failure of a node that stays installed. For a node in the foreground it is only a warning, because exiting would
+    /// stop the node. In a container, the caller handles the failure.
     pub(crate) fn tolerate<T>(&self, result: Option<Result<T, Failure>>) -> Result<Option<T>, Failure> {
         let runs_here = matches!(&self.host.runner, Runner::Foreground(node) if node.runs());
         match result.unwrap_or_else(|| Err(anyhow!("interrupted").into())) {
@@ -299,7 +299,7 @@ impl Installation {
     }
 }
 
-/// The text of an installed configuration, with another command as its origin.
+/// The text of an installed configuration, with `origin` as the command in its `# Written by:` line.
 pub(super) fn with_origin(config: &Config, origin: &str) -> String {
     let replace = |line: &str| if line.starts_with(ORIGIN) { format!("{ORIGIN}{origin}\n") } else { line.to_owned() };
     config.to_string().split_inclusive('\n').map(replace).collect()

@@ -45,7 +45,7 @@ async fn own_address() -> Option<Ipv6Addr> {
     stable_address(source, &input::read_string(ADDRESSES_FILE).ok()?)
 }
 
-/// `source` if it lasts, or else another address in its /64 that does.
+/// Returns `source` if it is a stable address, or else another stable address in its /64.
 fn stable_address(source: Ipv6Addr, listed: &str) -> Option<Ipv6Addr> {
     let stable = listed.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();

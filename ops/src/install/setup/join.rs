@@ -1,4 +1,4 @@
-//! Adds this machine to a fleet with a join token.
+//! Implements `causeway join`: adds this machine to a fleet with a join token.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
@@ -45,12 +45,12 @@ pub(crate) struct Candidate<'a> {
     request: &'a Request,
     pub(crate) config: Config,
     wanted: Use,
-    /// What makes each linked network learn of the node. Known after [`Self::check`].
+    /// The steps that bring the new node into each linked network's DERP map. Set by [`Self::check`].
     pub(crate) next_steps: Vec<String>,
 }
 
 impl<'a> Candidate<'a> {
-    /// `None` if the node is a member already.
+    /// Prepares the node's configuration. Returns `None` if the node is already a member of the fleet.
     pub(crate) async fn new(request: &'a Request, installation: &mut Installation) -> Result<Option<Self>, Failure> {
         let node = &request.node;
         let mut wanted = Use::default();
@@ -66,7 +66,7 @@ impl<'a> Candidate<'a> {
         } else {
             wanted.node = node.name.clone().unwrap_or_default();
             wanted.host.clone_from(&node.host);
-            // The fleet knows the region of a server that it has had before.
+            // The code may be empty, because the fleet knows the region of a server that was a member before.
             wanted.region_code = node.region_code().unwrap_or_default();
             own_port::new_config(node)?
         };
@@ -77,7 +77,8 @@ impl<'a> Candidate<'a> {
         Ok(Some(Self { request, config, wanted, next_steps: Vec::new() }))
     }
 
-    /// Runs every check, and returns the configuration that the node gets unless another machine takes its place first.
+    /// Runs every check, and returns the configuration that the node will get, unless another machine takes the offered name or
+    /// region ID first.
     pub(crate) async fn check(&mut self, installation: &mut Installation) -> Result<String, Failure> {
         let offer = replace::await_fence(|| check_from_fleet(self.request, &self.wanted, &self.config)).await?;
         let place = offer.place.clone().unwrap_or_default();
@@ -118,7 +119,7 @@ impl<'a> Candidate<'a> {
             check_region_id(self.request.node.region_id, &offer)?;
             let text = self.render(&offer, installation)?;
             let plan = installation.plan_new_member(&text, &offer.mesh_keys);
-            // An interruption from here on could remove a node that the fleet has just admitted.
+            // Ignore interruptions from here on: a rollback could remove a node that the fleet has just admitted.
             let mut operator = installation.install(&plan).await?;
             let _step =
                 Step::begin(&installation.host.socket, "`join` is waiting for the fleet to admit this node: see its output");
@@ -233,12 +234,13 @@ fn check_region_id(wanted: Option<u64>, offer: &Offer) -> Result<(), Failure> {
     }
 }
 
-/// The fleet sees this machine from outside its NAT, but may lack an address family.
+/// Whether `address` leads to this machine. The fleet can test that from outside a NAT, but may lack the address family, so a
+/// public address is first tested locally.
 async fn leads_here(request: &Request, wanted: &Use, address: IpAddr, config: &Config) -> bool {
     if !is_private(address) && hairpin::leads_here(address, request.node.is_proxied(), config).await {
         return true;
     }
-    // An earlier attempt may have reserved the node's name for its host name.
+    // Omit the node's name, because an earlier attempt may have reserved it together with the host name.
     let wanted = Use { host: address.to_string(), node: String::new(), ..wanted.clone() };
     !unmapped_ports(config).is_empty() && check_from_fleet(request, &wanted, config).await.is_ok()
 }
@@ -250,7 +252,7 @@ fn unmapped_ports(config: &Config) -> Vec<u16> {
     ports.into_iter().filter(|(port, mapping)| *port != 0 && !config.contains(mapping)).map(|(port, _)| port).collect()
 }
 
-/// What each request says about this server.
+/// The description of this server that every join request contains.
 fn describe(request: &Request, wanted: &Use, config: &Config) -> Join {
     let PublicPorts { derp, mesh, .. } = PublicPorts::of(config);
     let is_mesh_mapped = config.get(key::ADVERTISE_MESH).is_some_and(|address| address != format!("{}:{mesh}", wanted.host));
@@ -271,7 +273,7 @@ async fn check_from_fleet(request: &Request, wanted: &Use, config: &Config) -> R
     let mut listeners = Vec::new();
     for port in &own {
         let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, *port).into(), (Ipv4Addr::UNSPECIFIED, *port).into()];
-        // A standalone node has the port already.
+        // A failure to bind is ignored, because an installed standalone node already listens on the port.
         listeners.extend(TcpListener::bind(&addresses[..]).await.map(|listener| (port, listener)));
     }
     let ports = own.iter().copied().chain(is_proxied.then_some(derp)).map(u32::from).collect();

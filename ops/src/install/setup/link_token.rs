@@ -20,12 +20,13 @@ use crate::operate::tokens;
 
 /// The token file is world-readable, because Headscale's container runs as another user.
 const MODE: u32 = 0o644;
-/// A link reads a new token within seconds.
+/// How long to wait after writing the token before reporting that no `causeway link` uses it. It reads a new token within
+/// seconds.
 const LINK_GRACE: Duration = Duration::from_secs(30);
 const NO_LINK: &str = "no link has fetched the map, so clients do not know this relay. Check that Headscale's container runs `causeway \
     link` and mounts the token's volume, and see `docker compose logs headscale`";
 
-/// Fails if a new fleet would take the link, and with it the clients, away from an earlier one.
+/// Fails if `file` has the token of an earlier fleet. A new fleet would take over its `causeway link`, and with it the clients.
 pub(super) fn check_unused(file: &Path) -> anyhow::Result<()> {
     ensure!(
         token::read_file(Kind::Link, file).is_err(),
@@ -36,7 +37,8 @@ pub(super) fn check_unused(file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns once `file` is current and a link has fetched the map. Until then, no client has a relay. `socket` is the node's.
+/// Returns once `file` is current and `causeway link` has fetched the map. Until then, no client has a relay. `socket` is the
+/// node's operator socket.
 pub(super) async fn share(file: &Path, socket: &Path) {
     let (mut news, mut written_at, mut step) = (News::default(), None, None);
     loop {
@@ -90,12 +92,13 @@ async fn update(file: &Path, socket: &Path) -> Result<(), Failure> {
     if let Ok(old) = token::read_file(Kind::Link, file) {
         let id = token_id(&secret_hash(old.secret()));
         if operator.tokens().await?.tokens.iter().any(|token| token.id == id) {
-            // The relay may have another address now, or be restored into a new fleet.
+            // Keep the secret but rewrite the token: the relay may have a new address, or may have been restored into a new
+            // fleet.
             let current = tokens::ticket(&mut operator, Kind::Link, *old.secret()).await?;
             return Ok(write_atomically(file, &current.expose_text(), MODE)?);
         }
     }
-    // A token that cannot be stored would be created again with each retry.
+    // Check first that the file is writable. Otherwise every retry would create another token that cannot be stored.
     let writable = atomic_file::replaceable(file).and_then(|file| tempfile::tempfile_in(atomic_file::parent(&file)));
     writable.with_context(|| format!("failed to write {}", file.display()))?;
     let created = tokens::create_link(&mut operator, DEFAULT_NETWORK).await?;

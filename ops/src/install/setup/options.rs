@@ -20,21 +20,22 @@ pub(super) const ALTERNATIVE_DERP_PORT: u16 = 8443;
 const MESH_PORT: u16 = 7443;
 /// The plain HTTP port for a reverse proxy. Headscale uses 8080.
 const PLAIN_PORT: u16 = 3340;
-/// Headscale and Prometheus have the node's default, 9090, and may be installed later.
+/// The metrics port. The node's default, 9090, is also used by Headscale and Prometheus, which may be installed later.
 const METRICS_PORT: u16 = 19090;
-/// A container's network can get another subnet whenever it is created.
+/// The proxy addresses that a node in a container trusts. A container's network can get a different subnet each time it is
+/// created.
 const CONTAINER_NETWORKS: [&str; 5] = ["127.0.0.1/32", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 pub(super) const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 pub(super) const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 #[derive(Clone)]
 pub(crate) struct Options {
-    /// What clients dial. Empty: the address that the fleet sees.
+    /// The name or address that clients dial. If empty, the address at which the fleet sees this server is used.
     pub(crate) host: String,
     /// The addresses of `host` change, so they are not published.
     pub(crate) has_dynamic_dns: bool,
     pub(crate) port: Option<u16>,
-    /// `None` leaves it as it is.
+    /// The port on which a node behind a proxy also accepts clients directly. `None` keeps the current setting.
     pub(crate) own_port: Option<OwnPort>,
     pub(crate) region: Option<String>,
     pub(crate) region_name: Option<String>,
@@ -45,7 +46,7 @@ pub(crate) struct Options {
     pub(crate) set: Vec<String>,
     /// An existing node may be changed or replaced without a question.
     pub(crate) is_confirmed: bool,
-    /// It runs in a container with a network of its own, whose loopback a proxy cannot reach.
+    /// The node runs in a container with its own network, so a proxy cannot reach its loopback address.
     pub(crate) is_bridged: bool,
 }
 
@@ -60,7 +61,7 @@ pub(crate) enum Certificate {
         cert_file: PathBuf,
         key_file: PathBuf,
     },
-    /// A reverse proxy has it.
+    /// A reverse proxy terminates TLS with its own certificate.
     Proxy,
 }
 
@@ -84,7 +85,7 @@ impl Options {
         self.name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-")))
     }
 
-    /// A new configuration with the listeners and the certificate, but without the own port.
+    /// A new configuration with the listeners and the certificate. `--own-port` is not applied yet.
     pub(super) fn new_config(&self) -> Result<Config, Failure> {
         let mut config = Config::default();
         // These get their values later, but come first in the file.
@@ -98,7 +99,7 @@ impl Options {
             config.set(key::DERP_LISTEN, (ANY, self.claim_derp_port(&mut ports)?));
         }
         if let Some(OwnPort::At(port)) = self.own_port {
-            // The other listeners must avoid it.
+            // Reserve the port so that the other listeners avoid it.
             ports.claim(Tcp, port);
         }
         for (key, what, address, transport, default) in [
@@ -201,7 +202,7 @@ pub(super) fn claim_port(ports: &mut Ports, flag: &str, port: u16) -> Result<u16
     Ok(port)
 }
 
-/// Chooses a challenge, or returns false if no port is available for one.
+/// Configures an ACME challenge, or returns false if no port is available for one.
 pub(super) fn use_acme(config: &mut Config, ports: &mut Ports) -> bool {
     if PublicPorts::of(config).derp == DERP_PORT_DEFAULT {
         config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
@@ -257,7 +258,7 @@ impl PublicPorts {
         Self { derp, stun, mesh }
     }
 
-    /// As [`Self::of`], but the outer port wherever one is mapped.
+    /// Like [`Self::of`], but returns the external port wherever a port is mapped.
     pub(crate) fn dialled(config: &Config) -> Self {
         let Self { derp, stun, mesh } = Self::of(config);
         let mapped_mesh = config.get(key::ADVERTISE_MESH).and_then(|address| address.rsplit_once(':')?.1.parse().ok());

@@ -1,4 +1,4 @@
-//! Gives a relay behind a reverse proxy a port of its own too (`behind-a-proxy.md`).
+//! Implements `--own-port`: a relay behind a reverse proxy also accepts clients directly on a second port (`behind-a-proxy.md`).
 
 use super::options::{ANY, LOOPBACK, Options, PublicPorts, claim_port};
 use super::ports::Ports;
@@ -7,7 +7,7 @@ use crate::base::failure::Failure;
 use crate::base::values::OwnPort;
 use crate::install::config::{Config, key};
 
-/// Why an operator would want one.
+/// Explains to the operator why `--own-port` is useful.
 pub(crate) const REASON: &str = "A proxy accepts connections even while the relay is down, so clients need 4 to 12 s to fail over to \
     another relay. With a port of its own beside the proxy, that takes under a second. But a client that may use only port 443 \
     then reaches this region through a relay in another one, if there is one.";
@@ -20,7 +20,7 @@ pub(crate) fn of(config: &Config) -> Option<u16> {
         .map(|listen| listen.port())
 }
 
-/// As [`Options::new_config`], with the own port.
+/// Builds a configuration with [`Options::new_config`], and applies `--own-port` to it.
 pub(super) fn new_config(node: &Options) -> Result<Config, Failure> {
     let mut config = node.new_config()?;
     edit(&mut config, node.own_port, &mut Ports::of_this_machine())?;

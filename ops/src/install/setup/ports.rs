@@ -23,7 +23,7 @@ pub(super) enum Transport {
 }
 
 pub(super) struct Ports {
-    /// Headscale's, whether or not it runs, and those that are claimed already.
+    /// The ports in Headscale's configuration, whether or not it runs, and the ports that are already claimed.
     reserved: Vec<(Transport, u16)>,
     /// TCP ports that the installed node holds until its restart.
     released: Vec<u16>,
@@ -56,7 +56,7 @@ impl Ports {
         if transport == Transport::Tcp && self.released.contains(&port) {
             return true;
         }
-        // The machine may lack IPv6.
+        // The machine may lack IPv6, so only `AddrInUse` counts as a failure there.
         bind(Ipv4Addr::UNSPECIFIED.into()).is_ok()
             && !bind(Ipv6Addr::UNSPECIFIED.into()).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     }

@@ -10,7 +10,8 @@ use causeway_secret_file::input;
 
 const FILE: &str = "setup-step";
 
-/// Setup is unfinished for as long as this exists and has a text. A step that cannot be recorded is still in the command's output.
+/// The current setup step. Setup counts as unfinished while this value exists and its text is not empty. Write errors are
+/// ignored, because the step is also in the command's output.
 pub(super) struct Step {
     path: PathBuf,
     file: Option<File>,
@@ -19,7 +20,7 @@ pub(super) struct Step {
 impl Step {
     pub(super) fn begin(socket: &Path, text: &str) -> Self {
         let path = socket.with_file_name(FILE);
-        // The directory is the node's, so root must not follow a link there.
+        // The node owns the directory, so root must not follow a symbolic link there. Remove the file and create it exclusively.
         drop(std::fs::remove_file(&path));
         let file = File::options().write(true).create_new(true).mode(0o644).open(&path);
         let step = Self { path, file: file.ok().filter(|file| file.try_lock().is_ok()) };
@@ -40,7 +41,7 @@ impl Drop for Step {
     }
 }
 
-/// The step at which the setup of the node at `socket` is.
+/// The current step of an unfinished `init` or `join` for the node at `socket`.
 pub(crate) fn unfinished(socket: &Path) -> Option<String> {
     let file = input::open(socket.with_file_name(FILE), input::SMALL).ok()?;
     file.try_lock_shared().err()?;

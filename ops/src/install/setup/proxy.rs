@@ -1,4 +1,4 @@
-//! Tests that a reverse proxy passes every path and header of the block that `--proxy` prints.
+//! Tests that a reverse proxy forwards every path and header in the configuration block that `--proxy` prints.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,7 +25,7 @@ use crate::install::config::{Config, key};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Matches [`PATHS`]. Headscale can keep all others of the same host.
+/// A regular expression that matches [`PATHS`]. Headscale can keep all other paths of the same host.
 pub(crate) const PATH_PATTERN: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
 
 /// Each path, and what uses it.
@@ -40,16 +40,16 @@ const PATHS: [(&str, &str); 9] = [
     ("/generate_204", "captive portal checks"),
     ("/readyz", "health checks"),
 ];
-/// An operator may withhold the others on purpose.
+/// The paths that the proxy must forward. An operator may block the others on purpose.
 const REQUIRED: [&str; 2] = [DERP_PATH, TOKEN_PATH];
-/// The headers matter only for these.
+/// The paths that use an HTTP upgrade. Missing headers matter only for these.
 const UPGRADED: [&str; 4] = [DERP_PATH, TOKEN_PATH, TX3_PATH, WEBSOCKET_PATH];
 
 pub(super) const REMEDY: &str = "Give it the whole block of --proxy (behind-a-proxy.md), and reload it";
 
 pub(super) struct Faults {
     pub(super) text: String,
-    /// They affect clients, `join` or `link`.
+    /// The faults affect clients, `causeway join` or `causeway link`.
     pub(super) are_fatal: bool,
 }
 
@@ -95,7 +95,8 @@ pub(super) fn entry(config: &Config) -> RelayEndpoint {
     }
 }
 
-/// Where clients dial. Behind a NAT that may fail, so loopback comes next.
+/// The endpoints at which to look for the proxy: the address that clients dial, and then loopback, because the former may be
+/// unreachable from behind a NAT.
 pub(super) fn endpoints(relay: &RelayEndpoint) -> Vec<Endpoint> {
     let Ok(port) = u16::try_from(relay.derp_port) else { return Vec::new() };
     let at = |address: IpAddr| Endpoint::at((address, port).into(), &relay.host_name);
@@ -108,7 +109,7 @@ pub(super) fn endpoints(relay: &RelayEndpoint) -> Vec<Endpoint> {
 
 /// The first of [`endpoints`] that answers, if it passes `/derp` to a node.
 pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Endpoint> {
-    // The map pins only the node's own certificate.
+    // An entry with a pinned certificate has no proxy, because the map pins only the node's own certificate.
     if !relay.cert_name.is_empty() {
         return None;
     }
@@ -122,7 +123,8 @@ pub(super) async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) ->
     None
 }
 
-/// The fault of a proxy that has the site of `relay`, and passes `/derp` to no relay at all. Unlike a probe, this works behind a NAT.
+/// Describes the fault if a proxy serves the host name of `relay` but does not forward `/derp` to any relay. Unlike a probe, this
+/// test works behind a NAT.
 pub(super) async fn missing_block(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<String> {
     if !relay.cert_name.is_empty() {
         return None;
@@ -138,13 +140,15 @@ pub(super) async fn missing_block(client: &ClientBuilder, relay: &RelayEndpoint)
     None
 }
 
-/// A proxy may answer for a name that has no site yet, with the certificate of its default site.
+/// Whether `endpoint` presents a certificate for `host`. A proxy may answer for a name that has no site yet, with the certificate
+/// of its default site.
 pub(super) async fn is_site_of(client: &ClientBuilder, endpoint: &Endpoint, host: &str) -> bool {
     let (Some(der), Ok(name)) = (presented_certificate(client, endpoint).await, ServerName::try_from(host)) else { return false };
     ParsedCertificate::try_from(&der).is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
-/// Waits for the proxy to open its port, as Caddy does only for its first HTTPS site. The checks that follow report a closed one.
+/// Waits for the proxy to open its port, which Caddy does only once it has an HTTPS site. Later checks report a port that stays
+/// closed.
 pub(crate) async fn await_port(host: &str, port: u16, wait: Duration) {
     let deadline = Instant::now() + wait;
     let mut news = News::default();

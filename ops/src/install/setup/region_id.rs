@@ -10,7 +10,7 @@ use crate::base::output::note;
 use crate::install::link::files::MAP_DIR;
 use crate::publish::headscale::local;
 
-/// 900 is the usual ID of a hand-written region, and Headscale's embedded relay has 999.
+/// The IDs to choose from. 900 is the usual ID of a hand-written region, and Headscale's embedded relay has 999.
 pub(super) const IDS: Range<u64> = 901..999;
 
 /// Returns `wanted`, or else the first ID that the other maps of a Headscale on this machine do not use.

@@ -82,7 +82,7 @@ pub(crate) fn region(id: u64, code: &str) -> Region {
     Region { id, code: code.to_owned(), name, latitude: city.map(|city| city.2), longitude: city.map(|city| city.3) }
 }
 
-/// The code that starts `host`, or else this machine's name.
+/// The known region code at the start of `host`, or else at the start of this machine's host name.
 pub(crate) fn guess(host: &str) -> Option<String> {
     [host, &host_name()].into_iter().find(|name| city(name).is_some()).map(prefix)
 }

@@ -22,11 +22,12 @@ use crate::client::api::Operator;
 use crate::client::token::TokenClient;
 use crate::install::config::key;
 
-/// How long to wait for the fence. It covers an election, and the silence after which the new leader fences a node.
+/// How long to wait until the fleet has fenced the old node (declared it down). This covers an election, and the timeout after
+/// which the new leader fences a node.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long to wait for the eviction. It covers the first probe of the successor.
+/// How long to wait for the old node's eviction. This covers the first probe of the node that replaces it.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
-/// A member must also start while its fleet is unreachable.
+/// Timeout for asking the fleet whether this node was evicted. A member must also start while its fleet is unreachable.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -98,7 +99,8 @@ pub(super) async fn await_eviction(operator: &mut Operator) -> Result<(), Failur
         let Some(own) = records(true).find(|record| record.name == health.view_of) else { return Ok(Polled::Done(Vec::new())) };
         let is_predecessor = |old: &&NodeRecord| old.name == own.name || pins_conflict(old, own);
         let left: Vec<_> = records(false).filter(is_predecessor).cloned().collect();
-        // A node of release 0.3.0 assigns a new name, and replaces nobody.
+        // A fleet node on release 0.3.0 gives the joining server a new name and evicts no predecessor, so do not wait in that
+        // case.
         let is_over = left.iter().all(|old| old.name != own.name);
         Ok(if is_over { Polled::Done(left) } else { Polled::pending_until(deadline, Ok(left)) })
     });

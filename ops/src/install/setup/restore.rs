@@ -1,4 +1,4 @@
-//! Rebuilds a lost server from a backup, as a new fleet of one.
+//! Implements `causeway init --restore`: rebuilds a lost server from a backup, as a new fleet with a single node.
 
 mod config;
 mod survivors;
@@ -35,15 +35,16 @@ use crate::operate::{mesh_key, tokens};
 
 /// The prefix of the recorded command. The ID of the backup's fleet follows it.
 const ORIGIN: &str = "causeway init --restore, from the fleet ";
-/// An empty file in the data directory. Without it, a rerun restores nothing, because that would undo later changes.
+/// An empty file in the data directory that marks an unfinished restore. Without it, a rerun restores nothing, because that would
+/// undo later changes.
 const UNFINISHED_FILE: &str = "restoring";
 
 pub(crate) struct Request<'a> {
     pub(crate) file: &'a Path,
     pub(crate) key: &'a KeyArgs,
-    /// Which of the backup's nodes.
+    /// The name of the backup's node to restore.
     pub(crate) name: Option<&'a str>,
-    /// What differs from the backup, or is missing there.
+    /// Options that override the backup, or that supply what it lacks.
     pub(crate) node: Options,
     pub(crate) admission: Option<Admission>,
     pub(crate) ignores_survivors: bool,
@@ -57,7 +58,7 @@ pub(crate) struct Restored {
     #[serde(flatten)]
     pub(crate) relay: Relay,
     pub(crate) entry: Entry,
-    /// One for each network, unless the existing links are known to keep working.
+    /// A new `causeway link` token for each network, unless the existing tokens are known to keep working.
     pub(crate) link_tokens: Vec<NewLink>,
     /// For each of the backup's other nodes, the commands that bring it back.
     pub(crate) other_nodes: Vec<String>,
@@ -192,7 +193,7 @@ impl<'a> Rebuild<'a> {
         let keeps_pin = self.server.pinned_host == started.relay.map(|relay| relay.host_name);
         self.backup.restore(&started.name, keeps_pin, &settings).await?;
 
-        // The node has restarted for its keys.
+        // Reconnect, because the node has restarted to load its restored keys.
         let mut operator = settings.open().await?;
         if let Some(admission) = &self.request.admission {
             let current = operator.policy(false).await?;
@@ -203,14 +204,15 @@ impl<'a> Rebuild<'a> {
             }
         }
         let relay = verify(&mut operator, Run::NewOrChanged, self.request.wait).await?;
-        // Last, so that no link publishes a provisional pin, or a node that is then removed again.
+        // Restore these last, so that `causeway link` cannot publish a provisional certificate pin, or a node that is then rolled
+        // back.
         self.backup.restore_link_tokens(&settings).await?;
         let entry = match &self.server.record {
             Some(old) if is_same_entry(old.clone(), operator.node_status().await?.node.unwrap_or_default()) => Entry::Same,
             None if keeps_pin || self.server.pinned_host.is_none() => Entry::Unknown,
             _ => Entry::Changed,
         };
-        // A container's output goes to a log.
+        // Create no tokens in a container, because its output goes to a log.
         let link_tokens =
             if entry == Entry::Changed && !installation.is_in_volume { new_links(&mut operator).await? } else { Vec::new() };
         remove_file(&unfinished_file(installation))?;
@@ -254,7 +256,7 @@ fn is_same_entry(old: NodeRecord, new: NodeRecord) -> bool {
     old == new
 }
 
-/// A link knows only the addresses in its token and in its last map.
+/// Creates a new token for each network's `causeway link`, which knows only the addresses in its old token and in its last map.
 async fn new_links(operator: &mut Operator) -> Result<Vec<NewLink>, Failure> {
     let old = operator.tokens().await?.tokens;
     let mut networks: BTreeSet<&str> =

@@ -13,9 +13,9 @@ use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file};
 use crate::install::plan::Plan;
 
-/// The copy of the data directory, inside it.
+/// The subdirectory of the data directory that holds the snapshot.
 const COPY: &str = "before-setup";
-/// CAs limit how often a certificate is issued, so this directory stays in any case.
+/// The ACME directory is never rolled back, because CAs limit how often a certificate is issued.
 const ACME: &str = "acme";
 
 pub(crate) struct Snapshot {
@@ -29,7 +29,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     paths.filter(|path| ![COPY, ACME, VOLUME_DIR, "lost+found"].iter().any(|name| path.ends_with(name))).collect()
 }
 
-/// As `cp -a`, which a container lacks. It follows no link, and leaves out sockets.
+/// Copies a tree like `cp -a`, which the container image lacks. Symbolic links are not followed, and sockets are skipped.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = from.symlink_metadata()?;
     if metadata.is_dir() {
@@ -50,7 +50,9 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     if geteuid().is_root() { lchown(to, Some(metadata.uid()), Some(metadata.gid())) } else { Ok(()) }
 }
 
-/// The node owns its data directory, and with a link there could make root move or create files anywhere. It must be stopped.
+/// Fails if `path` is another user's symbolic link. The node must be stopped.
+///
+/// The node owns its data directory, and with a symbolic link there it could make root move or create files anywhere.
 fn check_no_foreign_link(path: &Path) -> anyhow::Result<()> {
     let is_foreign = |link: fs::Metadata| link.is_symlink() && ![0, geteuid().as_raw()].contains(&link.uid());
     ensure!(
@@ -62,7 +64,7 @@ fn check_no_foreign_link(path: &Path) -> anyhow::Result<()> {
 }
 
 impl Snapshot {
-    /// Stops the node first.
+    /// Stops the node, and saves its configuration, keys and data directory.
     pub(crate) async fn take(installation: &mut Installation) -> anyhow::Result<Self> {
         installation.stop().await?;
         let files = installation.key_files().into_iter().chain([installation.file.clone()]);
@@ -76,7 +78,7 @@ impl Snapshot {
     }
 
     fn copy_from(&self, data_dir: &Path) -> anyhow::Result<()> {
-        // A node that rejoins gets a file there.
+        // Rejoining a fleet writes a file into this directory.
         check_no_foreign_link(&data_dir.join("identity"))?;
         remove_dir(&self.copy)?;
         for entry in entries(data_dir) {

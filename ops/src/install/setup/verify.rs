@@ -1,4 +1,4 @@
-//! Checks a node that was just set up: by the fleet's verdict, and by dialling its published entry.
+//! Checks a node that was just set up, using the fleet's health report and a connection to the node's entry in the DERP map.
 
 use std::fmt;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::observe::doctor::{self, Doctor, Target, explain, is_unreachable};
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The findings of a start clear within this time, so they are not worth a line.
+/// Failed checks are not reported during this initial period, because those of a normal start clear within it.
 const QUIET_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Serialize)]
@@ -66,10 +66,10 @@ pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str
 /// What the command has done to the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run {
-    /// Installed it with a policy that must refuse a stranger.
+    /// The node was installed with a policy that must refuse unknown keys.
     NewAndClosed,
     NewOrChanged,
-    /// Nothing, so a fault of its proxy is only a warning while the relay works.
+    /// The node is unchanged, so a fault of its proxy is only a warning while the relay works.
     Unchanged,
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn verify(operator: &mut Operator, run: Run, wait: Duration) ->
     verify_with(operator, run, wait, &[], None).await
 }
 
-/// As [`verify`]. It does not print the `expected` warnings, and records in `step` what it is waiting for.
+/// Like [`verify`], but does not print the `expected` warnings, and records in `step` what it is waiting for.
 pub(super) async fn verify_with(
     operator: &mut Operator,
     run: Run,
@@ -104,7 +104,7 @@ pub(super) async fn verify_with(
     .await
 }
 
-/// The inner error says what the node is waiting for.
+/// Runs the checks once. The inner error says what the node is still waiting for.
 async fn attempt(
     operator: &mut Operator,
     doctor: &Doctor,
@@ -138,7 +138,7 @@ async fn attempt(
     })
 }
 
-/// As [`attempt`], without the tests of a proxy.
+/// Runs the checks of [`attempt`] that do not concern a reverse proxy.
 async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) -> Result<Result<Relay, String>, Failure> {
     let (fleet, health) = operator.cluster_health().await?;
     let findings = || health.findings.iter().filter(|finding| finding.node == health.view_of);
@@ -157,7 +157,7 @@ async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
         .and_then(|map| DerpMap::from_json(map.get_ref().json.as_bytes()).ok());
     // Behind a load balancer, a node has no entry of its own.
     let entry = map.unwrap_or_default().regions.into_values().flat_map(|region| region.nodes).find(|node| node.name == own.name);
-    // After a change, the node's previous entry would pass too.
+    // Wait until the map has the new entry. After a change the node keeps serving its old entry, which would pass the test too.
     if let (Some(entry), Some(relay)) = (&entry, operator.node_status().await?.node.and_then(|node| node.relay))
         && !is_entry_of(entry, &relay)
     {
@@ -172,7 +172,7 @@ async fn examine(operator: &mut Operator, doctor: &Doctor, expected: &[Code]) ->
             return Ok(Err(explain(&check)));
         }
     }
-    // The nodes may not know a private CA that this command has just accepted.
+    // Accept a relay proof as well as the verdict: the nodes may not trust a private CA that this command has just accepted.
     let verified = summary.verdict() == Verdict::Verified || summary.proofs().any(|proof| proof == Proof::Relay);
     if !(verified || is_behind_nat && fleet.nodes.len() == 1) {
         return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));

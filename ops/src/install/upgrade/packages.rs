@@ -14,7 +14,7 @@ use crate::install::machine::ssh::Ssh;
 use crate::install::machine::staging;
 use crate::operate::release::Release;
 
-/// The names of `uname -m` and of Debian.
+/// Each architecture as `uname -m` names it, and as Debian does.
 const ARCHITECTURES: [[&str; 2]; 2] = [["x86_64", "amd64"], ["aarch64", "arm64"]];
 
 /// The release files. Their versions are unknown until they run on a server.
@@ -38,7 +38,8 @@ impl Packages {
         Ok(Self(releases))
     }
 
-    /// Stages the first file that runs on the server, and returns it with its version. Names only decide the order of the attempts.
+    /// Stages the first file that runs on the server, and returns it with its version. File names only decide the order of the
+    /// attempts.
     pub(super) async fn choose(&self, ssh: &Ssh<'_>, architecture: &str) -> Result<Release, Failure> {
         let is_foreign = |release: &Release| named_architecture(release).is_some_and(|named| named != architecture);
         let mut candidates: Vec<&Release> = self.0.iter().collect();

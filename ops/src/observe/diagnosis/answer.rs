@@ -1,10 +1,10 @@
-//! One finding about a client.
+//! One answer in the diagnosis of a client: a cause, its explanation and the next step.
 
 use serde::Serialize;
 
 use crate::base::output::one_line;
 
-/// The names are stable, and `troubleshooting.md` lists them.
+/// The cause of a client's problem. The serialised names are stable, and `troubleshooting.md` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Cause {

@@ -1,4 +1,4 @@
-//! Why a client cannot connect.
+//! Diagnoses why a client cannot connect, from its login state, its refusals and the fleet's health.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ impl Evidence<'_> {
         answers
     }
 
-    /// An expired machine can stay connected, so a reader must know when the fleet could not tell.
+    /// A caveat if the fleet cannot tell whether the machine's login has expired. This matters because an expired machine can
+    /// stay connected.
     pub(super) fn doubt_about_login(&self) -> Option<Answer> {
         if self.links().any(|link| link.server == "tailscale") {
             return None;
@@ -69,12 +70,14 @@ impl Evidence<'_> {
         self.health.map_links.iter().filter(|link| self.network.is_empty() || link.network == self.network)
     }
 
-    /// One answer for each reason. A refusal is outdated if the client was connected later, unless it keeps being refused.
+    /// One answer for each reason of refusal. A refusal is ignored if the client connected later, unless it is still being
+    /// refused.
     fn refused(&self) -> Vec<Answer> {
         let mut nodes: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
         for refusal in self.refusals {
             let has_connected = self.is_connected || self.last_seen.is_some_and(|seen| seen.at_us > refusal.last_us);
-            // Tailscale's API refuses expired devices in this way.
+            // With Tailscale's API as the admission source, an expired device is refused as `not_listed`. The expiry is already
+            // reported.
             let is_for_expiry = matches!(self.login, Login::ExpiredIn(_)) && refusal.reason == "not_listed";
             if (refusal.retrying || !has_connected) && !is_for_expiry {
                 nodes.entry((&refusal.reason, &refusal.cause)).or_default().push(&refusal.node);
@@ -92,7 +95,7 @@ impl Evidence<'_> {
     fn doubtful_lines(&self, nodes: &[&str]) -> String {
         let findings = self.health.findings.iter().filter(|finding| Code::named(&finding.code) == Some(Code::KeyListDoubtful));
         let findings: Vec<_> = findings.filter(|finding| nodes.contains(&&*finding.node)).collect();
-        // The nodes usually have the same lists.
+        // Show one node's findings only, because the nodes usually have the same lists.
         let of_one_node = findings.iter().filter(|finding| finding.node == findings[0].node);
         let messages: Vec<&str> = of_one_node.map(|finding| &*finding.message).collect();
         if messages.is_empty() {

@@ -1,4 +1,4 @@
-//! Why a client is not on the relay that it has chosen.
+//! Diagnoses why a client uses a substitute relay instead of the relay that it chose.
 
 use causeway_proto::checks::Code;
 use causeway_rpc::wire::monitor::{Client, Health};
@@ -17,7 +17,7 @@ pub(super) fn answer(connection: &Client, health: &Health) -> Option<Answer> {
         0 => String::new(),
         ms => format!(", in {} at the earliest", milliseconds(u64::from(ms).next_multiple_of(1_000))),
     };
-    // Attempts from before that relay went down say nothing about the client.
+    // If the chosen relay is down, earlier failed attempts to move the client back say nothing about the client's network.
     if displacement.failed_returns == 0 || causes::has(&health.findings, wanted, Code::NodeUnreachable) {
         return Some(Answer::new(
             Cause::Displaced,

@@ -19,7 +19,7 @@ use crate::base::values::ClientArg;
 use crate::client::machines::{self, Identity, LastSeen, Login, Unanswered};
 use crate::client::monitor::FleetClient;
 
-/// With a `--timeout` up to this, a measurement could make the call fail.
+/// The connection is measured only if `--timeout` exceeds this. With a shorter one, measuring could make the call time out.
 const MEASUREMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
@@ -29,7 +29,7 @@ pub(crate) struct Diagnosis {
     pub(crate) identity: Identity,
     /// The most important first. Never empty.
     pub(crate) answers: Vec<Answer>,
-    /// The one to its home region first.
+    /// The client's connections, starting with the one to its home region.
     pub(crate) connections: Vec<Client>,
     /// Where the client was last seen. Set only if there are no connections.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,7 +105,7 @@ async fn resolve(client: &FleetClient, typed: &ClientArg) -> Result<NodePublic, 
     }
 }
 
-/// A client is absent only if every node says so.
+/// The error for a client that was not found. It is reported as absent only if every node has answered.
 pub(crate) fn absence(why: String, unanswered: &[Unanswered]) -> Failure {
     Unanswered::list(unanswered).map_or(Failure::NotFound(why), |nodes| {
         Failure::Unreachable(format!("the client may be connected to a node that did not answer: {nodes}"))

@@ -1,23 +1,24 @@
-//! Why a client is slow, judged only by what its nodes have just measured.
+//! Diagnoses why a client is slow, using only what its nodes have just measured.
 
 use causeway_rpc::wire::monitor::{Client, Measurement, ReachedLimit, TcpMeasurement};
 
 use super::answer::{Answer, Cause};
 use crate::base::output::microseconds;
 
-/// An RTT that interactive programs notice.
+/// The RTT from which a client counts as far from its relay. Interactive programs notice this much delay.
 const FAR_US: u32 = 100_000;
-/// A delay beyond the lowest RTT that jitter does not explain.
+/// The delay above the lowest RTT that indicates a queue, because jitter does not explain it.
 const QUEUE_US: u32 = 40_000;
-/// Bytes per second that can fill a slow link. Keepalives and the node's pings stay below it.
+/// The rate, in bytes per second, from which traffic can fill a slow network link. Keepalives and the node's pings stay below it.
 const BUSY_RATE: f64 = 16_000.0;
-/// From this rate on, half of [`QUEUE_US`] counts, because BBR keeps the queue of a saturated link short.
+/// From this rate on, half of [`QUEUE_US`] already indicates saturation, because BBR keeps the queue of a saturated link short.
 const BULK_RATE: f64 = 250_000.0;
 
-/// Loss needs both this many segments and one of the shares below.
+/// Loss is reported only if it affects at least this many segments, and also reaches one of the percentages below.
 const LOST_SEGMENTS_MIN: u32 = 3;
 const RETRANSMITTED_PERCENT: f64 = 1.0;
-/// This threshold is higher, because all segments that follow a lost one are out of order until it is retransmitted.
+/// This threshold is higher than that for retransmissions, because all segments after a lost one are out of order until it is
+/// retransmitted.
 const OUT_OF_ORDER_PERCENT: f64 = 5.0;
 /// Another client's connection counts as free of loss from this many segments on.
 const CLEAN_SEGMENTS_MIN: u32 = 50;
@@ -64,7 +65,7 @@ fn fills_line(rate: f64, delay_us: u32) -> bool {
     (rate >= BUSY_RATE && delay_us >= QUEUE_US) || (rate >= BULK_RATE && delay_us >= QUEUE_US / 2)
 }
 
-/// The percentage of `segments`, if it is significant.
+/// `affected` as a percentage of `segments`, if it reaches both thresholds.
 fn significant(affected: u32, segments: u32, percent_min: f64) -> Option<f64> {
     let percent = f64::from(affected) * 100.0 / f64::from(segments.max(affected));
     (affected >= LOST_SEGMENTS_MIN && percent >= percent_min).then_some(percent)
@@ -113,7 +114,8 @@ impl Path<'_> {
         [full_line, loss, distance].into_iter().flatten().collect()
     }
 
-    /// The node writes to a large socket buffer in bursts, so acknowledgements are the better measure.
+    /// The rate towards the client. TCP acknowledgements are preferred as the measure, because the node writes to a large socket
+    /// buffer in bursts.
     fn download_rate(&self) -> f64 {
         self.measured.tcp.map_or(self.client.received_bytes_per_second, |tcp| tcp.acknowledged_bytes_per_second)
     }
@@ -122,7 +124,7 @@ impl Path<'_> {
         self.download_rate().max(self.client.sent_bytes_per_second) >= BUSY_RATE
     }
 
-    /// A rate limit delays the client's pongs, which then say nothing about the path.
+    /// Whether a rate limit or the budget throttles the client. That delays its pongs, which then say nothing about the path.
     fn is_limited(&self) -> bool {
         !self.measured.limits.is_empty() || self.measured.budget_spent
     }
@@ -130,7 +132,8 @@ impl Path<'_> {
     /// How much longer than the lowest RTT the pings take; 0 if unknown.
     fn delay_us(&self) -> u32 {
         match (self.measured.pings, self.measured.tcp) {
-            // The queue may be longer than the node waited, or the client may only send.
+            // No ping was answered: the queue may be longer than the node waited, or the client may only send. Use TCP's RTT
+            // instead.
             (Some(pings), Some(tcp)) if pings.answered == 0 => tcp.rtt_us.saturating_sub(tcp.lowest_rtt_us),
             (Some(pings), Some(tcp)) if !self.is_limited() => pings.median_us.saturating_sub(tcp.lowest_rtt_us),
             _ => 0,

@@ -1,4 +1,4 @@
-//! The short-lived admission with which an operator measures the speed of closed relays.
+//! Has the fleet admit a temporary key, so that `causeway doctor --speed` can measure relays that refuse unknown clients.
 
 use bytes::Bytes;
 use causeway_client::NodePrivate;
@@ -15,7 +15,7 @@ use crate::client::machines::Unanswered;
 #[derive(Debug)]
 pub(crate) enum Fleet {
     Connected(Box<Operator>),
-    /// Connects only if a server turns out to be closed.
+    /// The settings for a connection that is opened only if a server turns out to refuse unknown keys.
     Configured(Box<Settings>),
 }
 
@@ -58,7 +58,9 @@ impl Fleet {
     }
 }
 
-/// The operator port also denies the methods that it does not know. `Fleet.clients` is as old as `AdmitDoctor`.
+/// Distinguishes a missing permission from an old release, whose operator port also denies methods that it does not know.
+///
+/// `Fleet.clients` was added in the same release as `AdmitDoctor`, so its presence shows that the method exists.
 async fn explain_denial(operator: &Operator) -> NotAdmitted {
     let fleet = async { operator.monitor()?.get_fleet(GetFleetRequest::default()).await }.await;
     if fleet.is_ok_and(|fleet| fleet.get_ref().clients.is_some()) { NotAdmitted::NoOperator } else { NotAdmitted::OldRelease }

@@ -1,4 +1,4 @@
-//! Checks DERP servers from outside, as a client would (`troubleshooting.md`).
+//! Implements `causeway doctor`: checks DERP servers from outside, as a client would (`troubleshooting.md`).
 
 mod admission;
 mod relay;
@@ -25,12 +25,12 @@ const NODES_AT_ONCE: usize = 16;
 pub(crate) struct Doctor {
     /// The client settings, with the proxy and the trusted roots.
     pub(crate) client: ClientBuilder,
-    /// `None`: each login has a new key.
+    /// The key to log in with. If `None`, each login uses a new random key.
     pub(crate) key: Option<NodePrivate>,
     pub(crate) expects_refusal: bool,
     /// Blames the servers for what this machine's network or a random key could also explain.
     pub(crate) is_strict: bool,
-    /// Measures throughput, for which this fleet may admit the doctor.
+    /// If set, throughput is measured too, and this fleet is asked to admit the doctor where necessary.
     pub(crate) speed: Option<Fleet>,
 }
 
@@ -39,7 +39,7 @@ impl Doctor {
     pub(crate) async fn examine(&self, target: &Target) -> Vec<Check> {
         let (map_check, regions) = target.load(&self.client).await;
         let (nodes, neighbours) = distinct(&regions);
-        // One key at several nodes at once would raise their clone alarms.
+        // Using one key at several nodes at once would trigger their warnings about cloned keys.
         let at_once = if self.key.is_some() { 1 } else { NODES_AT_ONCE };
         let mut checks: Vec<Vec<Check>> =
             stream::iter(&nodes).map(|node| self.examine_node(node)).buffered(at_once).collect().await;
@@ -68,7 +68,7 @@ impl Doctor {
         map_check.into_iter().chain(named).collect()
     }
 
-    /// Leaves out the steps that depend on one that failed.
+    /// Runs the checks of one node, and omits the steps that depend on a failed one.
     async fn examine_node(&self, node: &Node) -> Vec<Check> {
         let endpoint = Endpoint::of_node(node);
         let proxy = endpoint.as_ref().and_then(|endpoint| probe::proxy_for(&self.client, endpoint));
@@ -99,7 +99,8 @@ impl Doctor {
     }
 }
 
-/// If no server answers STUN, this machine's network may block UDP, which is the usual reason for needing a relay.
+/// Downgrades STUN failures to warnings if no server answers STUN. This machine's network may block UDP, which is the usual
+/// reason for needing a relay.
 fn doubt_udp(checks: &mut [Vec<Check>]) {
     let is_stun = |check: &Check| matches!(check.step, Step::Stun4 | Step::Stun6);
     if checks.iter().flatten().any(|check| is_stun(check) && matches!(check.status, Status::Ok | Status::Warning)) {

@@ -1,4 +1,4 @@
-//! Logins and relayed packets.
+//! The doctor's checks that a server accepts a login, relays packets and forwards them within its region.
 
 use causeway_client::probe::{Check, PACKET_LEN, Step, Visitor, classify_login};
 use causeway_client::{ConnectError, Endpoint, NodePrivate};
@@ -40,7 +40,8 @@ impl Doctor {
         vec![Step::Login.ok(format_args!("it admits {who}")), relay]
     }
 
-    /// Clients take any node of a region, so each must reach the clients of the others.
+    /// Checks that `from` forwards a packet to a client of `to`. Clients may use any node of a region, so each must reach the
+    /// others' clients.
     pub(super) async fn check_mesh(&self, from: &Endpoint, to: &Endpoint) -> Check {
         if self.key.is_some() {
             return Step::Mesh.skipped("this needs two keys");

@@ -27,7 +27,8 @@ async fn circulate(visitor: &mut Visitor, started: Instant) -> Result<u64, Strin
             visitor.send(visitor.key, sent, SPEED_PACKET_LEN).await;
             sent += 1;
         }
-        // Packets arrive in order, so those before one that arrives are lost, and after a silence all are.
+        // Packets arrive in order. When one arrives, all earlier outstanding packets are lost. After a timeout, all outstanding
+        // ones are.
         let number = visitor.receive(visitor.key, RESEND_PAUSE).await?;
         arrived += u64::from(number.is_some());
         settled = number.map_or(sent, |number| number.saturating_add(1).clamp(settled, sent));
@@ -36,7 +37,8 @@ async fn circulate(visitor: &mut Visitor, started: Instant) -> Result<u64, Strin
 }
 
 impl Doctor {
-    /// Adds a check to those of each relay. Measures one by one, so that they do not share this machine's bandwidth.
+    /// Adds a speed check to each relay's `checks`. The relays are measured one by one, so that they do not share this machine's
+    /// bandwidth.
     pub(super) async fn measure_speeds(&self, fleet: &Fleet, nodes: &[&Node], checks: &mut [Vec<Check>]) {
         let admission = OnceCell::new();
         for (node, checks) in nodes.iter().zip(checks) {

@@ -1,4 +1,4 @@
-//! What is examined: one server, or the nodes of a DERP map.
+//! The target of `causeway doctor`: one server, or the nodes of a DERP map.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
@@ -108,7 +108,8 @@ impl Target {
     }
 }
 
-/// The pin that a server's own map has for it. Nothing vouches for that pin, so it serves only to run the other checks.
+/// The certificate pin that a server lists for itself in its own DERP map. The pin is unauthenticated, so it serves only to run
+/// the other checks.
 async fn own_pin(client: &ClientBuilder, endpoint: &Endpoint) -> Option<String> {
     const TIMEOUT: Duration = Duration::from_secs(2);
     let (lenient, unverified) = probe::without_verification(client, endpoint);

@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::base::output::one_line;
 
-/// Distinguishes this cause of `node_not_synced` from the others, for which the catalogue's remedy is meant.
+/// The text that identifies one cause of `node_not_synced`. The catalogue's remedy is meant for the other causes, so this one
+/// gets its own.
 const AWAITS_ADMISSION: &str = "has had no answer from an admission source yet";
 
 /// One cause, with the findings of all nodes that report it.
@@ -63,13 +64,13 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
     match Code::named(&finding.code) {
         Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
-        // Nothing answers at that address.
+        // Both follow from `port_unreachable`, because nothing answers at that address.
         Some(Code::StunUnanswered | Code::AddressUnreachable) => all.iter().any(|other| {
             other.code == Code::PortUnreachable.entry().name
                 && other.node == finding.node
                 && (is_warning || other.severity == finding.severity)
         }),
-        // Only a lag behind a broken link is a warning.
+        // This finding is a warning only if the node lags because a mesh link is down, which is reported separately.
         Some(Code::RaftFault) => is_warning,
         Some(Code::PolicyMissing) => {
             has(all, &finding.node, Code::NodeNotSynced) || all.iter().any(|other| other.code == Code::NoFleet.entry().name)
@@ -90,13 +91,13 @@ fn have_one_cause(one: &Finding, other: &Finding) -> bool {
         return false;
     }
     match (Code::named(&one.code), Code::named(&other.code)) {
-        // Both ends report a broken link.
+        // Both ends report a broken mesh link.
         (Some(Code::LinkDown), Some(Code::LinkDown)) => true,
         _ => one.code == other.code && report(one).is_some() && report(one) == report(other),
     }
 }
 
-/// `findings` have the worst first, and so has the result.
+/// Groups `findings` by cause. The input must be sorted worst first, and the result is too.
 pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
     let mut groups: Vec<Vec<&Finding>> = Vec::new();
     for finding in findings.iter().filter(|finding| !is_consequence(finding, findings)) {
@@ -105,7 +106,8 @@ pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
             None => groups.push(vec![finding]),
         }
     }
-    // A new address may explain the other failures, and a lost quorum follows from them.
+    // List a changed address first, because it may explain the other failures. List a lost quorum after them, because it is their
+    // effect.
     groups.sort_by_key(|group| {
         let code = Code::named(&group[0].code);
         (code != Some(Code::AddressChanged), group[0].severity != Severity::Failure.name(), code == Some(Code::NoQuorum))

@@ -1,4 +1,4 @@
-//! What the links' reports mean for clients.
+//! Interprets the reports of each `causeway link`, the process that delivers the DERP map to a control server.
 
 use causeway_proto::checks::{Code, Severity};
 use causeway_rpc::wire::monitor::{Finding, MapLink};
@@ -6,10 +6,11 @@ use causeway_rpc::wire::monitor::{Finding, MapLink};
 use crate::base::output::{one_line, timestamp};
 use crate::observe::advice::{ORDER_UNKNOWN, SILENT_RELAY};
 
-/// Makes it a failure that a network's clients have no relay. Nodes only warn, because rollouts and drains must go on.
+/// Raises the finding that a network's clients have no relay to a failure. Nodes report it only as a warning, so that rollouts
+/// and drains can continue.
 pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink]) {
     let entry = Code::MapWithoutRelay.entry();
-    // A node of 0.4.0 has no such finding.
+    // Release 0.4.0 does not report this finding, so derive it from the reports of `causeway link`.
     if findings.iter().all(|finding| finding.code != entry.name) {
         findings.extend(links.iter().filter(|link| link.no_working_entry).map(|link| Finding {
             code: entry.name.to_owned(),
@@ -26,7 +27,7 @@ pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink])
     }
 }
 
-/// When each link last changed the map and restarted Headscale, one line each.
+/// When each `causeway link` last changed the map and restarted Headscale, one line each.
 pub(crate) fn latest_changes(links: &[MapLink]) -> String {
     let mut lines = Vec::new();
     for link in links {

@@ -17,9 +17,9 @@ pub(crate) struct Relay {
     pub(crate) state: &'static str,
     pub(crate) accepts_clients: bool,
     pub(crate) clients: u64,
-    /// How many of its clients use it as a substitute. `None` if it did not answer.
+    /// How many clients use this relay as a substitute for the one they chose. `None` if the node did not answer.
     pub(crate) displaced_clients: Option<u64>,
-    /// It accepts logins, but none of its reports arrive, so its clients are unknown.
+    /// The node accepts logins, but none of its reports arrive over the mesh, so its clients are unknown.
     #[serde(skip)]
     pub(crate) is_isolated: bool,
     /// A probe or a client has logged in.
@@ -52,7 +52,7 @@ pub(crate) fn relay(summary: &NodeSummary, findings: &[Finding], stats: Option<&
             Verdict::Unverified | Verdict::Unspecified => "unverified",
         },
         accepts_clients: availability.takes_clients() || is_isolated,
-        // Without a quorum, nothing removes the claims of a dead node.
+        // Report no clients for a dead node. Its claims on client keys remain for as long as the fleet has no quorum.
         clients: if is_down { 0 } else { summary.claims },
         displaced_clients: stats.map(|stats| stats.displaced_clients),
         is_isolated,

@@ -44,7 +44,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, latest: &Latest, age: Duration) {
 
     let (nodes, clients) = (table(text::nodes(snapshot, width)), table(text::clients(snapshot, width)));
     take(&mut rest, gap);
-    // Each table may use half of the rest, and whatever the other leaves.
+    // Each table may use half of the remaining height, plus whatever the other table does not need.
     let for_clients = u16::try_from(clients.len()).unwrap_or(u16::MAX).saturating_add(gap).min(rest.height / 2);
     let height = rest.height - for_clients;
     draw_lines(frame, &mut rest, nodes, height);

@@ -28,9 +28,9 @@ use crate::observe::diagnosis::Diagnosis;
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
 const LIVE: Duration = Duration::from_millis(1500);
-/// Every node reads its usage files for a report.
+/// How long usage and budget reports are cached. They are expensive, because every node reads its usage files.
 const REPORTS: Duration = Duration::from_secs(10);
-/// A diagnosis pings the client for two seconds.
+/// How long a diagnosis is cached. Each one pings the client for two seconds.
 const DIAGNOSES: Duration = Duration::from_secs(5);
 const MAX_ROWS: u32 = 100;
 const MAX_EVENTS: u32 = 2000;

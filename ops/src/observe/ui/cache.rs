@@ -1,4 +1,4 @@
-//! Bounds the load on the fleet, however many tabs are open.
+//! Caches the console's calls to the fleet, to bound their load however many browser tabs are open.
 
 use std::collections::HashMap;
 use std::hash::Hash;

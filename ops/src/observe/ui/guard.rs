@@ -16,7 +16,7 @@ use super::api::ApiError;
 use super::assets;
 use crate::base::web;
 
-/// The secret of one run.
+/// The secret that authorises API requests. Each run of the console generates a new one.
 #[derive(Clone)]
 pub(super) struct Token(Arc<str>);
 
@@ -30,7 +30,8 @@ impl Token {
     }
 }
 
-/// Browsers send cookies to every port of a host, so the token travels in a header.
+/// Rejects requests without the token. It is sent in a header rather than a cookie, because browsers send cookies to every port
+/// of a host.
 pub(super) async fn require_token(State(token): State<Token>, request: Request, next: Next) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
     if given.is_some_and(|given| given.ct_eq(token.0.as_bytes()).into()) {

@@ -16,9 +16,10 @@ use zeroize::Zeroizing;
 use crate::base::failure::Failure;
 use crate::base::text;
 
-/// scrypt then needs 128 MiB. age would choose by the speed of this machine, and a small server must open the file.
+/// The scrypt work factor, which needs 128 MiB. By default age would choose it by this machine's speed, but a small server must
+/// be able to open the file.
 const WORK_FACTOR: u8 = 17;
-/// 256 MiB.
+/// The largest work factor that is accepted for decryption. It needs 256 MiB.
 const WORK_FACTOR_MAX: u8 = 18;
 /// Maximum length of the encrypted keys in base64. Two keys need a tenth of it.
 const ENCRYPTED_LEN_MAX: usize = 4096;
@@ -50,7 +51,7 @@ impl Keys {
         (1..=2).contains(&keys.len()).then_some(Self(keys))
     }
 
-    /// An age file with one key per line, in base64.
+    /// Encrypts the keys, one per line, as an age file, and returns that in base64.
     pub(super) fn encrypt(&self, passphrase: SecretString) -> anyhow::Result<String> {
         let mut recipient = scrypt::Recipient::new(passphrase);
         recipient.set_work_factor(WORK_FACTOR);

@@ -22,7 +22,8 @@ pub(super) fn read(file: Option<&Path>) -> Result<SecretString, Failure> {
     file.map_or_else(|| ask("Passphrase of the backup: "), |file| Ok(read_file(file)?.0))
 }
 
-/// As [`read`], but asks twice, and warns about what is probably not the intended passphrase.
+/// Reads the passphrase for a new backup. At a terminal it asks twice. It warns about input that is probably not the intended
+/// passphrase.
 pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
     let passphrase = if let Some(file) = file {
         let (passphrase, has_more) = read_file(file)?;

@@ -35,7 +35,7 @@ pub(super) struct Sealed {
 }
 
 impl Sealed {
-    /// Whether this is a node's setup, which only `init --restore` reads.
+    /// Whether this item is a node's configuration and list of members, which only `init --restore` reads.
     pub(super) fn is_setup(&self) -> bool {
         self.kind == SETUP_ITEM
     }
@@ -52,15 +52,15 @@ pub(super) fn decode(sealed: &[Sealed]) -> Result<Vec<Item>, String> {
 #[derive(Default)]
 pub(super) struct Export {
     pub(super) sealed: Vec<Sealed>,
-    /// What the items lack.
+    /// Descriptions of what could not be exported.
     pub(super) left_out: Vec<String>,
-    /// If they were asked for, and the node's release reveals them.
+    /// The mesh keys, if they were requested and the node's release can export them.
     pub(super) keys: Option<Keys>,
-    /// What seals the items on a node without a mesh key; otherwise empty.
+    /// The file with the key that seals the items on a node without a mesh key. Otherwise empty.
     pub(super) key_file: String,
 }
 
-/// A node that does not answer keeps its items of the `earlier` backup.
+/// Fetches the sealed items from the fleet. For a node that does not answer, its items are copied from the `earlier` backup.
 pub(super) async fn export(operator: &Operator, earlier: &[Sealed], with_keys: bool) -> Result<Export, Failure> {
     let request = ExportRequest { with_setups: true, with_keys };
     let Exported { items, missing, key_file, mesh_keys } = match operator.backup_client()?.export(request).await {
@@ -101,7 +101,7 @@ pub(crate) struct Selection {
     pub(crate) settings_only: bool,
 }
 
-/// A phrase for each item.
+/// The result of a restore, with a phrase that describes each item.
 #[derive(Default, Serialize)]
 pub(super) struct Outcome {
     pub(super) changed: Vec<String>,
@@ -192,7 +192,7 @@ impl<'a> Restorer<'a> {
                     continue;
                 }
             };
-            // One node at a time. It refuses the same request until it has restarted.
+            // Wait for this node's restart before restoring the next. The node refuses the same request until it has restarted.
             let deadline = Instant::now() + RESTART_TIMEOUT;
             let is_back = async || {
                 let mut operator = open().await.ok()?;

@@ -27,13 +27,13 @@ pub(crate) struct Unsealed {
     pub(crate) servers: BTreeMap<String, Server>,
 }
 
-/// A backup of a release before 0.4.0 has at most the host.
+/// What the backup records about one server. A backup from a release before 0.4.0 has at most the host.
 #[derive(Clone, Default)]
 pub(crate) struct Server {
     pub(crate) record: Option<NodeRecord>,
-    /// TOML, or empty.
+    /// The node's configuration as TOML, or empty.
     pub(crate) config: String,
-    /// What its self-signed certificate is for.
+    /// The host that the node's self-signed certificate was issued for.
     pub(crate) pinned_host: Option<String>,
 }
 
@@ -111,7 +111,7 @@ impl Unsealed {
         self.restore_items(|item| item.node.is_empty() && item.kind != LINKS_ITEM, settings).await
     }
 
-    /// Restores the link tokens. From then on, links publish this fleet's map.
+    /// Restores the link tokens. From then on, `causeway link` publishes this fleet's map.
     pub(crate) async fn restore_link_tokens(&self, settings: &Settings) -> Result<(), Failure> {
         self.restore_items(|item| item.kind == LINKS_ITEM, settings).await
     }
@@ -127,7 +127,7 @@ impl Unsealed {
     }
 }
 
-/// A node puts its host first.
+/// The first subject alternative name of the certificate in `pem`. A node puts its host there.
 fn first_name(pem: &[u8]) -> Option<String> {
     let block = pem::parse_many(pem).ok()?.into_iter().find(|block| block.tag() == "CERTIFICATE")?;
     let (_, certificate) = x509_parser::parse_x509_certificate(block.contents()).ok()?;

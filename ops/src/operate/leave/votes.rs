@@ -23,7 +23,7 @@ use crate::operate::members::set_voters;
 const SIGNED_CHANGES_LEVEL: u32 = 6;
 /// From this release on, a node that does not vote may ask for its own eviction.
 const OWN_EVICTION_RELEASE: (u64, u64) = (0, 4);
-/// A quorum fences a dead node within this time.
+/// How long to wait for unreachable voters to be fenced (declared down). With a quorum, the fleet does that within this time.
 const FENCE_WAIT: Duration = Duration::from_secs(12);
 
 /// Fails if the removal of `node` through the node `asked` would be refused after the drain.
@@ -52,7 +52,8 @@ pub(super) async fn check(
             names.of(asked),
             voters.join(" or ")
         );
-        // The exit code of the node's own refusal. As `Unreachable`, --unreachable would take the fleet for gone.
+        // Use the same exit code as the node's own refusal. With `Failure::Unreachable`, --unreachable would assume that the
+        // fleet is gone.
         return Err(Failure::Other { code: 4, text });
     }
     if is_needed {
@@ -69,8 +70,9 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Whether the voter `node` is refused a lease only because other voters are dead. It needs none, because it votes until
-/// [`hand_over`] has taken their votes away too.
+/// Whether the voter `node` would be refused a maintenance lease only because other voters are dead.
+///
+/// It then needs no lease, because it keeps voting until [`hand_over`] has removed the dead voters too.
 pub(super) async fn may_skip_lease(operator: &mut Operator, node: &v1::NodeRecord) -> Result<bool, Failure> {
     let deadline = Instant::now() + FENCE_WAIT;
     poll(ASK_INTERVAL, async || {
@@ -81,7 +83,7 @@ pub(super) async fn may_skip_lease(operator: &mut Operator, node: &v1::NodeRecor
         {
             return Ok(Polled::Done(false));
         }
-        // Behind a broken link, a voter is unreachable too, and may depend on `node`.
+        // Require the voters to be fenced. A voter behind a broken mesh link is also unreachable, and may depend on `node`.
         let mut unreachable = members(&fleet).filter(|(other, _)| fleet.voters_unreachable.contains(&other.node_id));
         if fleet.quorum && unreachable.all(|(_, summary)| summary.fenced && !summary.heard) {
             return Ok(Polled::Done(true));
@@ -91,7 +93,7 @@ pub(super) async fn may_skip_lease(operator: &mut Operator, node: &v1::NodeRecor
     .await
 }
 
-/// Takes the vote of `node` away, unless the other voters are a quorum.
+/// Removes `node` from the voters, unless the other voters already form a quorum without it.
 pub(super) async fn hand_over(operator: &mut Operator, node: &v1::NodeRecord) -> Result<(), Failure> {
     let fleet = operator.cluster_status().await?;
     if fleet.needs_vote_of(NodeId(node.node_id)) {
@@ -102,7 +104,8 @@ pub(super) async fn hand_over(operator: &mut Operator, node: &v1::NodeRecord) ->
     Ok(())
 }
 
-/// The voters after `node`: the other available ones, so that commands keep working at each of them, or else one learner.
+/// The voters once `node` has left: all other available voters, so that commands keep working at each of them, or else one
+/// learner.
 fn heirs(fleet: &v1::ClusterStatus, node: &v1::NodeRecord) -> Result<BTreeSet<NodeId>, Failure> {
     let has_raft_fault = |other: &v1::NodeRecord| {
         let mut findings = fleet.health.iter().flat_map(|health| &health.findings);
@@ -136,7 +139,7 @@ fn heirs(fleet: &v1::ClusterStatus, node: &v1::NodeRecord) -> Result<BTreeSet<No
     Err(anyhow!("removing {}, {role}, would leave the fleet without a quorum: {remedy}", node.name).into())
 }
 
-/// Any running node may lead by the time of the eviction.
+/// Whether every running node's release lets a non-voter evict itself. Any of them may be the leader by the time of the eviction.
 fn allows_own_eviction(fleet: &v1::ClusterStatus) -> bool {
     let is_recent = |version: Version| (version.major, version.minor) >= OWN_EVICTION_RELEASE;
     members(fleet).all(|(node, summary)| !summary.heard || Version::parse(&node.version).is_ok_and(is_recent))
@@ -146,7 +149,7 @@ fn members(fleet: &v1::ClusterStatus) -> impl Iterator<Item = (&v1::NodeRecord, 
     fleet.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary)))
 }
 
-/// As `cluster voters` takes them.
+/// The names of `nodes`, separated by commas as `causeway cluster voters` expects.
 fn list(nodes: &BTreeSet<NodeId>, fleet: &v1::ClusterStatus) -> String {
     let listed = members(fleet).filter(|(node, _)| nodes.contains(&NodeId(node.node_id)));
     listed.map(|(node, _)| node.name.as_str()).collect::<Vec<_>>().join(",")

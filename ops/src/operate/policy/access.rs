@@ -26,7 +26,7 @@ struct Network {
     /// `None` without an allow list.
     allowed: Option<BTreeSet<String>>,
     denied: BTreeSet<String>,
-    /// The services that it asks, each as the policy's key and its value.
+    /// The admission services that the network queries, each written as the policy's key and its value.
     services: BTreeSet<String>,
 }
 
@@ -37,7 +37,7 @@ impl Network {
         let services = ["verify_url", "tailscale_client_id", "tailscaled_socket"].into_iter().filter(is_set);
         let mut services: BTreeSet<String> =
             services.map(|key| format!("{key} = {:?}", without_query(text_of(table, key)))).collect();
-        // This source has a default socket.
+        // The `tailscaled` source has a default socket, so it can be in use without `tailscaled_socket`.
         if is_default && sources(table).contains(&"tailscaled") {
             services.insert("sources = [\"tailscaled\"]".to_owned());
         }
@@ -68,7 +68,8 @@ fn entries(list: &str, purpose: Purpose) -> BTreeSet<String> {
 }
 
 impl Access {
-    /// `None` if the policy leaves admission to each node. Every list must have its data.
+    /// The access that `content` grants. `None` if the policy leaves admission to each node. Every key list must include its
+    /// data.
     pub(crate) fn of(content: &Content) -> Option<Self> {
         let document = Document::of_content(content).ok()?;
         let mut access: Option<Self> = None;
@@ -105,7 +106,7 @@ impl Access {
         self.networks.values().any(|network| !self.denies(network, entry) && (network.is_open() || network.lists(entry)))
     }
 
-    /// The keys and settings with which `edited` has withdrawn access that `base` gave, and that `new` would undo.
+    /// The keys and settings whose access `edited` has withdrawn, compared with `base`, and that `new` would admit again.
     pub(crate) fn readmitted(base: &Self, edited: &Self, new: &Self) -> Vec<String> {
         let mut readmitted = BTreeSet::new();
         let admits_everybody = edited.networks.values().any(Network::is_open);

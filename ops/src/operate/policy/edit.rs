@@ -14,7 +14,8 @@ pub(crate) fn without_query(url: &str) -> &str {
     url.split_once('?').map_or(url, |(base, _)| base)
 }
 
-/// The URL at which the Headscale server `typed` verifies clients. `option` is what sets `allows_http`.
+/// The URL at which the Headscale server at `typed` verifies clients. `option` names the setting behind `allows_http`, for the
+/// error message.
 pub(crate) fn verify_url(typed: &str, allows_http: bool, option: &str) -> Result<Url, String> {
     let typed = if typed.contains("://") { typed.to_owned() } else { format!("https://{typed}") };
     let url = Url::parse(&typed).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
@@ -26,7 +27,7 @@ pub(crate) fn verify_url(typed: &str, allows_http: bool, option: &str) -> Result
 }
 
 impl Document {
-    /// Whether it has only the default network, without a source.
+    /// Whether the policy admits everybody: it has only the default network, and no admission source.
     pub(crate) fn is_open(&self) -> bool {
         let is_closed = |table: &dyn TableLike| {
             !sources(table).is_empty()
@@ -54,7 +55,7 @@ impl Document {
         !self.networks_asking(url).is_empty()
     }
 
-    /// Sets the URL of the default network, or of the only one that has one. A URL without a query keeps the old query.
+    /// Sets `verify_url` of the default network, or of the only network that has one. A URL without a query keeps the old query.
     ///
     /// Returns the old URL without its query, or `None` if there is no such network.
     pub(crate) fn set_verify_url(&mut self, url: &str, allows_http: bool) -> Option<String> {

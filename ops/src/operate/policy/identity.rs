@@ -41,7 +41,7 @@ impl Lists {
         lists
     }
 
-    /// The IDs of the networks that share most keys with `list`.
+    /// The IDs of the networks whose allow list overlaps `list` in more than half of the shorter list's keys.
     fn resembling(&self, list: &str) -> HashSet<&String> {
         let (keys, mut shared) = (keys_in(list, Purpose::Allow), HashMap::<usize, usize>::new());
         for owner in keys.iter().filter_map(|key| self.owners.get(key)).flatten() {
@@ -60,7 +60,8 @@ enum Evidence {
     Clients,
 }
 
-/// Sets `id` where a network's name does not imply the right one. Returns remarks for the operator.
+/// Matches the networks of `new` to those of `old`, and sets `id` where a network's name does not imply the right one. Returns
+/// remarks for the operator.
 pub(super) fn carry_over(new: &mut Document, old: &Document) -> Vec<String> {
     let (mut toml, mut old_toml, mut remarks) = (new.toml.clone(), old.toml.clone(), Vec::new());
     let (mut added, mut removed) = (named_networks(&mut toml), named_networks(&mut old_toml));

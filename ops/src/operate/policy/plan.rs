@@ -40,7 +40,7 @@ pub(crate) async fn plan(
         None => operator.policy(true).await?.content.unwrap_or_default(),
     };
     plan.warnings.extend(document.iter().flat_map(|document| document.remarks_on_lists(&new)));
-    // Release 0.3.0 does not list them.
+    // Release 0.3.0 does not report the network IDs, so read them from the policy.
     if plan.network_ids.is_empty() && !plan.unchanged {
         plan.network_ids = Document::parse(&new.toml).map_err(Failure::Usage)?.network_ids();
     }
@@ -60,7 +60,8 @@ pub(crate) async fn apply_first(operator: &mut Operator, document: Document) -> 
     Ok(operator.apply_policy(draft).await.map(drop)?)
 }
 
-/// A file that has become empty is probably the work of a failed script. As a deny list, it would readmit every revoked key.
+/// Fails if a file has become empty, which is probably the result of a failed script. An empty deny list would readmit every
+/// revoked key.
 fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
     let is_blank = |file: &File| file.copy_of.is_empty() && is_vacant(&String::from_utf8_lossy(&file.data));
     match new.files.iter().find(|file| is_blank(file) && old.file(&file.name).is_some_and(|old| !is_blank(old))) {

@@ -14,7 +14,7 @@ use crate::base::output::one_line;
 use crate::operate::policy::keys_in;
 
 const EXAMPLES_MAX: usize = 5;
-/// A longer search would only shorten the diff.
+/// Time limit for computing the diff. A longer search would only make the diff shorter.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -30,7 +30,7 @@ pub(crate) struct Preview {
     moved: u64,
     undecided: u64,
     refused_examples: Vec<String>,
-    /// Their networks would be removed.
+    /// The invitations that would end because their networks would be removed.
     pub(crate) ended_invitations: Vec<String>,
     /// A node would begin to admit any key.
     opens: bool,

@@ -9,7 +9,7 @@ fn is_before_0_4(to: &str) -> bool {
     Version::parse(to).is_ok_and(|to| (to.major, to.minor) < (0, 4))
 }
 
-/// Why `node` must keep its release for now, as the end of a sentence.
+/// Why `node` must keep its release for now. The text completes the sentence "the rollout cannot continue while".
 pub(super) fn obstacle(status: &v1::ClusterStatus, node: &str, to: &str) -> Option<String> {
     let mut findings = status.health.iter().flat_map(|health| &health.findings).filter(|finding| finding.node == node);
     let serves_previous =

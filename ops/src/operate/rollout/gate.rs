@@ -16,7 +16,7 @@ pub(super) enum Turn {
     Regular,
     /// The fleet is unhealthy and might refuse a lease, so [`turn`] has checked the quorum instead.
     DespiteFaults,
-    /// In addition, the node has no working service to lose, so its clients need no room elsewhere.
+    /// Like `DespiteFaults`, but the node also relays no traffic, so the other nodes need no capacity for its clients.
     Repair,
 }
 
@@ -60,7 +60,7 @@ fn is_among(now: &Finding, status: &v1::ClusterStatus, earlier: &[Finding]) -> b
     let mut at_node = earlier.iter().filter(|old| old.node == now.node);
     match subject(now) {
         Subject::Node => at_node.any(|old| old.code == now.code),
-        // Its codes depend on which node leads.
+        // Any mesh link failure matches, because the code that reports it depends on which node is the leader.
         Subject::MeshLink => at_node.any(|old| subject(old) == Subject::MeshLink),
         Subject::Admission => failing_sources(problems(status), &now.node) <= failing_sources(earlier, &now.node),
     }
@@ -72,7 +72,8 @@ fn is_among(now: &Finding, status: &v1::ClusterStatus, earlier: &[Finding]) -> b
 pub(super) struct Unrelated(Vec<Finding>);
 
 impl Unrelated {
-    /// An earlier run may have installed `to` on some nodes, and stopped because that broke something.
+    /// Collects the current faults that the release `to` cannot have caused. An earlier run may have installed it on some nodes,
+    /// and stopped because it broke something.
     pub(super) fn new(status: &v1::ClusterStatus, to: &str) -> Self {
         let records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
         let (upgraded, waiting): (Vec<_>, Vec<_>) = records.partition(|record| runs(&record.version, to));
@@ -86,7 +87,7 @@ impl Unrelated {
         Self(problems(status).filter(is_unrelated).cloned().collect())
     }
 
-    /// Whether the fleet has no other problems than these.
+    /// Whether the fleet has problems, and all of them are among these unrelated faults.
     pub(super) fn explains(&self, status: &v1::ClusterStatus) -> bool {
         problems(status).next().is_some() && problems(status).all(|now| is_among(now, status, &self.0))
     }
@@ -117,7 +118,7 @@ pub(super) fn turn(status: &v1::ClusterStatus, node: &Next, to: &str, tolerates_
 /// The state of the fleet before a node is replaced.
 #[derive(Debug)]
 pub(super) struct Before {
-    /// What the new process must prove.
+    /// The probes that the old process has passed, and that the new one must pass too.
     pub(super) proofs: BTreeSet<Proof>,
     failures: Vec<Finding>,
 }
@@ -130,19 +131,20 @@ impl Before {
             _ => true,
         };
         let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).filter(can_give).collect();
-        // The node itself must come back and catch up.
+        // Never accept `node_not_synced` of this node as an existing fault: it must come back and catch up.
         let must_end = |finding: &Finding| finding.node == node.name && finding.code == Code::NodeNotSynced.entry().name;
         Self { proofs, failures: problems(status).filter(|found| !is_maintenance(found) && !must_end(found)).cloned().collect() }
     }
 
-    /// Returns what to tell the operator if `node` runs `to` and nothing is worse than before, and otherwise what is missing.
+    /// Checks that `node` runs `to` and that nothing is worse than before. Returns notes for the operator, or an error that says
+    /// what is missing.
     pub(super) fn compare(&self, status: &v1::ClusterStatus, node: &Next, to: &str) -> Result<Vec<String>, String> {
         // A node that was down could not report a fault that it shares with the others.
         let is_known = |now: &Finding| {
             is_among(now, status, &self.failures)
                 || (!node.is_heard && now.node == node.name && self.failures.iter().any(|old| old.code == now.code))
         };
-        // Release 0.1.0 reports no findings.
+        // An unhealthy fleet without findings counts as worse, because release 0.1.0 reports no findings to compare.
         let is_no_worse = status.healthy || (problems(status).next().is_some() && problems(status).all(is_known));
         let summary =
             summary_of(status, node).filter(|summary| (summary.heard || summary.verdict() >= Verdict::Unverified) && is_no_worse);

@@ -17,7 +17,7 @@ use crate::base::output::{News, one_line};
 use crate::client::api::Operator;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Long enough for the lock of a killed rollout to expire.
+/// How long to wait for the lock. It is long enough for the lock of a killed rollout to expire.
 const ACQUIRE_WAIT: Duration = v1::RolloutLock::TTL.saturating_add(Duration::from_secs(3));
 
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl Lock {
                 Err(status) if status.code() == Code::Unavailable => status.into(),
                 Err(status) => return Err(status.into()),
                 Ok(Some(other)) => {
-                    // Two rollouts that start together may each have locked some nodes.
+                    // Two rollouts that start together may each have locked some nodes, so release those before retrying.
                     if !self.is_held {
                         self.release().await;
                     }
@@ -69,7 +69,8 @@ impl Lock {
     pub(super) async fn keep(mut self) -> Infallible {
         loop {
             sleep(RENEW_INTERVAL).await;
-            // The connected node may be restarting. `acquire` checks the lock again before the next node.
+            // Ignore a failure, because the connected node may be restarting. `acquire` checks the lock again before the next
+            // node.
             drop(self.request().await);
         }
     }

@@ -41,10 +41,11 @@ pub(super) struct Next {
     /// The node is down, or a rollout has drained it.
     #[serde(skip)]
     pub(super) is_away: bool,
-    /// The fleet stores leases. Otherwise a node before 0.3.0 would raise the feature level to get one, which prevents a rollback.
+    /// Whether the fleet's feature level supports leases. If not, none is taken: a release before 0.3.0 would raise the level to
+    /// get one, which prevents a rollback.
     #[serde(skip)]
     pub(super) takes_lease: bool,
-    /// The leases do not rule out that a rollout has left it drained.
+    /// A rollout may have left the node drained: either it has a rollout's lease, or the fleet stores no leases.
     #[serde(skip)]
     pub(super) may_be_drained: bool,
 }
@@ -78,7 +79,8 @@ impl Rollout {
             let is_away = match lease {
                 Some(reason) if summary.heard => reason == self.reason(),
                 Some(reason) => reason.is_rollout(),
-                // A node that seems up to date is touched only if the leader cannot reach it either.
+                // An unreachable node that seems up to date counts as down only if it is fenced, which means that the leader
+                // cannot reach it either.
                 None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
             };
             // A node in another operator's maintenance is upgraded when that has ended, or last.
@@ -181,7 +183,7 @@ mod tests {
         let order = rollout.order(&fleet);
         assert_eq!(names(&order), ["n2", "n5", "n1", "n3", "n4"]);
         assert!(order[0].is_away && !order[4].is_away);
-        // It went down while the command ran, and before leases were known.
+        // A node went down while the command ran, in a fleet that does not support leases yet.
         fleet.leases.clear();
         fleet.nodes[0].heard = false;
         let order = rollout.order(&fleet);

@@ -1,4 +1,4 @@
-//! Reads the names of machines from Headscale's API. Its key may do everything, so only the CLI holds it, never a node.
+//! Reads the names of machines from Headscale's API. The API key grants full access, so only the CLI holds it, never a node.
 
 use std::net::IpAddr;
 use std::time::{Duration, UNIX_EPOCH};
@@ -29,7 +29,7 @@ pub(crate) struct Api {
     key: Zeroizing<String>,
 }
 
-/// `nodes` is required: another JSON object must not pass for an empty network.
+/// Headscale's list of nodes. The field is required, so that another JSON object is not mistaken for an empty network.
 #[derive(Deserialize)]
 struct NodeList {
     nodes: Vec<Node>,
@@ -74,9 +74,11 @@ impl Api {
         Ok(Self { client, nodes: web::below(&base, ["api", "v1", "node"]), plain_address, key })
     }
 
-    /// Fails if the key would leave this machine unencrypted. Its addresses can change, so each request checks that.
+    /// Fails if the API key would leave this machine unencrypted. The machine's addresses can change, so this is checked for each
+    /// request.
     pub(crate) fn check_address(&self) -> Result<(), Failure> {
-        // A successful bind is no proof, because of `ip_nonlocal_bind`.
+        // Compare with the interfaces' addresses. With `ip_nonlocal_bind`, a successful bind would not prove that the address is
+        // local.
         let is_own = |address: &IpAddr| if_addrs::get_if_addrs().iter().flatten().any(|interface| interface.ip() == *address);
         match self.plain_address.filter(|address| !is_own(address)) {
             Some(address) => Err(Failure::Usage(format!(
@@ -127,7 +129,8 @@ fn parse(body: &[u8]) -> Option<Vec<Machine>> {
     Some(machines.collect())
 }
 
-/// As [`Machine::expires_us`]. A login that never expires has no time, or Go's zero time.
+/// Converts Headscale's expiry to the format of [`Machine::expires_us`]. For a login that never expires, Headscale sends no time
+/// or Go's zero time.
 fn expires_us(expiry: Option<&str>) -> Option<u64> {
     match expiry {
         None | Some("0001-01-01T00:00:00Z") => Some(0),

@@ -26,7 +26,8 @@ pub(crate) fn with_setting(file: &Path, text: &str, key: &str, value: &Value) ->
     })
 }
 
-/// `None` if Headscale would take another spelling for this key.
+/// The value of `key` in `object`, which is created if it is missing. `None` if the object has another spelling that Headscale
+/// would read as this key.
 fn member<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     if object.is_null() {
         *object = serde_json::json!({});

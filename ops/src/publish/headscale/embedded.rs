@@ -1,4 +1,4 @@
-//! Conflicts between the fleet and Headscale's embedded relay. A shared region ID is in `other_regions`.
+//! Detects conflicts between the fleet and Headscale's embedded relay. The `other_regions` module detects a shared region ID.
 
 use reqwest::Url;
 
@@ -17,7 +17,7 @@ pub(crate) fn is_at(config: &Config, host: &str, port: u16) -> bool {
         && url.port_or_known_default() == Some(port)
 }
 
-/// If a node of `map` has the embedded relay's address, a proxy sends that relay's clients to the node.
+/// A warning if a node of `map` has the embedded relay's address. A proxy then sends that relay's clients to the node.
 pub(crate) fn shared_address(config: &Config, map: &Map) -> Option<String> {
     let (host, port) = map
         .entries()
@@ -32,7 +32,7 @@ pub(crate) fn shared_address(config: &Config, map: &Map) -> Option<String> {
     ))
 }
 
-/// Why losing Headscale's server would strand clients, whatever the fleet does.
+/// A warning if the embedded relay is on: its clients are stranded if Headscale's server fails, whatever the fleet does.
 pub(crate) fn lack_of_failover(config: &Config) -> Option<String> {
     (config.flag(ENABLED) == Some(true)).then(|| {
         format!(
@@ -43,13 +43,14 @@ pub(crate) fn lack_of_failover(config: &Config) -> Option<String> {
     })
 }
 
-/// `None` if the embedded relay is off.
+/// The embedded relay's STUN port, or `None` if that relay is off.
 fn stun_port(config: &Config) -> Option<u16> {
     let address = config.text("derp.server.stun_listen_addr").filter(|_| config.flag(ENABLED) == Some(true))?;
     address.rsplit_once(':')?.1.parse().ok()
 }
 
-/// Headscale exits at a start with `config` if its STUN port is taken, other than by the `running` server.
+/// Describes the conflict if a program other than the `running` server has the STUN port of `config`. Headscale would then exit
+/// at its start.
 pub(crate) fn taken_stun_port(config: &Config, running: Option<&Config>) -> Option<String> {
     let port = stun_port(config).filter(|port| Some(*port) != running.and_then(stun_port))?;
     // Binding the port as a test could take it from a Headscale that is starting.

@@ -1,4 +1,4 @@
-//! The Headscale server on this machine.
+//! Reads the configuration of the Headscale server on this machine.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -47,14 +47,14 @@ impl Config {
     }
 
     pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Self> {
-        // The parser's message quotes the file, which holds secrets.
+        // Discard the parser's message, because it quotes the file, which holds secrets.
         let settings = serde_saphyr::from_str(text).map_err(|_| anyhow!("{} is not valid YAML", file.display()))?;
         let config = Self::new(file.to_owned(), settings);
         ensure!(config.settings.is_object(), "{} is not Headscale's configuration", file.display());
         Ok(config)
     }
 
-    /// Adds the settings on the debug page of the listener `metrics_url`, or else of the file's.
+    /// Adds the running server's settings from its debug page, which is at `metrics_url` or else at the file's metrics listener.
     pub(crate) async fn with_debug_page(mut self, metrics_url: Option<&str>) -> Self {
         let url = metrics_url.and_then(|url| url.parse().ok()).or_else(|| self.metrics_url());
         if let Some(Ok(page)) = url.as_ref().map(DebugPage::new) {
@@ -95,7 +95,7 @@ impl Config {
         &self.settings
     }
 
-    /// Whether the file decides `key`, and neither a variable nor a default.
+    /// Whether the value of `key` comes from the file, rather than from an environment variable or a default.
     pub(crate) fn is_from_file(&self, key: &str) -> bool {
         self.running.variable(key).is_none() && self.written(key).is_some_and(|value| !value.is_null())
     }
@@ -129,7 +129,7 @@ impl Config {
         match self.get(key)? {
             Value::Bool(flag) => Some(*flag),
             Value::Number(number) => Some(number.as_f64() != Some(0.0)),
-            // As Go's `strconv.ParseBool`. Headscale takes any other text for false.
+            // These are the values that Go's `strconv.ParseBool` reads as true. Headscale treats any other text as false.
             Value::String(text) => Some(["1", "t", "T", "true", "True", "TRUE"].contains(&text.as_str())),
             _ => None,
         }
@@ -194,7 +194,8 @@ impl Config {
         self.settings.is_object().then(|| self.map_files().any(|file| is_same_file(&file, map_file)))
     }
 
-    /// The regions of the other files and of the embedded relay, and whether no other region can have an ID from 900.
+    /// The regions of Headscale's other map files and of its embedded relay, and whether they are known to include every other
+    /// region with an ID of 900 or more.
     pub(crate) fn other_regions(&self, own_map: &Path) -> (Vec<OtherRegion>, bool) {
         let mut is_complete = self.settings.is_object() && self.list("derp.urls").iter().all(|url| is_public_map(url));
         let mut regions = Vec::new();
@@ -228,7 +229,7 @@ impl Config {
             let paths = quote::yaml(&paths.into());
             format!("Next, set this under `derp:` in {}, and restart Headscale:\n\n  paths: {paths}\n", self.file.display())
         };
-        // Its default differs between Headscale's releases.
+        // Rely on automatic updates only if they are set explicitly, because the default differs between Headscale's releases.
         if self.flag("derp.auto_update_enabled") == Some(true) {
             let interval = self.text("derp.update_frequency").unwrap_or("3h");
             return format!("{step}\nHeadscale sees a new region at a restart, or within {interval} (`derp.update_frequency`).");
@@ -246,7 +247,7 @@ fn find_config() -> PathBuf {
     let dirs = [Some(CONFIG_DIR.into()), std::env::home_dir().map(|home| home.join(".headscale"))];
     let in_dir = |dir: PathBuf| ["config.json", "config.yaml", "config.yml"].map(|name| dir.join(name));
     let installed = dirs.into_iter().flatten().flat_map(in_dir).find(|file| file.exists());
-    // Other programs use these names too.
+    // Other programs use these file names too, so check the content of a file in the current directory.
     let is_headscales = |file: &PathBuf| Config::load(file).is_ok_and(|config| config.get("noise").is_some());
     let found = installed.or_else(|| in_dir(std::env::current_dir().ok()?).into_iter().find(is_headscales));
     found.unwrap_or_else(|| Path::new(CONFIG_DIR).join("config.yaml"))
@@ -266,7 +267,7 @@ pub(crate) fn is_public_map(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| matches!(url.host_str(), Some("controlplane.tailscale.com" | "login.tailscale.com")))
 }
 
-/// Headscale also accepts a file that is empty, or that only removes regions.
+/// Reads a map file as Headscale does, which also accepts a file that is empty or that only removes regions.
 pub(super) fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
     let bytes = input::read(file, DERP_MAP_LEN_MAX)?;
     let Reading { map, findings } = read_yaml(&bytes);

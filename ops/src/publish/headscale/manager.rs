@@ -1,7 +1,9 @@
-//! Delivers the link's map to Headscale: copies it, restarts Headscale, and verifies what is served.
+//! The manager, which delivers the DERP map from `causeway link` to Headscale: it copies the map, restarts Headscale, and
+//! verifies what is served.
 //!
-//! The manager runs as root or as Headscale's parent, and never talks to the fleet. Its only input from there is the link's file.
-//! `task` is its loop, `decide` says when to restart, and this file has its state and the steps that `switch` shares.
+//! The manager runs as root or as Headscale's parent, and never talks to the fleet. Its only input from the fleet is the map file
+//! that `causeway link` writes. `task` is its loop, `decide` says when to restart, and this file has its state and the steps that
+//! it shares with `switch`.
 
 pub(crate) mod child;
 mod config_edit;
@@ -58,9 +60,9 @@ const STATE_LEN_MAX: usize = 32 << 20;
 #[derive(Default, Serialize, Deserialize)]
 struct State {
     version: u32,
-    /// The last map that Headscale has started with, in the link's order.
+    /// The last map that Headscale has started with, in the order that `causeway link` wrote.
     delivered: Map,
-    /// The same map, in the order of the manager's copy.
+    /// The same map as in the manager's copy, whose order compensates for Headscale's shuffle.
     copied: Map,
     run: Option<Run>,
     /// Set from before a restart until Headscale is back.
@@ -86,7 +88,7 @@ pub(crate) struct Manager {
 impl Manager {
     pub(crate) fn open(settings: Settings) -> anyhow::Result<Self> {
         let lock = Lock::take(&settings.copy())?;
-        // A lost state costs two restarts.
+        // An unreadable state file is not fatal: losing the state costs two restarts of Headscale.
         let stored = input::read(&settings.state_file, STATE_LEN_MAX).unwrap_or_default();
         let state = match serde_json::from_slice::<State>(&stored) {
             Ok(state) if state.version == STATE_VERSION => state,
@@ -111,7 +113,8 @@ impl Manager {
         })
     }
 
-    /// Reads what is served, and returns whether its order is wrong. `None` if `run` has ended meanwhile.
+    /// Reads the map that Headscale serves, and returns whether its order is wrong. `None` if the process `run` has exited
+    /// meanwhile.
     async fn observe(&mut self, config: &Config, run: Run) -> Option<bool> {
         let page = self.server.served(config).await;
         if self.server.run(config).await != Some(run) {
@@ -142,7 +145,7 @@ impl Manager {
         Some(!is_right)
     }
 
-    /// Updates the parts of the status that the link needs before it publishes.
+    /// Updates the parts of the status that `causeway link` needs before it publishes.
     fn assess(&mut self, config: &Config, run: Run) {
         self.status.order_problem = self.state.order.problem(config);
         self.status.other_regions = config.other_regions(&self.settings.copy()).0;
@@ -180,7 +183,7 @@ impl Manager {
     async fn check_edits(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
         let policy = if self.settings.policy_file(config).is_some() { self.server.policy(config).await } else { None };
         let checked = self.state.edits.check(config, &self.settings, run, policy.as_deref());
-        // The operator's next step is a restart, which this would make fail.
+        // The operator's next step is to restart Headscale, so also report a STUN port conflict that would make that fail.
         if checked.is_err()
             && !self.settings.is_in_container
             && let Some(conflict) = embedded::taken_stun_port(&config.as_written(), Some(config))
@@ -256,7 +259,7 @@ impl Manager {
     }
 }
 
-/// Updates the status file's modification time, because the link treats an old status as a sign that the manager is dead.
+/// Updates the status file's modification time, because `causeway link` treats an old status as a sign that the manager is dead.
 fn touch(status_file: &Path) {
     drop(File::open(status_file).and_then(|file| file.set_modified(SystemTime::now())));
 }
@@ -282,7 +285,7 @@ mod tests {
         read_files_of("0.5.0", &["/srv/manager"]);
     }
 
-    /// `dirs` are the directories in which the release wrote them.
+    /// Checks the stored files of `release`. `dirs` are the directories in which that release wrote them.
     fn read_files_of(release: &str, dirs: &[&str]) {
         let dir = tempfile::tempdir().expect("a directory");
         let here = dir.path().to_str().expect("UTF-8");
@@ -293,7 +296,7 @@ mod tests {
         }
         std::fs::write(dir.path().join("acl.json"), stored("acl.json")).expect("written");
         let settings: Settings = serde_json::from_str(&moved("default.manager.json")).expect("settings");
-        // This hides the key files, which are not stored.
+        // Container mode skips Headscale's key files, which the fixture does not include.
         let mut manager = Manager::open(Settings { is_in_container: true, ..settings }).expect("a manager");
         assert_eq!(manager.status.served.as_ref(), Some(&manager.state.delivered));
 

@@ -1,4 +1,4 @@
-//! The status file in which Headscale's manager, which runs as root, reports to the unprivileged link.
+//! The status file in which Headscale's manager, which runs as root, reports to the unprivileged `causeway link`.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -15,19 +15,20 @@ use crate::publish::other_regions::OtherRegion;
 
 pub(crate) const VERSION: u32 = 1;
 
-/// A running manager rewrites the file more often than this.
+/// The age at which the status file shows that the manager has stopped. A running manager updates it more often.
 pub(crate) const AGE_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ManagerStatus {
     pub(crate) version: u32,
-    /// The link's map that Headscale serves, in the link's order. `None` if that is unknown.
+    /// The part of the map from `causeway link` that Headscale serves, in the order in which it was written. `None` if that is
+    /// unknown.
     pub(crate) served: Option<Map>,
-    /// Why the order of a region's entries cannot be controlled, with the remedy. The link then publishes no failover map.
+    /// Why the order of a region's entries cannot be controlled, with the remedy. `causeway link` then publishes no failover map.
     pub(crate) order_problem: Option<String>,
     /// Why a new map cannot be delivered now, with the remedy.
     pub(crate) problem: Option<String>,
-    /// What the operator should know, although maps are delivered.
+    /// Warnings for the operator about problems that do not block the delivery of maps.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
     /// Which clients no map would help if a relay outside the fleet failed, with the remedy.

@@ -66,7 +66,7 @@ impl Running {
         self.shown = page.shown;
     }
 
-    /// Adds the variables of Headscale's process. It ignores empty ones.
+    /// Adds the environment variables of Headscale's process. Empty ones are skipped, because Headscale ignores them.
     pub(crate) fn add_variables(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for (key, _) in SETTINGS {
             let value = variable(&variable_name(key)).filter(|value| !value.is_empty());
@@ -93,7 +93,7 @@ pub(crate) fn variable_name(key: &str) -> String {
     format!("HEADSCALE_{}", key.replace('.', "_").to_ascii_uppercase())
 }
 
-/// The page shows the fields of Go's `url.URL`. `None` for a URL with credentials, which it hides.
+/// Rebuilds a URL from the fields of Go's `url.URL` on the debug page. `None` for a URL with credentials, which the page hides.
 fn url_text(shown: &Value) -> Option<Value> {
     if shown.is_string() {
         return Some(shown.clone());

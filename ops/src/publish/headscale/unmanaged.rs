@@ -43,11 +43,11 @@ impl<'a> Unmanaged<'a> {
         }
     }
 
-    /// `file` is the map in the link's file.
+    /// Reads Headscale's configuration and debug pages. `file` is the map that was last written for Headscale.
     pub(crate) async fn observe(&mut self, file: &Map) {
         let mut config = Config::read(self.config_file);
         let is_named = self.config_file.is_some() || self.metrics_url.is_some();
-        // Without a link, the file may be meant for another machine.
+        // Unless this process runs as `causeway link`, the file may be meant for a Headscale on another machine.
         if !self.is_link && !is_named && config.reads(self.map_file) != Some(true) {
             return;
         }
@@ -55,7 +55,7 @@ impl<'a> Unmanaged<'a> {
         self.warnings = Vec::from_iter(embedded::shared_address(&config, file));
         let (other_regions, are_all_known) = config.other_regions(self.map_file);
         let Some(shown) = &self.shown else {
-            // While Headscale restarts, its regions are still in use.
+            // The debug page is down while Headscale restarts, so keep the regions that it showed last: they are still in use.
             self.other_regions.retain(|other| other.source == SERVED_MAP);
             self.other_regions.extend(other_regions);
             return;
@@ -84,7 +84,7 @@ impl<'a> Unmanaged<'a> {
         Some(served)
     }
 
-    /// Whether the link checks on the debug page which entries are served.
+    /// Whether `causeway link` checks on the debug page which entries are served.
     pub(crate) const fn is_observed(&self) -> bool {
         self.is_link && self.debug_page.is_some()
     }

@@ -36,7 +36,7 @@ impl Versions {
                 }
             }
         }
-        // Headscale shuffles each region.
+        // Ignore the order, because Headscale shuffles each region.
         let is_current = served.regions.keys().eq(file.regions.keys())
             && file.entries().all(|entry| {
                 entries_beside(entry, &served).iter().any(|served| served.is_same_as(entry))
@@ -46,7 +46,8 @@ impl Versions {
     }
 }
 
-/// A node keeps its name when its address changes, and a reinstalled server keeps its address.
+/// Whether `shown` may be another version of `ours`. A node keeps its name when its address changes, and a reinstalled server
+/// keeps its address.
 fn may_be_version_of(shown: &Entry, ours: &Entry) -> bool {
     shown.is_version_of(ours) || (ours.node.host_name == shown.node.host_name && ours.node.derp_port() == shown.node.derp_port())
 }

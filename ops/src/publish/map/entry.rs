@@ -1,4 +1,5 @@
-//! One entry of a region, and how its role is written into its name. No other file of the link reads or builds names.
+//! One entry of a DERP region, and how its role is encoded in its name. No other file of `causeway link` parses or builds these
+//! names.
 
 use causeway_client::Endpoint;
 use causeway_proto::derpmap::Node;
@@ -18,7 +19,7 @@ pub(crate) struct Entry {
     pub(crate) node: Node,
 }
 
-/// Why a region lists an entry. The names are those of the relay `a`.
+/// Why a region lists an entry. The example names are for a relay called `a`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// `a`: a node of this region.
@@ -35,18 +36,18 @@ pub(crate) enum Role {
     Placeholder,
 }
 
-/// Makes an entry look changed although its address is the same.
+/// A suffix of an entry's name. It makes the entry look changed although its address is the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Suffix {
     None,
-    /// `a~2`: its second outage has made the region's clients reconnect.
+    /// `a~2`: the relay's second outage. The new name makes the region's clients reconnect.
     Outage(u32),
     /// `a~0badcafe`: distinguishes the entry from an earlier version on Headscale's debug page.
     Version(String),
 }
 
 impl Suffix {
-    /// A digest that has only digits counts as an outage, which does no harm.
+    /// Parses a suffix. A version digest that has only digits is read as an outage number, which does no harm.
     pub(crate) fn of(text: &str) -> Self {
         number(text).map_or_else(|| Self::Version(text.to_owned()), Self::Outage)
     }
@@ -133,7 +134,8 @@ impl Entry {
         if let Suffix::Outage(number) = self.suffix { number } else { 0 }
     }
 
-    /// All that a client's connection depends on. `None` if it serves only STUN.
+    /// The endpoint that clients connect to, with everything that the connection depends on. `None` if the entry serves only
+    /// STUN.
     pub(crate) fn server(&self) -> Option<Endpoint> {
         let endpoint = Endpoint::of_node(&self.node)?;
         Some(Endpoint { name: format!("{}:{}", endpoint.host_name, endpoint.port), ..endpoint })

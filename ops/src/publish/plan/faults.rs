@@ -27,7 +27,7 @@ pub(super) fn arrange(region: &Region, published: &[Entry], faults: &[Fault]) ->
             let had_clients = fault.regions.contains(&region.id());
             let is_in_the_way = match fault.symptom {
                 Symptom::Refusing => false,
-                // The region's other nodes attract clients, and each of their connections would wait.
+                // The region's working nodes keep attracting clients, and each new connection would first wait for this entry.
                 Symptom::Silent => is_reached && fault.is_unlisted && has_working_own,
                 Symptom::Failing => (is_reached || had_clients) && has_working,
             };
@@ -39,7 +39,8 @@ pub(super) fn arrange(region: &Region, published: &[Entry], faults: &[Fault]) ->
         is_reached &= !works(entry);
         let entry = entry.with_suffix(if outage > 0 { Suffix::Outage(outage) } else { Suffix::None });
         if goes_last {
-            // Ahead of substitutes that are down, a node that moves now would look as if it shared the link's server.
+            // A node that moves now goes to the very end. Ahead of substitutes that are down, it would be mistaken for a node
+            // that was moved because it shares a server with `causeway link`.
             back.push(((!is_last, published_at), entry));
         } else {
             front.push(entry);

@@ -13,9 +13,10 @@ pub(super) fn of_failover_map(fleet: &Fleet, published: &Map) -> Map {
     map
 }
 
-/// Lists the node that shares the link's server last. If that server loses power, nothing can send a new map, and the node's
-/// clients wait two minutes. A node that comes last has no clients. The fleet names it only while it is in service, so it stays
-/// last until the fleet names another.
+/// Moves the node that shares a server with `causeway link` behind the region's other own nodes.
+///
+/// If that server loses power, nothing can send a new map, and the node's clients wait two minutes. A node that comes last has no
+/// clients. The fleet reports such a node only while it is in service, so it stays last until the fleet reports another one.
 fn move_back_link_server(region: &mut Region, fleet: &Fleet, published: Option<&Region>) {
     let is_named = |entry: &Entry| entry.role == Role::Own && fleet.beside_link.contains(&entry.relay);
     let former = published.and_then(Region::listed_last).filter(|_| !region.entries.iter().any(is_named));
@@ -24,10 +25,11 @@ fn move_back_link_server(region: &mut Region, fleet: &Fleet, published: Option<&
         .sort_by_key(|entry| (entry.role != Role::Own, is_named(entry) || former.is_some_and(|old| old.is_version_of(entry))));
 }
 
-/// The fleet's map with its unlisted members, and with the regions that may still be a client's home. Those have no entries yet.
+/// The fleet's map, plus the members that it no longer lists, and the regions that may still be a client's home. Those regions
+/// have no entries yet.
 ///
-/// Clients skip an entry that is down. Removing it, and adding it again, would change every region twice. A node before 0.5.0
-/// does not name the members, so its map stays as it is.
+/// Clients skip an entry that is down, whereas removing it and adding it again would change every region twice. Releases before
+/// 0.5.0 do not report the members, so their map is used as it is.
 fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
     let mut map = fleet.map.clone();
     if fleet.relays.is_empty() {
@@ -39,13 +41,13 @@ fn with_unlisted(fleet: &Fleet, published: &Map) -> Map {
         if region.is_retired() {
             *region = old.with_entries(Vec::new());
         }
-        // With its proxy, if it has one.
+        // Copy all of the relay's entries, including that of its proxy if it has one.
         region.entries.extend(old.entries.iter().filter(|old| old.relay == entry.relay && !old.is_stun_copy()).cloned());
         region.entries.sort_by_key(Entry::name);
     }
     // Removing a region is not worth a map change of its own.
     let changes_anyway = own_names(&map) != own_names(published);
-    // The fleet has not retired a region that may be Tailscale's.
+    // Skip the IDs that may belong to Tailscale's public regions, because the fleet has not retired those.
     for old in published.regions_of(Kind::Fleet).filter(|old| !is_public_id(old.id()) && !fleet.fixed_regions.contains(&old.id()))
     {
         let may_be_home = old.entries.iter().any(|entry| may_use(&fleet.clients_of(&entry.relay), old, entry));

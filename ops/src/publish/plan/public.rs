@@ -1,8 +1,10 @@
 //! Keeps the region IDs of Tailscale's public relays in the map of a managed Headscale, as [copies](Kind::PublicCopy) or
-//! [aliases](Kind::Alias). A client whose home region leaves the map is unreachable until it measures again.
+//! [aliases](Kind::Alias).
 //!
-//! Each change restarts Headscale, so it waits for a change of the fleet's relays. It never joins a failover: a region that comes
-//! or goes alters Headscale's shuffle of the others, which costs a second restart.
+//! A client whose home region leaves the map is unreachable until it measures again.
+//!
+//! Each change of these regions restarts Headscale, so it is deferred until the fleet's relays change too. It is never combined
+//! with a failover: adding or removing a region alters Headscale's shuffle of the others, which costs a second restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,11 +21,12 @@ pub(in crate::publish) const REGIONS_MAX: usize = 64;
 /// The most relays in one copy or alias.
 pub(in crate::publish) const ENTRIES_MAX: usize = 4;
 const DAY: Duration = Duration::from_secs(86_400);
-/// A client leaves an alias after about a minute without relayed traffic, and nodes cannot tell whether one remains.
+/// Minimum time for which an alias stays in the map. A client leaves an alias after about a minute without relayed traffic, and
+/// nodes cannot tell whether any client remains.
 const ALIAS_AGE_MIN: Duration = DAY;
-/// An outdated copy of this age gets a restart of its own.
+/// The age at which an outdated copy is refreshed even though that needs an extra restart of Headscale.
 pub(in crate::publish) const COPY_AGE_MAX: Duration = Duration::from_secs(7 * DAY.as_secs());
-/// The age at which an outdated copy gets its own restart if most of its regions are useless.
+/// Replaces `COPY_AGE_MAX` if most regions of the copy no longer list any current relay.
 const USELESS_COPY_AGE_MAX: Duration = DAY;
 
 type Regions = BTreeMap<RegionId, Region>;
@@ -34,7 +37,7 @@ pub(in crate::publish) enum Source<'a> {
     Off,
     /// This process has not fetched Tailscale's map yet.
     Unknown,
-    /// Its regions are copies.
+    /// Tailscale's latest map, with its regions already converted to copies.
     Fetched(&'a Map),
 }
 
@@ -47,7 +50,8 @@ pub(in crate::publish) struct Facts<'a> {
     pub(in crate::publish) alias_age: Duration,
     /// The time since the published copy was last current.
     pub(in crate::publish) copy_age: Duration,
-    /// The operator is running `causeway link`, so a copy of 0.5.0, which delays clients, is replaced at once.
+    /// The operator is running `causeway link` interactively. A copy written by release 0.5.0, which lacks the placeholder
+    /// entries and so delays clients, is then replaced at once.
     pub(in crate::publish) is_attended: bool,
 }
 
@@ -148,7 +152,8 @@ mod tests {
         ids.iter().map(|id| OtherRegion { source: String::new(), region: region(id) }).collect()
     }
 
-    /// Also checks that the result is valid, and does not change again by itself.
+    /// Plans the map for `fleet` with its public regions, and checks that the result is valid and does not change again by
+    /// itself.
     fn extended(fleet: &str, published: &Map, others: &[OtherRegion], facts: &Facts<'_>) -> Map {
         let fleet = Vec::from_iter(map(fleet).regions.into_values());
         let first = Map::default().with_regions(fleet.iter().cloned().chain(regions(&fleet, published, others, facts)));

@@ -29,7 +29,8 @@ pub(super) fn nearest_first(region: RegionId, members: &Map, fleet: &Fleet, publ
     order(substitutes, published.entries_of(region), |entry| rtt_ms(&entry.relay, region, members, fleet))
 }
 
-/// The lower of the measurements from both ends, so that the first one of a restarted node cannot raise it.
+/// The RTT between `relay` and `region`. It is the lower of the measurements from both ends, so that a restarted node's first
+/// measurement cannot raise it.
 fn rtt_ms(relay: &str, region: RegionId, members: &Map, fleet: &Fleet) -> Option<u32> {
     let measured = |from: &str, to: RegionId| fleet.relays.get(from)?.rtts_ms.get(&to.0).copied();
     let outward = measured(relay, region)?;

@@ -1,4 +1,5 @@
-//! Makes a change visible on Headscale's debug page, which shows neither addresses nor pins.
+//! Gives a changed map entry a new name, so that the change is visible on Headscale's debug page, which shows neither addresses
+//! nor certificate pins.
 
 use sha2::{Digest, Sha256};
 

@@ -18,7 +18,7 @@ use crate::publish::map::{Entry, Map, Region, Role, Suffix, is_public_id};
 use crate::publish::plan::STUN_ENTRIES;
 use crate::publish::plan::public::{ENTRIES_MAX, REGIONS_MAX};
 
-/// Headscale's default for its own refreshes.
+/// Interval between fetches of Tailscale's map. It equals Headscale's default for its own refreshes.
 const REFRESH_PERIOD: Duration = Duration::from_secs(3 * 3600);
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
 const LABEL_LEN_MAX: usize = 64;
@@ -36,7 +36,7 @@ struct State {
 }
 
 pub(in crate::publish) struct Latest {
-    /// Its regions are copies.
+    /// Tailscale's map, with its regions already converted to copies.
     pub(super) map: Map,
     pub(super) fetched_at: SystemTime,
 }
@@ -85,7 +85,7 @@ fn parse(json: &[u8]) -> anyhow::Result<Map> {
 /// A region of Tailscale's map, with only what a client needs to connect. `None` if it is invalid or has no relay.
 pub(in crate::publish) fn copy(id: RegionId, public: &derpmap::Region) -> Option<Region> {
     let mut relays: Vec<&Node> = public.nodes.iter().filter(|node| !node.stun_only).collect();
-    // Another order must not count as a change.
+    // Sort the relays, so that a different order in Tailscale's map does not count as a change.
     relays.sort_by_key(|node| (&node.host_name, &node.name));
     let entry = |(index, node): (usize, &Node)| Entry {
         relay: format!("{id}-{}", index + 1),
@@ -111,7 +111,8 @@ pub(in crate::publish) fn copy(id: RegionId, public: &derpmap::Region) -> Option
         no_measure_no_home: public.no_measure_no_home,
         ..derpmap::Region::default()
     };
-    // A client plans STUN requests for the first entries that have an address, even without a STUN port, and waits 3 s for them.
+    // Start with placeholders that have no address. A client plans STUN requests for the first entries that have an address, even
+    // without a STUN port, and would wait 3 s for their answers.
     let placeholders = (1..=STUN_ENTRIES).map(|number| Entry::placeholder(id, number));
     let has_relay = !relays.is_empty();
     let region =

@@ -20,10 +20,11 @@ pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
 const TCP_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 /// Interval between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
 const HTTPS_PERIOD: Duration = Duration::from_secs(4);
-/// STUN stands in for HTTPS for this long. A firewall may drop only TCP.
+/// Interval between HTTPS probes of a node that also answers STUN. STUN alone is not enough, because a firewall may drop only
+/// TCP.
 const HTTPS_PERIOD_WITH_STUN: Duration = Duration::from_secs(30);
 
-/// A probe that cannot be made counts as refused.
+/// The result of a probe. A probe that cannot be made counts as refused.
 pub(super) type Reply = Result<(), Symptom>;
 
 pub(super) struct Target {
@@ -34,7 +35,7 @@ pub(super) struct Target {
     /// `None` unless the latest HTTPS probe was answered.
     https_answered_at: Option<Instant>,
     has_stun: bool,
-    /// The latest probes in a row without an answer.
+    /// The number of consecutive probes without an answer.
     pub(super) misses: u32,
 }
 
@@ -84,7 +85,8 @@ impl Target {
 
     async fn probe_https(&self) -> Reply {
         let Ok(client) = doctor::client(None) else { return Err(Symptom::Refusing) };
-        // Clients may trust a CA that this machine does not, but they all reject a wrong pin.
+        // Skip verification against a CA, because clients may trust one that this machine does not. A pin is verified, because
+        // every client rejects a wrong one.
         let (client, server) = if probe::needs_trusted_ca(&self.server) {
             probe::without_verification(&client, &self.server)
         } else {
@@ -115,8 +117,8 @@ impl Target {
         }
     }
 
-    /// Whether the port accepts TCP connections. Through `HTTPS_PROXY` this is unknown. Moving an entry last helps its
-    /// clients in both cases, so the answer is then yes.
+    /// Whether the port accepts TCP connections. Through `HTTPS_PROXY` that cannot be tested, so the result is true: moving the
+    /// entry to the end helps its clients either way.
     async fn accepts_tcp(&self, client: &ClientBuilder) -> bool {
         if probe::proxy_for(client, &self.server).is_some() {
             return true;

@@ -1,4 +1,4 @@
-//! What a link has read in a tailnet policy, which other tools may replace at any time. No I/O.
+//! What `causeway link` has last read in a tailnet policy, which other tools may replace at any time. No I/O.
 
 use std::time::{Duration, SystemTime};
 
@@ -35,12 +35,12 @@ impl Observed {
         is_overwritten
     }
 
-    /// The policy could not be read, or may have changed since.
+    /// Marks the regions as unknown, because the policy could not be read or may have changed since.
     pub(in crate::publish) const fn invalidate(&mut self) {
         self.is_fresh = false;
     }
 
-    /// `None` if unknown.
+    /// The fleet's regions in the policy, or `None` if they are unknown.
     pub(in crate::publish) fn regions(&self) -> Option<&DerpMap> {
         self.is_fresh.then_some(&self.regions)
     }

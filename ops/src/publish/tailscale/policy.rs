@@ -50,13 +50,14 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
         let unit = root.single_indent_text().unwrap_or_else(|| "\t".to_owned());
         let newline =
             format!("{}{}", if policy.contains("\r\n") { "\r\n" } else { "\n" }, property.indent_text().unwrap_or_default());
-        // A number is inserted verbatim, which is the only way to insert a comment.
+        // Pass the text as a number: the parser inserts numbers verbatim, which is the only way to insert a comment.
         property.set_value(CstInputValue::Number(render(region, &marker, &unit)?.replace('\n', &newline)));
     }
     Ok(root.to_string())
 }
 
-/// The regions of `policy` that are marked as those of `fleet`, or that `map` would adopt. Some tools drop comments.
+/// The regions of `policy` that are marked as those of `fleet`, or that `map` would adopt. The marker alone is not enough,
+/// because some tools drop comments.
 pub(crate) fn own_regions(policy: &str, fleet: &str, map: &DerpMap) -> DerpMap {
     let root = CstRootNode::parse(policy, &ParseOptions::default()).ok();
     let mut regions = root.as_ref().and_then(region_properties).unwrap_or_default();
@@ -147,7 +148,8 @@ fn marker_of(region: &CstObjectProp) -> Option<String> {
     comments.find(|comment| comment.starts_with(MARKER))
 }
 
-/// Fails unless the region in the policy is the fleet's: marked as such, or pasted by hand with one of its servers.
+/// Whether the policy's region is marked as the fleet's and equals `region`. Fails unless it belongs to the fleet: marked as
+/// such, or pasted by hand with one of its servers.
 fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Result<bool, String> {
     let id = region.region_id.0;
     let present = region_in(property);

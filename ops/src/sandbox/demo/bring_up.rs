@@ -27,7 +27,7 @@ const REGIONS: [(&str, &str, f64, f64); 3] =
 const NODES_PER_REGION: u32 = 2;
 /// How long a restarted node may take until it serves.
 const RESTART_WAIT: Duration = Duration::from_secs(60);
-/// The leash of a [`TerraformFleet`], in its base directory.
+/// The name of the lock file in the base directory of a [`TerraformFleet`]. The nodes exit when this process releases the lock.
 const LEASH: &str = "leash";
 
 /// The names of the demo's nodes, ordered by region and then by ordinal.
@@ -150,13 +150,13 @@ impl DemoFleet {
 /// A fleet made by `terraform apply` in a temporary directory.
 #[derive(Debug)]
 pub struct TerraformFleet {
-    /// Holds the working copy, the leash and the fleet.
+    /// The directory that holds the Terraform working copy, the lock file and the fleet.
     base: PathBuf,
     dir: FleetDir,
     terraform: Terraform,
     sweeper: Identity,
     progress: Progress,
-    /// The last field, so that the lock is released last.
+    /// The lock that keeps the nodes running. It is the last field, so that it is released last.
     _leash: FileLock,
 }
 
@@ -220,7 +220,7 @@ impl TerraformFleet {
 
 /// Finds an unused loopback network, so that two demos do not collide.
 fn free_network() -> anyhow::Result<String> {
-    /// A mesh port of the fleet, on the first address of its first region.
+    /// The port that is bound to test a network: a mesh port of the fleet, on the first address of its first region.
     const PROBED_PORT: u16 = 17443;
     let start = std::process::id() % 128;
     (0..128)

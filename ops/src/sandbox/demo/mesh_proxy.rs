@@ -1,4 +1,4 @@
-//! A TCP proxy in front of each node's mesh port, with which the demo cuts a link without privileges.
+//! A TCP proxy in front of each node's mesh port, with which the demo cuts a mesh link without privileges.
 //!
 //! Nodes know each other only by the addresses of these proxies. All connections come from a loopback address, so the node that
 //! dials is identified by the process that holds the socket.
@@ -28,7 +28,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Configuration overrides by the name of their node, each `KEY=VALUE`.
 pub(crate) type NodeOverrides = BTreeMap<String, Vec<String>>;
 
-/// For a node, the process whose connections to it fail.
+/// For each node's name, the ID of the process whose connections to that node are blocked.
 type Blocked = BTreeMap<String, u32>;
 
 /// The proxies' ports, which are bound before the nodes are configured.
@@ -45,7 +45,7 @@ impl ProxyPorts {
         Ok(Self(ports))
     }
 
-    /// Makes each node advertise its proxy. The proxies also replace the seeds, which would lead around them.
+    /// Makes each node advertise its proxy. The proxies also replace the seed addresses, which would bypass them.
     pub(crate) fn overrides(&self) -> NodeOverrides {
         let seeds: Vec<String> = self.0.iter().map(|(_, address, _)| format!("\"{address}\"")).collect();
         let seeds = format!("discovery.static=[{}]", seeds.join(","));
@@ -125,7 +125,7 @@ impl Route {
     async fn is_cut(&mut self, from_port: u16) -> bool {
         let Some(pid) = self.blocked.borrow_and_update().get(&self.node).copied() else { return false };
         let to_port = self.port;
-        // This takes milliseconds, which would delay the other links.
+        // Use a blocking thread, because the lookup takes milliseconds and would delay the other connections.
         tokio::task::spawn_blocking(move || may_have_dialled(pid, from_port, to_port)).await.unwrap_or(true)
     }
 }

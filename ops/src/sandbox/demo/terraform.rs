@@ -12,7 +12,7 @@ use crate::base::progress::Progress;
 use crate::install::host::process::{Identity, STOP_GRACE, detached};
 use crate::install::local::node;
 
-/// The root that is applied, below the repository's `terraform` folder.
+/// The Terraform root module that is applied, relative to the repository's `terraform` folder.
 const ROOT: &str = "fleets/local";
 /// Lines of Terraform's output shown when it fails.
 const TAIL_LINES: usize = 30;

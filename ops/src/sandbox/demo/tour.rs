@@ -51,7 +51,7 @@ pub async fn run(fleet: &DemoFleet, ready: &FleetReady, hold: bool, output: &mut
     run_with_proxy(fleet, None, ready, hold, output).await
 }
 
-/// As [`run`]. If the nodes connect to each other through `proxy`, the tour also cuts a link.
+/// Like [`run`]. If the nodes connect to each other through `proxy`, the tour also cuts a mesh link.
 pub(crate) async fn run_with_proxy(
     fleet: &DemoFleet,
     proxy: Option<&MeshProxy>,
@@ -275,7 +275,8 @@ impl Tour<'_, '_> {
         wait_healthy(&self.ready.nodes.iter().map(asked).collect::<Vec<_>>(), RECOVERY_WAIT).await.map(drop)
     }
 
-    /// The tour's `guests` stay connected, so that the commands that it has shown keep working.
+    /// Serves the web console with generated traffic. The tour's `guests` stay connected, so that the commands that it has shown
+    /// keep working.
     async fn serve_console(&mut self, guests: Guests) -> Result<(), Failure> {
         let target = Target::Socket(self.ready.operator_socket.clone());
         let traffic = Traffic::connect(guests, self.ready, &open(&target, DEFAULT_TIMEOUT).await?).await?;
@@ -293,7 +294,8 @@ impl Tour<'_, '_> {
         }
     }
 
-    /// Each line works by itself. `top` is last, because it would read the lines that are pasted after it.
+    /// Prints commands for the user to try, each of which works by itself. `top` is last, because it would read the lines that
+    /// are pasted after it.
     fn suggest_commands(&mut self) -> Result<(), Failure> {
         let Some(node) = self.ready.nodes.first() else { return Ok(()) };
         let (causeway, [from, to]) = (causeway_at(node), EXAMPLES);

@@ -61,7 +61,7 @@ impl Traffic {
         let mut map = load_map(&ready.derpmap_url, Some(&trust)).await.map_err(anyhow::Error::new)?;
         let mut traffic = Self(vec![first]);
         for _ in 1..MACHINES.len().div_ceil(map.regions.len().max(1)) {
-            // Clients prefer the first node of a region.
+            // Clients prefer the first node of a region, so reverse the order to spread them over the nodes.
             for region in map.regions.values_mut() {
                 region.nodes.reverse();
             }

@@ -12,7 +12,7 @@ use crate::install::config::{Config, key};
 use crate::install::setup::addresses::{self, published};
 use crate::install::setup::options::{Options, PublicPorts, set_host};
 
-/// Whether `--set` gives an address, which is then not tested.
+/// Whether `--set` gives the address to advertise. Such an address is trusted without a reachability test.
 pub(super) fn is_vouched_for(node: &Options) -> bool {
     node.set.iter().filter_map(|field| field.split_once('=')).any(|(name, value)| {
         value.trim_matches([' ', '"', '\'']).parse().is_ok_and(|address| key::advertised(address).name == name.trim())
@@ -67,7 +67,7 @@ async fn replace_host(config: &mut Config, old_host: &str, host: &str, reach: &R
     } else if let Ok(old) = old_host.parse::<IpAddr>()
         && old_addresses == [old]
     {
-        // It was `none` only because there was no name to resolve.
+        // The other address family was set to `none` only because there was no name to resolve.
         config.remove(if old.is_ipv4() { key::ADVERTISE_IPV6 } else { key::ADVERTISE_IPV4 });
     }
 }
@@ -96,7 +96,7 @@ async fn follow_dns(config: &mut Config, node: &Options, is_new_host: bool, reac
     Ok(())
 }
 
-/// `address` is not among the `records`. It may be the operator's choice.
+/// Whether to stop publishing `address`, which is not among the name's DNS `records`. The operator may have chosen it on purpose.
 async fn is_outdated(address: IpAddr, records: &[IpAddr], is_new_host: bool, reach: &Reach<'_>) -> bool {
     // With split DNS, a public server sees its own private address.
     let records: Vec<IpAddr> = records.iter().copied().filter(|record| is_private(address) || !is_private(*record)).collect();
@@ -114,7 +114,7 @@ async fn is_outdated(address: IpAddr, records: &[IpAddr], is_new_host: bool, rea
     is_replaced
 }
 
-/// Updates the other keys that have the old host name or an old address.
+/// Updates the other configuration keys that contain the old host name or an old address.
 fn update_repetitions(config: &mut Config, old: &Config) {
     let old_host = old.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
     let host = config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();

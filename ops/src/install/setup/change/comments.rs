@@ -4,7 +4,7 @@ use similar::TextDiff;
 
 use crate::install::config::Config;
 
-/// The comments that any release has written about one particular value. They go with that value.
+/// The comments that any release has generated about one particular value. They are removed when that value changes.
 const GENERATED: [&str; 10] = [
     "# Let's Encrypt validates on port 443",
     "# Let's Encrypt validates on port 80",
@@ -18,7 +18,7 @@ const GENERATED: [&str; 10] = [
     "# unused: clients see the proxy's certificate",
 ];
 
-/// A comment stays behind its key, or else gets a line of its own.
+/// Copies the operator's comments from `old` to `new`. A comment stays after its key, or gets its own line if the key is gone.
 pub(crate) fn keep(old: &Config, new: Config) -> Config {
     let old_text = old.to_string();
     let new_text = new.to_string();
@@ -41,7 +41,7 @@ pub(crate) fn keep(old: &Config, new: Config) -> Config {
         }
         text.extend(lines.iter().map(|line| format!("{line}\n")));
     }
-    // A line may have been part of a longer value.
+    // A line may have been part of a multi-line value, so keep the comments only if they have not changed any value.
     match text.parse::<Config>() {
         Ok(commented) if commented.has_same_values(&new) => commented,
         _ => new,
@@ -52,7 +52,7 @@ fn key_of(line: &str) -> Option<&str> {
     line.split_once('=').map(|(key, _)| key.trim())
 }
 
-/// The setting, and the comment with the space before it. A `#` in a string starts no comment.
+/// Splits a line into its setting and its comment, with the space before the comment. A `#` inside a string starts no comment.
 fn split(line: &str) -> (&str, &str) {
     let mut settings = line.match_indices('#').map(|(at, _)| line.split_at(at).0.trim_end());
     let is_complete =

@@ -20,7 +20,7 @@ use crate::install::setup::own_port;
 use crate::install::setup::ports::Ports;
 use crate::install::setup::proxy::is_proxied;
 
-/// The unit hides these directories from the service.
+/// The systemd unit hides these directories from the service.
 const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 pub(crate) fn source(config: &Config) -> Certificate {
@@ -36,7 +36,7 @@ fn has_name(config: &Config) -> bool {
     config.get(key::ADVERTISE_HOST_NAME).is_some_and(|host| host.parse::<IpAddr>().is_err())
 }
 
-/// `config` has the new host name already. `origin` is the previous command.
+/// Applies the port and certificate options. `config` already has the new host name. `origin` is the command that wrote `old`.
 pub(super) fn edit(config: &mut Config, old: &Config, node: &Options, origin: &str, mut ports: Ports) -> Result<(), Failure> {
     edit_entry(config, old, node, origin, &mut ports)?;
     own_port::edit(config, node.own_port, &mut ports)
@@ -62,7 +62,7 @@ fn edit_entry(config: &mut Config, old: &Config, node: &Options, origin: &str, p
         (false, true) => wanted.listen_behind_proxy(config, ports)?,
         (true, false) => config.set(key::DERP_LISTEN, (ANY, claim_port(ports, "--port", port)?)),
         _ if port == old_port => {}
-        // A proxy or a port mapping has the public port.
+        // The public port belongs to a proxy or a port mapping, so only the advertised port changes.
         _ if old.get(key::ADVERTISE_DERP_PORT) == Some(old_port)
             && old.get(key::DERP_LISTEN).is_none_or(|own| own.port() != old_port) =>
         {
@@ -74,7 +74,7 @@ fn edit_entry(config: &mut Config, old: &Config, node: &Options, origin: &str, p
             config.remove(key::ADVERTISE_DERP_PORT);
         }
     }
-    // An address needs another challenge and profile than a name.
+    // An ACME certificate for an IP address needs a different challenge and profile than one for a name.
     let has_lost_name = present == Certificate::Acme && has_name(old) && !has_name(config);
     if wanted.certificate != present || has_lost_name {
         return wanted.choose_certificate(config, ports);
@@ -143,7 +143,7 @@ pub(crate) async fn check_files(old: &Config, new: &Config, installation: &Insta
     if !are_new || !installation.has_systemd() {
         return Ok(());
     }
-    // The unit gives this directory to the service at each start.
+    // The systemd unit gives the service access to this directory at each start.
     let own_dir = installation.file.with_file_name("");
     for file in [cert_file, key_file] {
         let target = file.canonicalize().unwrap_or_else(|_| file.clone());
@@ -165,7 +165,8 @@ async fn is_hidden_from_service(file: &Path) -> bool {
     if HIDDEN_DIRS.iter().any(|dir| file.starts_with(dir)) {
         return true;
     }
-    // With another primary group, the node cannot use /proc to reach this process's files, which are outside its sandbox.
+    // The test runs as the service's user, but with a different primary group. Otherwise the node could use /proc to reach the
+    // test process's files, which are outside its sandbox.
     let account = ["--reuid=causeway", "--regid=65534", "--init-groups"];
     let test = Command::new("setpriv").args(account).args(["test", "!", "-r"]).arg(file).output().await;
     test.is_ok_and(|output| output.status.success())

@@ -13,7 +13,7 @@ use crate::base::quote;
 use crate::client::api::Operator;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Long enough for the lease of a node that has just returned to end.
+/// Maximum wait for other maintenance to end. It is long enough for a node that has just returned to release its lease.
 const TURN_WAIT: Duration = Duration::from_secs(15);
 
 /// Waits until a restart would not interfere with any node's maintenance.
@@ -36,7 +36,7 @@ async fn maintenance(operator: &mut Operator) -> Result<Option<(String, String)>
     let own = operator.drain_status("").await?;
     let fleet = operator.cluster_status().await?;
     let (id, why) = match fleet.leases.iter().find(|lease| lease.node_id != own.node_id) {
-        // A restart would end this drain.
+        // This node is draining or drained, and a restart would end the drain.
         _ if own.stage() != DrainStage::Serving => (own.node_id, own.why),
         Some(lease) => (lease.node_id, lease.why.clone()),
         None => return Ok(None),

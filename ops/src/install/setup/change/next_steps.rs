@@ -1,4 +1,4 @@
-//! Brings the links and the policy in line with an applied change, and lists what is left for the operator.
+//! Updates the policy and each `causeway link` after a configuration change, and lists the steps that are left for the operator.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -24,7 +24,7 @@ use crate::install::setup::verify::RETRY_PAUSE;
 use crate::operate::invitations::derp_ports;
 use crate::operate::tokens;
 
-/// A link polls every 30 s, and may first try an address that is silent.
+/// How long to wait for `causeway link` to fetch the map. It polls every 30 s, and may first try an address that does not answer.
 const LINK_POLL_TIME: Duration = Duration::from_secs(40);
 
 impl Change<'_> {
@@ -59,7 +59,8 @@ impl Change<'_> {
         }
 
         let is_new_map = self.has_changed_map(&own);
-        // A link learns the new entry from any other node, through the old entry, or by an unchanged name.
+        // `causeway link` can fetch this node's new map entry from any other node, at the old address, or by an unchanged host
+        // name.
         let is_alone = fleet.nodes.iter().filter(|node| node.heard).count() == 1;
         let is_old_entry_gone = is_alone && is_new_map && self.is_old_entry_gone().await;
         let is_found_by_name = self.old.get(key::ADVERTISE_HOST_NAME).is_some_and(|host| host.parse::<IpAddr>().is_err())
@@ -165,7 +166,7 @@ impl Change<'_> {
     }
 }
 
-/// The advice for relinking in a container, whose log must not contain a token.
+/// The advice for reconnecting `causeway link` when this command runs in a container, whose log must not contain a token.
 fn relink_without_token(link: &MapLink) -> String {
     one_line(&format!(
         "The link of network `{}` needs the new address. With --link-token-file it follows by itself; otherwise give it a new token \
@@ -174,7 +175,7 @@ fn relink_without_token(link: &MapLink) -> String {
     ))
 }
 
-/// Returns whether the link has fetched the map by the time of its next poll.
+/// Waits for the next poll of `causeway link`, and returns whether it has fetched the map.
 async fn await_fetch(operator: &mut Operator, link: &MapLink) -> Result<bool, Failure> {
     let deadline = Instant::now() + LINK_POLL_TIME;
     poll(RETRY_PAUSE, async || {
@@ -189,7 +190,7 @@ async fn await_fetch(operator: &mut Operator, link: &MapLink) -> Result<bool, Fa
     .await
 }
 
-/// Whether the link has asked for the map since the node started.
+/// Whether `causeway link` has asked for the map since the node started.
 fn has_fetched(link: &MapLink, status: &NodeStatus) -> bool {
     link.fetched_at_us > unix_us(SystemTime::now() - Duration::from_millis(status.uptime_ms))
 }

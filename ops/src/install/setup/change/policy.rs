@@ -20,17 +20,18 @@ const BY_HAND: &str =
 
 #[derive(Default)]
 pub(super) struct PolicyChange {
-    /// The preview. Empty if the policy stays.
+    /// The preview of the change. Empty if the policy does not change.
     pub(super) text: String,
     /// The old and the new `verify_url`.
     pub(super) moved_url: Option<(String, String)>,
     draft: Option<Draft>,
-    /// The revision that the draft has become.
+    /// The revision number that the draft got when it was applied.
     applied: Option<u64>,
 }
 
 impl PolicyChange {
-    /// Fails if clients could be locked out. `--yes` does not override that, because every change needs it in a script.
+    /// Plans the policy change, and fails if it could lock clients out. `--yes` does not override that, because a script must
+    /// pass `--yes` for every change.
     pub(super) async fn plan(
         operator: &mut Operator,
         request: &Request<'_>,
@@ -59,7 +60,7 @@ impl PolicyChange {
         if code != old_code && document.has_region(&code) {
             note(&format!("the policy has [regions.{code}] already, and this node gets those limits"));
         } else if code != old_code {
-            // The old code has its limits for as long as a node uses it.
+            // Copy the limits rather than move them: the old code needs its limits for as long as a node uses it.
             document.copy_region(&old_code, &code);
         }
         if document.bundle() == unedited {
@@ -73,7 +74,7 @@ impl PolicyChange {
             return Err(anyhow!("the policy was not changed: {risks}. Check --headscale. To change it anyway, {BY_HAND}").into());
         }
         if code != old_code {
-            // They would say that no region has the new code.
+            // The warnings would say that no region has the new code.
             preview.warnings.clear();
         }
         if preview.changed {
@@ -138,7 +139,7 @@ impl PolicyChange {
     }
 }
 
-/// Gives a restored policy Headscale's present URL. Fails if it admits clients in another way.
+/// Updates a restored policy with Headscale's current URL. Fails if the policy admits clients in another way.
 pub(crate) async fn update_admission(operator: &mut Operator, current: Revision, admission: &Admission) -> Result<(), Failure> {
     let mut document = Document::of_revision(&current)?;
     if PolicyChange::default().edit_admission(&mut document, admission, false).is_err() {

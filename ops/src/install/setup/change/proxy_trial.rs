@@ -1,5 +1,5 @@
-//! Tests a new reverse proxy before its entry enters the DERP map. Undoing the change closes the proxy's upstream port, which
-//! would cut off the clients that had that entry.
+//! Tests a new reverse proxy before its address enters the DERP map. Undoing the change later would close the port that the proxy
+//! forwards to, and cut off clients that already use the proxy.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::install::config::Config;
 use crate::install::setup::proxy;
 use crate::observe::doctor;
 
-/// Waits until the proxy of `config` passes all that clients need.
+/// Waits until the reverse proxy of `config` forwards every path and header that clients need.
 pub(super) async fn await_proxy(config: &Config, wait: Duration) -> Result<(), Failure> {
     let relay = proxy::entry(config);
     let client = doctor::client(None)?;

@@ -31,7 +31,7 @@ impl<'a> Reach<'a> {
     /// The ports that are available once the node has stopped.
     pub(super) fn ports(&self) -> Ports {
         let Some(status) = self.running else { return Ports::of_this_machine() };
-        // The status omits the ports of previous entries.
+        // The node's status omits the old listeners that it keeps open after a configuration change, so ask the kernel.
         let mut released = listened_on_by(status.pid);
         for (name, address) in status.listeners.iter().flat_map(|listeners| &listeners.by_name) {
             let Ok(address) = address.trim_start_matches("http://").trim_end_matches("/metrics").parse::<SocketAddr>() else {

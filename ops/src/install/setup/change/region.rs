@@ -17,7 +17,7 @@ pub(super) fn edit(config: &mut Config, node: &Options) {
     }
 }
 
-/// The name and the coordinates follow, unless the operator has chosen them.
+/// Sets the region's code. Its name and coordinates change with the code, unless the operator has customised them.
 fn set_code(config: &mut Config, old_code: &str, code: &str) {
     let old = regions::region(0, old_code);
     let new = regions::region(0, code);

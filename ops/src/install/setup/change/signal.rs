@@ -8,7 +8,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 
 use crate::install::setup::installation::Installation;
 
-/// Lasts until it is dropped, or the command exits.
+/// A locked file that the node can see. The signal lasts until this value is dropped or the command exits.
 pub(super) struct Signal {
     path: PathBuf,
     _lock: File,
@@ -18,7 +18,7 @@ impl Signal {
     pub(super) fn raise(installation: &Installation, file_name: &str) -> anyhow::Result<Self> {
         let path = installation.data_dir.join(file_name);
         let create = || {
-            // Not opened by its name, which the node could point elsewhere.
+            // Keep the handle from the file's creation. The node could redirect the path before it was opened again.
             let file = atomic_file::replace_with(&path, Mode::Exact(0o644), |file| file.try_clone())?;
             file.lock().map(|()| file)
         };
@@ -28,7 +28,7 @@ impl Signal {
 
 impl Drop for Signal {
     fn drop(&mut self) {
-        // Without its lock, the file has no effect.
+        // A failed removal is harmless, because the file has no effect without its lock.
         drop(std::fs::remove_file(&self.path));
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn region_of(name: &str) -> Option<&str> {
     number.parse::<u32>().is_ok().then_some(code)
 }
 
-/// As `init` would write it, for a backup that has no configuration.
+/// Generates a configuration as `init` would, for a backup that has none.
 async fn generate(name: &str, server: &Server, mut node: Options) -> Result<Config, Failure> {
     let record = server.record.clone().unwrap_or_default();
     node.port = node.port.or_else(|| record.relay?.derp_port.try_into().ok());

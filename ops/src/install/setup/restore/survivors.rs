@@ -22,7 +22,7 @@ use crate::install::setup::own_port;
 use crate::install::setup::proxy::is_proxied;
 use crate::operate::backup::unsealed::{Server, Unsealed};
 
-/// A node redials a lost member at least every 2 s.
+/// How long to dial, and to listen for, surviving nodes. A node redials a lost member at least every 2 s.
 const WAIT: Duration = Duration::from_secs(3);
 /// The timeout for each connection, because unrelated hosts connect too.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const DIALS_MAX: usize = 64;
 
-/// Fails if a node of the backup answers, or if any node dials the mesh port in `config`. That finds those that joined later too.
+/// Fails if a node of the backup answers, or if any node dials the mesh port in `config`. The second test also finds nodes that
+/// joined after the backup.
 pub(super) async fn check(backup: &Unsealed, name: &str, config: &Config, file: &Path) -> Result<(), Failure> {
     let evidence = if let Some((survivor, address)) = answering(backup).await {
         if survivor == name {
@@ -106,14 +107,16 @@ async fn answering(backup: &Unsealed) -> Option<(String, String)> {
     let records = backup.servers.values().filter_map(|server| server.record.clone());
     let dials = futures::stream::iter(records).map(async |record| {
         let stream = timeout(WAIT, causeway_dial::connect(&record.mesh_addr)).await.ok()?.ok()?;
-        // A node waits for a TLS greeting. A forwarder such as docker-proxy accepts too, and closes if nothing is behind it.
+        // A node waits for a TLS `ClientHello`. A forwarder such as docker-proxy also accepts the connection, but closes it if
+        // nothing is behind it.
         let is_closed = matches!(timeout(CLOSE_TIMEOUT, stream.peek(&mut [0])).await, Ok(Ok(0) | Err(_)));
         (!is_closed).then_some((record.name, record.mesh_addr))
     });
     dials.buffer_unordered(DIALS_MAX).filter_map(std::future::ready).next().await
 }
 
-/// Waits for a node's TLS greeting at `listen`. A port that cannot be bound fails the node's start, which says why.
+/// Waits at `listen` for a node's TLS `ClientHello`, and returns its source address. A failure to bind is ignored here, because
+/// the node reports it when it starts.
 async fn dialling(listen: Option<SocketAddr>) -> Option<IpAddr> {
     let listener = TcpListener::bind(&*bind_addresses(listen?)).await.ok()?;
     loop {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::base::signals;
 
-/// Headscale gives its requests 3 s to end.
+/// How long to wait for Headscale to exit before killing it. Headscale gives its requests 3 s to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Child {
@@ -22,7 +22,7 @@ pub(crate) struct Child {
     /// Environment variables in addition to those of this process.
     variables: Vec<(String, String)>,
     process: Mutex<Option<process::Child>>,
-    /// Held until a new process serves. Before that, SIGHUP would end it instead of reloading its policy.
+    /// Held until a new process serves. Before that, SIGHUP would terminate it instead of reloading its policy.
     pub(crate) starting: tokio::sync::Mutex<()>,
 }
 
@@ -32,7 +32,7 @@ impl Child {
     }
 
     pub(crate) fn start(&self) -> anyhow::Result<()> {
-        // In a group of its own, it gets Ctrl-C only once.
+        // Use a separate process group, so that Headscale does not also receive Ctrl-C directly from the terminal.
         let started = Command::new(&self.program).args(&self.arguments).envs(self.variables.clone()).process_group(0).spawn();
         *self.process() = Some(started.with_context(|| format!("failed to run {}", self.program.display()))?);
         Ok(())

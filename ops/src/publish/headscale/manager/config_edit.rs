@@ -1,4 +1,4 @@
-//! Which `derp` settings of Headscale `link --manage` changes, and how it changes them back.
+//! The changes that `causeway link --manage` makes to Headscale's `derp` settings, and how they are undone.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ impl Derp {
         }
     }
 
-    /// The settings without the manager's edit, and with the operator's later ones.
+    /// The settings with the manager's edit undone. The operator's later edits are kept.
     pub(super) fn unmanaged(config: &Config, settings: &Settings) -> Self {
         let mut derp = Self::of(config);
         derp.states_urls = false;
@@ -63,7 +63,7 @@ impl Derp {
         let mut implied = if config.is_from_file(URLS) { Vec::new() } else { config.list(URLS) };
         urls.extend(implied.extract_if(.., is_dropped));
         derp.states_urls = settings.drops_public_relays;
-        // The map at a URL would go stale without updates.
+        // Turn off automatic updates only if no URL remains, because the map at a URL would go stale without them.
         let auto_update = derp.urls.is_empty() && implied.is_empty() && derp.auto_update.replace(false) == Some(true);
         (derp, Undo { urls, paths, auto_update })
     }
@@ -86,7 +86,8 @@ impl Derp {
 }
 
 impl Settings {
-    /// Adopts the edit of an earlier installation. A purge deletes the settings, but leaves the edit and the backup.
+    /// Recovers the undo information of an earlier installation. Purging the package deletes the manager's settings, but leaves
+    /// its edit and the backup of Headscale's configuration.
     pub(crate) fn adopt_edit(&mut self, config: &Config) {
         if !self.has_backup_of(config) {
             return;

@@ -12,13 +12,13 @@ use crate::publish::other_regions::OtherRegion;
 
 /// How long Headscale may be down before that is reported. An operator's own restart takes less.
 const ABSENCE_GRACE: Duration = Duration::from_secs(10);
-/// Limits the attempts to start a Headscale that the manager's own restart has left down.
+/// Maximum number of attempts to start a Headscale that the manager's own restart has left down.
 const RESCUES_MAX: u32 = 20;
 const RESCUE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What is known while Headscale runs and could be restarted.
 pub(super) struct Facts<'a> {
-    /// The map in the link's file.
+    /// The map in the file that `causeway link` writes.
     pub(super) published: &'a Map,
     /// The regions of Headscale's other maps.
     pub(super) others: &'a [OtherRegion],
@@ -26,7 +26,7 @@ pub(super) struct Facts<'a> {
     pub(super) delivered: &'a Map,
     /// A restart was interrupted, so Headscale may have another map.
     pub(super) is_uncertain: bool,
-    /// It serves `delivered` in another order, and a restart can correct that.
+    /// Headscale serves `delivered` in the wrong order, and a restart can correct that.
     pub(super) has_wrong_order: bool,
     pub(super) postponed: &'a Postponed,
     pub(super) limit: &'a Limit,
@@ -35,7 +35,8 @@ pub(super) struct Facts<'a> {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Decision {
-    /// No restart is needed. A `problem` keeps a region from Headscale, or would delay the next failover.
+    /// No restart is needed. `problem` describes a region that is withheld from Headscale, or a limit that would delay the next
+    /// failover.
     Keep {
         problem: Option<String>,
     },
@@ -62,7 +63,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> anyhow::Result<Decision> {
     Ok(if facts.limit.allows(reason, facts.now)? { Decision::Restart { map, reason } } else { Decision::Wait })
 }
 
-/// The link's map without the regions that would replace another map's, and one such conflict.
+/// The `published` map without the regions that would replace those of another map, and a description of one such conflict.
 pub(super) fn without_conflicts(published: &Map, others: &[OtherRegion]) -> anyhow::Result<(Map, Option<String>)> {
     let mut map = published.clone();
     let mut conflict = None;
@@ -95,7 +96,7 @@ impl Absence {
         Self { last_seen: now, rescues: 0, next_rescue: now }
     }
 
-    /// Headscale is started only if the manager has taken it down.
+    /// Decides what to do while Headscale is down. It is started only if the manager's own restart has stopped it.
     pub(super) fn respond(&self, is_restarting: bool, has_problem: bool, now: Instant) -> Response {
         if is_restarting && self.rescues < RESCUES_MAX && now >= self.next_rescue {
             Response::Start

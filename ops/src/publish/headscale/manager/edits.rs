@@ -45,7 +45,7 @@ struct Loaded {
 struct Content {
     /// The digest of the text.
     digest: String,
-    /// The digest of each setting, if the file could be parsed. The state of 0.4.0 has none.
+    /// The digest of each setting, if the file could be parsed. A state file written by release 0.4.0 has none.
     #[serde(default)]
     settings: Option<BTreeMap<String, String>>,
 }
@@ -88,7 +88,7 @@ impl Content {
 }
 
 impl Edits {
-    /// Fails if an edit is pending. `policy` is the active one.
+    /// Fails if a file was edited and the running Headscale has not loaded it. `policy` is Headscale's active policy.
     pub(super) fn check(&mut self, config: &Config, settings: &Settings, run: Run, policy: Option<&str>) -> anyhow::Result<()> {
         let mut outcome = self.check_file(&config.file, run, Content::of_config(config)?);
         if let Some(file) = settings.policy_file(config) {
@@ -105,7 +105,7 @@ impl Edits {
         outcome
     }
 
-    /// As [`Self::check`], for the files that define Headscale's systemd unit and its variables.
+    /// Fails if the files that define Headscale's systemd unit and its variables have changed since it started.
     pub(super) fn check_unit(&mut self, files: &[PathBuf], run: Run) -> anyhow::Result<()> {
         let mut outcome = Ok(());
         for file in files {
@@ -122,7 +122,8 @@ impl Edits {
         Ok(())
     }
 
-    /// For a Headscale that cannot be asked: fails if it may no longer be allowed to read one of its files.
+    /// Fails if one of Headscale's files has a new owner or mode, so that Headscale may no longer be able to read it. Used if
+    /// `headscale configtest` cannot be run.
     pub(super) fn check_access(&mut self, config: &Config, settings: &Settings, run: Run) -> anyhow::Result<()> {
         for file in prerequisites::files(config, settings) {
             let Ok(metadata) = file.metadata() else { continue };

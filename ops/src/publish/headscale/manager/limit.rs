@@ -21,7 +21,7 @@ pub(super) enum Reason {
     Change,
     /// A failover, or the fallback to a map without failover entries.
     Urgent,
-    /// Cancels a newly learned shuffle.
+    /// A restart to compensate for a newly observed shuffle of the entries by Headscale.
     Correction,
 }
 
@@ -45,7 +45,7 @@ impl Reason {
     }
 }
 
-/// Ignores the order, suffixes and STUN copies.
+/// Whether both maps have the same entries, ignoring their order, name suffixes and STUN copies.
 pub(super) fn have_same_entries(one: &Map, other: &Map) -> bool {
     entries(one) == entries(other)
 }

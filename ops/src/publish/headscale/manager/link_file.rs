@@ -1,4 +1,5 @@
-//! Reads the link's map. The file and its directory belong to the process that talks to the fleet, so neither is trusted.
+//! Reads the map that `causeway link` has written. That process talks to the fleet and owns the file and its directory, so
+//! neither is trusted.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +16,7 @@ use crate::base::map_file::MapFile;
 use crate::base::platform;
 use crate::publish::map::Map;
 
-/// Changes whenever the file does.
+/// A value that changes whenever the file does.
 pub(super) fn version(file: &Path) -> Option<(u64, i64, i64)> {
     file.symlink_metadata().ok().map(|metadata| platform::change_marker(&metadata))
 }

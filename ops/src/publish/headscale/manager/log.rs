@@ -34,7 +34,7 @@ impl LogFile {
         if self.uid != 0 && metadata.uid() != self.uid && metadata.mode() & 0o004 == 0 {
             return None;
         }
-        // A new process may have truncated it.
+        // Read from the beginning if a new process has truncated the file.
         fatal_error(&tail(&file, if metadata.len() < self.start { 0 } else { self.start }))
     }
 }

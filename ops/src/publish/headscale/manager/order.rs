@@ -1,4 +1,5 @@
-//! Decides whether the order in which Headscale serves a region's entries is under control.
+//! Tracks whether the manager can control the order in which Headscale serves a region's entries, by compensating for Headscale's
+//! shuffle.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use crate::publish::map::Map;
 
 /// Maximum number of restarts to correct the order. One suffices, unless another map changes at the same time.
 const CORRECTIONS_MAX: u32 = 2;
-/// How long the debug page must fail, or work again, before that counts.
+/// How long Headscale's debug page must fail before it counts as lost, and how long it must work before it counts as back.
 const PAGE_LOST_AFTER: Duration = Duration::from_secs(10);
 const PAGE_BACK_AFTER: Duration = Duration::from_secs(60);
 
@@ -23,14 +24,14 @@ pub(super) struct Order {
     shuffle: Shuffle,
     /// The last run that has served the right order.
     verified: Option<Run>,
-    /// Restarts since then that should have corrected it.
+    /// The number of restarts since `verified` that should have corrected the order.
     corrections: u32,
     is_unpredictable: bool,
     page_error: Option<String>,
-    /// Since when the page has contradicted `page_error`.
+    /// Since when the debug page has been failing although `page_error` is unset, or working although it is set.
     #[serde(skip)]
     page_changed: Option<Instant>,
-    /// The page counts as soon as it works.
+    /// The debug page counts as back as soon as it works, without waiting for `PAGE_BACK_AFTER`.
     #[serde(skip)]
     is_page_forgiven: bool,
 }
@@ -54,7 +55,7 @@ impl Order {
         self.corrections += 1;
     }
 
-    /// Allows another attempt, after the operator has acted.
+    /// Clears the record of failures and allows another attempt, because the operator may have fixed the cause.
     pub(super) const fn forgive(&mut self) {
         self.verified = None;
         self.corrections = 0;

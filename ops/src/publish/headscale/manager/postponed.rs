@@ -28,7 +28,8 @@ impl Postponed {
         anyhow!(why)
     }
 
-    /// What to deliver in place of `delivered`. While `wanted` is postponed, the last good map still follows its faults.
+    /// Chooses the map that replaces `delivered`. While `wanted` is postponed, that is the last good map with the names and order
+    /// of `wanted`, so that failover still works.
     pub(super) fn choose(&self, wanted: &Map, delivered: &Map, now: Instant) -> anyhow::Result<Map> {
         let Some(why) = self.reason(wanted, now) else { return Ok(wanted.clone()) };
         let reordered = with_names_and_order(delivered, wanted);

@@ -28,7 +28,7 @@ pub(super) enum Purpose {
     Restart,
 }
 
-/// What a check has depended on.
+/// The process and the file versions that a check has depended on.
 #[derive(PartialEq, Eq)]
 pub(super) struct Inputs(Run, Vec<Option<(u64, i64, i64)>>);
 
@@ -73,7 +73,7 @@ impl Preflight {
         self.last = Some(Outcome { inputs, ended: Instant::now(), duration: began.elapsed(), failure });
     }
 
-    /// `process` is Headscale's, or the reason why it is unknown.
+    /// Checks that Headscale would start again. `process` is Headscale's process, or the reason why it is unknown.
     pub(super) async fn check(
         &mut self,
         config: &Config,

@@ -50,7 +50,8 @@ pub(super) async fn check_files(config: &Config, settings: &Settings, process: O
     check_contents(config, settings)
 }
 
-/// Headscale would create these again, in `configtest` too, and so lose every machine.
+/// Fails if the Noise key or the database file is missing. Headscale, and even `configtest`, would create a new one, and so lose
+/// every machine.
 fn check_state(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     let has_sqlite = config.text("database.type").is_some_and(|kind| kind.starts_with("sqlite"));
     let keys = [NOISE_KEY_FILE].into_iter().chain(has_sqlite.then_some("database.sqlite.path"));
@@ -60,7 +61,8 @@ fn check_state(config: &Config, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A listener outlives its address, but cannot be opened again without it.
+/// Fails if the machine has lost an address that Headscale listens on. An open listener survives that, but cannot be opened
+/// again.
 fn check_addresses(config: &Config) -> anyhow::Result<()> {
     let listeners = [
         ("listen_addr", true),
@@ -105,7 +107,7 @@ pub(super) async fn check_issuer(config: &Config, is_tested: bool) -> anyhow::Re
 fn check_certificate(chain: &Path, key: &Path) -> anyhow::Result<()> {
     let chain = text::read_pem(chain, "certificate")?;
     let key = text::read_pem(key, "private key")?.into_iter().next().context("there is no private key")?;
-    // Go accepts some keys and certificates that rustls does not support.
+    // Only a mismatch counts as an error, because Go accepts some keys and certificates that rustls does not support.
     let pair = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider());
     ensure!(!matches!(pair, Err(rustls::Error::InconsistentKeys(_))), "the key is not the certificate's");
     Ok(())
@@ -125,8 +127,10 @@ fn check_records(file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address.
-/// Without TLS, it may therefore never return after a restart.
+/// Fails if clients might not reconnect after a restart of Headscale.
+///
+/// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address. If Headscale has
+/// no TLS, the client may therefore never return.
 pub(super) fn check_clients_return(config: &Config) -> anyhow::Result<()> {
     let Some(Ok(url)) = config.text("server_url").map(Url::parse) else { return Ok(()) };
     let is_private = match url.host() {
@@ -150,7 +154,8 @@ pub(super) async fn remote_regions(config: &Config) -> anyhow::Result<Vec<OtherR
         let map = web::fetch(url, DERP_MAP_LEN_MAX).await.and_then(|body| Ok(DerpMap::from_json(&body)?));
         let mut map = map.with_context(|| format!("wait for {source}, or remove it from `derp.urls`"))?;
         if is_public_map(&source) {
-            // These are never the fleet's own, even if it lists the same servers.
+            // Clear the nodes, so that Tailscale's regions never count as the fleet's own, even if the fleet lists the same
+            // servers.
             for region in map.regions.values_mut() {
                 region.nodes.clear();
             }

@@ -20,7 +20,7 @@ use tokio::process::Command;
 
 use crate::publish::headscale::local::CONFIG_DIR;
 
-/// More than the kernel allows for arguments and variables by default.
+/// Size limit for a file in `/proc`. It is more than the kernel allows for arguments and variables by default.
 const PROC_FILE_LEN_MAX: usize = 8 << 20;
 /// `/proc` counts time in hundredths of a second.
 const TICK: Duration = Duration::from_millis(10);
@@ -69,7 +69,8 @@ impl Process {
         };
         let mounted = Path::new(CONFIG_DIR).join(config.file_name()?);
         let candidates = servers().filter(|dir| start_ticks(dir) == Some(ticks)).filter_map(|dir| Self::read(&dir).ok());
-        // The last of equals wins: the container's init process can have the same tick and arguments, but has the lower ID.
+        // On a tie, the highest process ID wins. The container's init process can have the same start tick and arguments, but has
+        // a lower ID.
         candidates.max_by_key(|process| process.sees(&mounted, config))
     }
 
@@ -83,7 +84,8 @@ impl Process {
         Ok(Self { dir: dir.to_owned(), arguments: read("cmdline")?, variables, account: None, is_like_this: false })
     }
 
-    /// The IDs are those of the socket, in case another process has taken over the process ID.
+    /// Reads the process's account. The user and group come from the socket's credentials, in case another process has reused the
+    /// process ID.
     fn read_account(&self, peer: &UCred) -> anyhow::Result<Account> {
         let (uid, gid) = (peer.uid(), peer.gid());
         let status = read_text(&self.dir.join("status"))?;
@@ -110,7 +112,7 @@ impl Process {
         self.dir.join(name)
     }
 
-    /// Whether its absolute path `theirs` leads to the file that is `ours` here.
+    /// Whether the absolute path `theirs`, as Headscale's process sees it, is the same file as the local path `ours`.
     pub(super) fn sees(&self, theirs: &Path, ours: &Path) -> bool {
         let inside = self.entry("root").join(theirs.strip_prefix("/").unwrap_or(theirs));
         inode(ours).is_some_and(|ours| inode(&inside) == Some(ours))
@@ -126,7 +128,7 @@ impl Process {
         let account = self.account.clone().context("it runs in a container")?;
         let (process, runtime) = (self.clone(), tokio::runtime::Handle::current());
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        // The change is permanent, so this cannot be a thread of the runtime's pool.
+        // The thread cannot regain its privileges, so it must not be one of the runtime's pool.
         std::thread::Builder::new().spawn(move || {
             let _runtime = runtime.enter();
             let entered = process.confine_thread(&account).context("failed to switch to its user");
@@ -222,7 +224,7 @@ pub(super) struct Program {
     inode: Option<(u64, u64)>,
 }
 
-/// Servers with the name of Headscale's process, apart from those that ran beside it.
+/// Recognises a new Headscale process: any server with the same process name, except those that already ran beside the old one.
 pub(super) struct Kind {
     name: String,
     others: Vec<PathBuf>,

@@ -27,21 +27,22 @@ use crate::publish::map::Map;
 const UNIT: &str = "headscale.service";
 /// `reset-failed` clears systemd's start limit, which would otherwise leave Headscale down after five quick restarts.
 const SYSTEMD_RESTART: &str = "systemctl reset-failed headscale.service; systemctl restart headscale.service";
-/// More than the 90 s after which systemd kills a service that does not stop.
+/// Time limit for the restart command. It exceeds the 90 s after which systemd kills a service that does not stop.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(100);
-/// Headscale's check for updates can hold up its start for 30 s.
+/// Time limit for a new Headscale process to answer. Its check for updates can delay its start by 30 s.
 const START_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a supervisor may take to start the next process.
 const SUPERVISOR_DELAY: Duration = Duration::from_secs(6);
 const START_INTERVAL: Duration = Duration::from_millis(100);
-/// Without the debug page, which opens last, a start counts once the main listener has been open for this long.
+/// If the debug page, which opens last, is unavailable, Headscale counts as started once its main listener has been open for this
+/// long.
 const SETTLING: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_LEN_MAX: usize = 64 << 20;
 /// The start time in the metrics is based on the time of boot, which the kernel rounds down to a second.
 const BOOT_ROUNDING: Duration = Duration::from_secs(1);
 
-/// One process of Headscale.
+/// Identifies one Headscale process by its start time.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) started: SystemTime,
@@ -54,7 +55,7 @@ pub(super) struct Server {
     instance: Option<Instance>,
 }
 
-/// What stays the same during a run.
+/// The facts about one Headscale process that do not change while it runs.
 struct Instance {
     run: Run,
     /// The process, or the reason why it is unknown.
@@ -88,7 +89,8 @@ impl Server {
         run_by_socket(config).await.is_none() && self.run_by_metrics(config).await.is_some()
     }
 
-    /// Identifies the process by the start time in its metrics. Headscale's systemd unit hides what that metric needs.
+    /// Identifies the process by the start time in its metrics. This does not work under Headscale's systemd unit, which hides
+    /// what that metric needs.
     async fn run_by_metrics(&mut self, config: &Config) -> Option<Run> {
         let metrics = self.page(config, "metrics").await?;
         let seconds: f64 = metrics.lines().find_map(|line| line.strip_prefix("process_start_time_seconds "))?.parse().ok()?;
@@ -106,7 +108,7 @@ impl Server {
         };
         config.working_dir = instance.working_dir.clone();
         config.running = instance.settings.clone();
-        // This comes after the variables, because one of them can move the listener.
+        // Read the debug page after applying the variables, because one of them can change its listener's address.
         if !config.running.has_page()
             && let Ok(listener) = self.listener(&config)
         {
@@ -175,7 +177,7 @@ impl Server {
         Ok(())
     }
 
-    /// Returns once a new process serves.
+    /// Restarts Headscale, and returns once a new process serves.
     pub(super) async fn restart(&mut self, config: &Config) -> anyhow::Result<Run> {
         ensure!(self.unit_state().await.as_deref() != Some("dead"), "headscale.service was stopped: start it");
         let old = self.run(config).await;

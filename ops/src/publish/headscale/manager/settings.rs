@@ -1,4 +1,4 @@
-//! What `link --manage` stores for the manager.
+//! The settings that `causeway link --manage` stores for the manager, the service that restarts Headscale with each new map.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ pub(crate) struct Settings {
     pub(crate) status_file: PathBuf,
     pub(crate) state_file: PathBuf,
     pub(crate) undo: Undo,
-    /// The directory of the copy, if not that of `config`.
+    /// The directory of the manager's copy of the map, if it is not that of `config`.
     #[serde(skip)]
     pub(crate) copy_dir: Option<PathBuf>,
     /// Headscale, if this process runs it.
@@ -40,7 +40,7 @@ pub(crate) struct Settings {
     pub(crate) child: Option<Arc<Child>>,
 }
 
-/// What the edit of Headscale's configuration has taken away.
+/// The settings that the manager's edit has removed from Headscale's configuration, kept so that the edit can be undone.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Undo {
     pub(super) urls: Vec<String>,
@@ -64,7 +64,7 @@ impl Settings {
         read().with_context(|| file.display().to_string())
     }
 
-    /// The map that Headscale reads.
+    /// The path of the manager's copy of the map, which Headscale reads.
     pub(crate) fn copy(&self) -> PathBuf {
         self.copy_dir.as_ref().map_or_else(|| self.config.with_file_name(COPY_NAME), |dir| dir.join(COPY_NAME))
     }

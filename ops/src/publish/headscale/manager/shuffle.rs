@@ -1,4 +1,5 @@
-//! Headscale's shuffle of each region's entries. It is the same at every start, while the regions keep their sizes.
+//! Learns and compensates for Headscale's shuffle of each region's entries. The shuffle is the same at every start, as long as
+//! the regions keep their sizes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::publish::map::{Entry, Map};
 pub(super) struct Shuffle(BTreeMap<u64, Vec<usize>>);
 
 impl Shuffle {
-    /// `None` unless the regions of `file` are served with exactly its entries.
+    /// Derives the shuffle from the `file` and the `served` map. `None` unless the regions of `file` are served with exactly its
+    /// entries.
     pub(super) fn between(file: &Map, served: &Map) -> Option<Self> {
         let mut regions = BTreeMap::new();
         for (id, region) in &file.regions {
@@ -23,7 +25,7 @@ impl Shuffle {
         Some(Self(regions))
     }
 
-    /// The file that is served as `wanted`. A region of another size stays as it is.
+    /// Reorders `wanted` so that Headscale's shuffle restores the wanted order. A region whose size has changed stays as it is.
     pub(super) fn cancel(&self, wanted: &Map) -> Map {
         let mut file = wanted.clone();
         for (id, region) in &mut file.regions {

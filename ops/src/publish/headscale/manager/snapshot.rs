@@ -1,4 +1,4 @@
-//! Replaces files like an editor, and puts them back after a failure.
+//! Replaces files while keeping their owner and permissions, and restores them after a failure.
 
 use std::fs::Metadata;
 use std::io::{self, Write};

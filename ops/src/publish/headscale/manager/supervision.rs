@@ -1,4 +1,5 @@
-//! Puts a Headscale that this process starts under the manager's control. Variables take the place of the edit to its file.
+//! Puts a Headscale that this process starts under the manager's control. Environment variables override its settings, so its
+//! configuration file is not edited.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::publish::map::{Entry, is_public_id};
 
 /// Headscale's first start waits this long for Tailscale's map.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The IDs that clients are likely to have as their home.
+/// The region IDs for a placeholder map: those that clients are likely to have as their home region.
 const USUAL_IDS: RangeInclusive<u64> = 900..=909;
 const UNUSED_ID: u64 = 65_534;
 
@@ -35,7 +36,7 @@ pub(crate) fn variables(config: &Config, settings: &mut Settings) -> anyhow::Res
     settings.undo.urls = urls.extract_if(.., |url| settings.drops_public_relays && is_public_map(url)).collect();
     // Headscale ignores an empty variable, but reads a space as an empty list.
     let mut values = vec![(PATHS, paths.join(" ")), (URLS, urls.join(" ") + " ")];
-    // The map at a URL would go stale without updates.
+    // Turn off automatic updates only if no URL remains, because the map at a URL would go stale without them.
     if urls.is_empty() {
         values.push((AUTO_UPDATE, "false".to_owned()));
     }
@@ -62,7 +63,8 @@ impl Manager {
         (!regions.is_empty()).then(|| DerpMap { regions, ..DerpMap::default() })
     }
 
-    /// The public regions that clients may have as their home, and that the link's map must keep. Call it before the first step.
+    /// The public regions that clients may have as their home, and that the map of `causeway link` must keep. Call this before
+    /// the manager's first `step`.
     pub(crate) fn dropped_regions(&self) -> Vec<RegionId> {
         let mut ids = Vec::new();
         if self.settings.drops_public_relays {
@@ -88,10 +90,11 @@ impl Manager {
     }
 }
 
-/// Regions without relays, because Headscale does not start with an empty map. From 0.30 on, each region needs an entry too.
+/// A map of regions without relays, because Headscale does not start with an empty map. From Headscale 0.30 on, each region needs
+/// an entry too.
 ///
-/// An idle client may never redial a home that has left the map and returned, but it does redial one that has changed. So these have
-/// the usual IDs, unless they could replace the regions of another map.
+/// An idle client may never redial a home region that has left the map and returned, but it does redial one that has changed.
+/// These regions therefore have the usual IDs, unless they could replace the regions of another map.
 fn placeholder(config: &Config) -> DerpMap {
     let has_other_map = !config.list(PATHS).is_empty() || !config.list(URLS).iter().all(|url| is_public_map(url));
     let ids = if has_other_map { UNUSED_ID..=UNUSED_ID } else { USUAL_IDS };

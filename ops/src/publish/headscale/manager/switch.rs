@@ -77,7 +77,7 @@ impl Edit {
             );
             derp.paths.push(file.display().to_string());
         }
-        // The backup has the original layout, but lacks later edits.
+        // Edit the backup if it lacks no later edit by the operator, because it has the file's original layout.
         let backup = input::read_string(settings.backup()).unwrap_or_default();
         let is_backup_current = Derp::of(&old).write(&old.file, &backup).is_ok_and(|text| text == old_text);
         let new_text = derp.write(&old.file, if is_backup_current { &backup } else { &old_text })?;
@@ -183,7 +183,7 @@ impl Manager {
         &self.status
     }
 
-    /// Makes the edit, and delivers the map that `publish` writes to the link's file.
+    /// Applies the edit, and delivers the map that `publish` writes to the map file of `causeway link`.
     pub(crate) async fn take_over(
         &mut self,
         edit: &mut Edit,
@@ -236,12 +236,12 @@ impl Manager {
             snapshot::write(&self.settings.backup(), edit.old_text.as_bytes(), &edit.old.file.metadata()?, SystemTime::now())?;
         }
         write_atomically(settings_file, &serde_json::to_string_pretty(&self.settings)?, 0o600)?;
-        // A new command is tried now, and not at the first failover.
+        // Skip the restart only if the restart command is unchanged too. A new command is tested now, not at the first failover.
         if edit.is_empty() && stored.is_some_and(|stored| stored.restart_command == self.settings.restart_command) {
             return Ok(());
         }
         self.check_edits(&edit.old.reloaded()?, run).await?;
-        // The copy exists before the configuration names it.
+        // Write the copy first, so that it exists before the configuration names it.
         self.write_copy(&wanted)?;
         edit.apply(snapshots)?;
         self.deliver(&edit.new, &wanted, Reason::Change).await?;
@@ -253,7 +253,7 @@ impl Manager {
         self.check_served()
     }
 
-    /// Undoes the edit, after `publish` has written a map without failover entries to the link's file.
+    /// Undoes the edit, after `publish` has written a map without failover entries to the map file of `causeway link`.
     pub(crate) async fn release(
         mut self,
         edit: &mut Edit,
@@ -280,8 +280,10 @@ impl Manager {
         }
     }
 
-    /// Leaves only what an unmanaged Headscale may read. Our copies and aliases would replace the public regions, and it would
-    /// shuffle failover entries to the front. The link has removed those, unless the fleet did not answer.
+    /// Reduces the map file of `causeway link` to what an unmanaged Headscale may read.
+    ///
+    /// Our copies and aliases of Tailscale's public regions would replace the real ones, and Headscale would shuffle failover
+    /// entries to the front. `causeway link` has already removed the failover entries, unless the fleet did not answer.
     fn reduce_link_file(&self, is_published: bool) -> anyhow::Result<()> {
         let published = &link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
         let map = if is_published {

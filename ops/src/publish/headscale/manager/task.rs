@@ -20,7 +20,8 @@ use crate::publish::map::Map;
 
 pub(super) const FILE_INTERVAL: Duration = Duration::from_millis(100);
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
-/// When a map is tried again: after a restart that did nothing, and after Headscale has started only without that map.
+/// Delays before a failed map is tried again: `RETRY_IGNORED` if the restart had no effect, and `RETRY_FATAL` if Headscale
+/// started only without that map.
 const RETRY_IGNORED: Duration = Duration::from_secs(60);
 const RETRY_FATAL: Duration = Duration::from_secs(3600);
 
@@ -64,13 +65,13 @@ impl Manager {
         }
     }
 
-    /// Delivers the link's map if it can, and updates the status.
+    /// Delivers the map from `causeway link` if possible, and updates the status.
     pub(crate) async fn step(&mut self) {
         let outcome = self.reconcile().await;
         self.report(outcome.err());
     }
 
-    /// Restarts Headscale until it serves the link's map, or something stands in the way.
+    /// Restarts Headscale until it serves the map from `causeway link`, or until something prevents that.
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         while let Some(seen) = self.look().await? {
             let decision = self.decide(&seen)?;
@@ -88,7 +89,7 @@ impl Manager {
         Ok(())
     }
 
-    /// `None` if there is nothing to decide now. Fails if Headscale must not be restarted.
+    /// Observes Headscale. Returns `None` if there is nothing to decide now, and fails if Headscale must not be restarted.
     async fn look(&mut self) -> anyhow::Result<Option<Seen>> {
         self.write_copy(&self.state.copied)?;
         let config = self.settings.load_config()?;
@@ -153,7 +154,7 @@ impl Manager {
             self.state.is_uncertain = false;
             return Ok(());
         }
-        // Without a process, the next one reads the copy, whether the manager or the operator starts it.
+        // If no process runs, the next one reads the restored copy, whether the manager or the operator starts it.
         self.state.is_uncertain = current.is_some();
         self.absence.count_rescue(Instant::now());
         self.restart(config).await

@@ -46,7 +46,7 @@ impl Tour<'_, '_> {
         for number in FIRST_NUMBER..FIRST_NUMBER + PACKETS {
             latencies.extend(src.send(dst, number).await?);
         }
-        // The nodes' own probes may add a few.
+        // The count may exceed `PACKETS`, because the nodes' own probes are forwarded too.
         let (arrived, forwarded) = (latencies.len() as u64, self.forwarded_by(transit).await?.saturating_sub(before));
         if arrived != PACKETS || forwarded < PACKETS {
             let path = trace.path();
@@ -72,7 +72,7 @@ impl Tour<'_, '_> {
     /// How many packets a node has forwarded between two others, by its own metrics.
     async fn forwarded_by(&self, node: &FleetNode) -> anyhow::Result<u64> {
         let url = node.listeners.metrics.parse().with_context(|| format!("{} has no URL for its metrics", node.name))?;
-        // The machine may have no root certificates, without which there is no client.
+        // Pass the fleet's CA, because the HTTP client cannot be built without a root certificate, and the machine may have none.
         let client = web::client(&url, Some(Trust::ca_file(&self.ready.ca_file)?), CALL_TIMEOUT)?;
         let (_, _, metrics) = web::send(&node.name, client.get(url), METRICS_LEN_MAX).await?;
         let value = |line: &str| line.strip_prefix(TRANSIT_COUNTER)?.trim().parse::<u64>().ok();
