@@ -105,7 +105,6 @@ impl<'a> Sources<'a> {
     /// answers.
     ///
     /// # Errors
-    ///
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
     async fn fetch_from_any(&mut self, published: &Map) -> Result<Map, Failure> {
         let mut failures = Vec::new();

@@ -161,7 +161,6 @@ impl DevFleet {
     /// Creates the fleet's files, and takes the lock that keeps its nodes running. Starts no node.
     ///
     /// # Errors
-    ///
     /// If the directory is in use or not empty, or a file cannot be created.
     pub(crate) fn lay_out_nodes(args: &DevRunArgs, specs: Vec<NodeSpec>, progress: Progress) -> anyhow::Result<Self> {
         if let Some(file) = &args.derp_mesh_key_file

@@ -17,7 +17,6 @@ use crate::install::local::{background, node, prepare};
 /// `remove`.
 ///
 /// # Errors
-///
 /// If it cannot be started.
 pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Result<Identity> {
     let mut command = std::process::Command::new(node::causeway()?);
