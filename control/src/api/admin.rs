@@ -1,4 +1,4 @@
-//! What operators may do through a node.
+//! The actions that operators can take on the fleet through a node, such as evictions, maintenance leases and recovery.
 
 mod backup;
 mod derp_map;
@@ -30,36 +30,36 @@ use crate::raft::NotDone;
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub(crate) fleet: Arc<Fleet>,
-    /// What the operator has signed who asks.
+    /// The signed order of the operator who makes the request, if there is one.
     pub(crate) signed: Option<Arc<v1::SignedOrder>>,
 }
 
-/// What an operator accepts that an eviction costs.
+/// The consequences of an eviction that the operator has agreed to accept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EvictionCost {
-    /// The node is alive: its clients are thrown out.
+    /// Evict the node even if it is running, which disconnects its clients.
     pub alive: bool,
-    /// The voters that are left are no majority: nothing of the fleet can be changed any more.
+    /// Evict the node even if the remaining voters have no quorum, after which the fleet accepts no more changes.
     pub lose_quorum: bool,
 }
 
 /// A committed claim, as a consistent read returns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommittedClaim {
-    /// When and by whom it was minted.
+    /// When and by which node the claim was made.
     pub rank: Rank,
     /// The owner's epoch.
     pub epoch: Epoch,
-    /// Whether the client calls it its home.
+    /// Whether the client has marked this connection as its home.
     pub home: bool,
-    /// It is connected to a stock derper that the node watches.
+    /// Whether the client is connected to an upstream derper that the node watches.
     pub behind_derper: bool,
     /// Raft has fenced the owner's epoch.
     pub fenced: bool,
 }
 
 impl Admin {
-    /// Does one thing for an operator who has signed it: then it counts whichever node he asks.
+    /// Returns a handle whose change carries an operator's signed order. The leader accepts a signed change through any node.
     #[must_use]
     pub fn signed(&self, signed: Option<v1::SignedOrder>) -> Self {
         Self { signed: signed.map(Arc::new), ..self.clone() }
@@ -78,7 +78,7 @@ impl Admin {
         }
     }
 
-    /// Forms a fleet, once; on a formed fleet it only reports, unless `change_voters` is set.
+    /// Forms a fleet. If one exists already, reports it, or changes it if `change_voters` or `change_access` is set.
     ///
     /// # Errors
     /// [`AdminError`], naming what is missing.
@@ -87,7 +87,7 @@ impl Admin {
         init_cluster(&self.fleet, request).await
     }
 
-    /// All claims that Raft has committed on a key, by a quorum round trip, greatest rank first.
+    /// Reads all committed claims on a key, highest rank first. The read is linearizable, so it takes a round trip to a quorum.
     ///
     /// # Errors
     /// [`AdminError::Unavailable`] without a quorum.
@@ -107,7 +107,8 @@ impl Admin {
             .claims
             .iter()
             .filter_map(|claim| Some((claim, u8::try_from(claim.kind).ok().and_then(ClaimKind::from_bits)?)))
-            // A leader of an older release answers for the DERP client of these bytes.
+            // A leader of an older release ignores the key space and returns the claims on the DERP client key with the same
+            // bytes. Discard those.
             .filter(|(_, kind)| kind.space() == key.space())
             .map(|(claim, kind)| committed(claim, kind).ok_or_else(|| unavailable("the leader's answer is malformed")))
             .collect()
@@ -127,7 +128,8 @@ impl Admin {
             .collect()
     }
 
-    /// Changes how this node's region is called and where it lies, here and then in the fleet and its DERP map.
+    /// Changes the name and coordinates of this node's region. The change is applied locally first, and then reaches the fleet
+    /// and its DERP map.
     pub fn describe_region(&self, name: &str, latitude: Option<f64>, longitude: Option<f64>) {
         self.fleet.directory.change_own_record(|record| {
             if let Some(region) = &mut record.region {
@@ -153,7 +155,7 @@ impl Admin {
         });
     }
 
-    /// The one node that an operator means by a name or an id.
+    /// Resolves a node name or ID given by an operator to exactly one node.
     ///
     /// # Errors
     /// [`AdminError::NotFound`] if there is none; [`AdminError::Invalid`] with the ids of all if several have the name.
@@ -187,9 +189,10 @@ impl Admin {
         self.fleet.usability.set_stopping();
     }
 
-    /// Lets another voter lead the fleet, if this node does and there is one: before it ends, so that nobody waits for an election.
+    /// Transfers leadership to another voter, if this node is the leader and one is available. Call it before shutdown, so that
+    /// the fleet need not wait for an election.
     ///
-    /// Returns after some moments, whatever came of it.
+    /// Returns after at most `HANDOVER_TIMEOUT`, whether or not the transfer has succeeded.
     pub async fn hand_over_leadership(&self) {
         if let Some(heir) = self.fleet.heir_of_leadership() {
             let handed_over = tokio::time::timeout(HANDOVER_TIMEOUT, self.fleet.consensus.hand_over_to(heir)).await;
@@ -210,14 +213,16 @@ impl Admin {
         self.fleet.take_lease(reason, self.signed.as_deref()).await
     }
 
-    /// Keeps the lease that this node has just taken from ending while it serves, until the returned value is dropped.
+    /// Keeps this node's maintenance lease active until the returned value is dropped. A lease normally ends once its holder has
+    /// served clients for a few seconds.
     #[doc(hidden)]
     #[must_use]
     pub fn hold_lease(&self, reason: Reason<'_>) -> impl Send + use<> {
         self.fleet.usability.hold_lease(self.fleet.own_lease(reason))
     }
 
-    /// Lets the next process serve sooner, if it starts right after this one has exited.
+    /// Writes the restart marker, which lets the next process skip its startup queries if it starts right after this one has
+    /// exited.
     #[doc(hidden)]
     pub fn expect_restart(&self) {
         if !self.fleet.view.clock().is_corrected()
@@ -230,16 +235,17 @@ impl Admin {
         }
     }
 
-    /// Gives up this node's maintenance lease, and cancels the eviction that it may entail.
+    /// Releases this node's maintenance lease. If the lease would lead to the node's eviction, cancels that too.
     ///
     /// # Errors
-    /// [`AdminError`] if the eviction could not be cancelled. It then is once the node has served for some seconds.
+    /// [`AdminError`] if the eviction could not be cancelled. It is then cancelled once the node has served clients for a few
+    /// seconds.
     #[doc(hidden)]
     pub async fn release_lease(&self) -> Result<(), AdminError> {
         self.fleet.release_lease().await
     }
 
-    /// One round trip over the mesh to a node, by name or id.
+    /// Measures the round-trip time over the mesh to a node, given by name or ID.
     ///
     /// # Errors
     /// [`AdminError::NotFound`] for an unknown node, [`AdminError::Unavailable`] if it does not answer.
@@ -264,7 +270,7 @@ impl Admin {
         within(CALL_TIMEOUT, client.describe(request)).await.map(drop).map_err(unavailable)
     }
 
-    /// Evicts a node, if that costs no more than the operator accepts.
+    /// Evicts a node, unless that has a consequence which the operator has not `accepted`.
     ///
     /// # Errors
     /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as for any change of the fleet.
@@ -283,16 +289,17 @@ impl Admin {
             let why: Vec<String> = alive.into_iter().chain(frozen).collect();
             return Err(AdminError::Refused(format!("{}. To proceed, add {}", why.join("; and "), flags.join(" "))));
         }
-        // Without need for it the old way is taken, which leaders of older releases know too.
+        // Use `EvictAtAnyCost` only if quorum would really be lost, because leaders of older releases support only `EvictNode`.
         let at_any_cost = accepted.lose_quorum && self.fleet.majority_without(id).is_some();
         let change = if at_any_cost { Change::EvictAtAnyCost(id.0) } else { Change::EvictNode(id.0) };
         self.change(change).await.map(|()| id)
     }
 
-    /// Begins a recovery from lost quorum: this node becomes the only voter, and the voters that are down are evicted. Returns those.
+    /// Begins a recovery from lost quorum: this node becomes the only voter, and the voters that are down are evicted. Returns
+    /// the evicted voters.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] if that is not needed, or says what it costs unless that is `accepted`.
+    /// [`AdminError::Refused`] if no recovery is needed, or with a description of the possible loss if `accepted` is false.
     pub fn recover(&self, accepted: bool) -> Result<Vec<NodeId>, AdminError> {
         self.fleet.recover(accepted)
     }

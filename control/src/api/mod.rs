@@ -1,4 +1,4 @@
-//! What the node calls: starting the control plane, operators' actions, the status, the DERP map and metrics.
+//! The interface that the rest of the node uses: control plane startup, operator actions, status, the DERP map and metrics.
 
 #[doc(hidden)]
 pub mod admin;

@@ -17,7 +17,8 @@ pub fn mesh_key_file(data_dir: &Path) -> PathBuf {
     data_dir.join(MESH_KEY_FILE)
 }
 
-/// The incarnation under which a machine was enrolled. Zero if it got its mesh key in another way.
+/// The ID that distinguishes this machine from earlier ones of the same name, derived from its enrolment nonce. Zero if the
+/// machine got its mesh key without enrolment.
 #[must_use]
 pub fn incarnation(data_dir: &Path) -> Incarnation {
     let text = input::read_string(data_dir.join(INCARNATION_FILE)).unwrap_or_default();

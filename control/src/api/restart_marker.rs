@@ -13,7 +13,8 @@ use causeway_secret_file::input;
 
 const FILE: &str = "restart";
 const VERSION: u32 = 1;
-/// The maximum age of a valid marker. It is too short for a machine to boot from an image of the disk.
+/// The maximum age of a valid marker. No machine can boot from an image of the disk this quickly, so a marker in such a clone has
+/// expired.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The marker's contents. They include the directory's inode, which differs in a copy.
@@ -22,7 +23,7 @@ fn content(data_dir: &Path, next_epoch: u64) -> io::Result<String> {
     Ok(format!("{VERSION} {next_epoch} {} {}\n", dir.dev(), dir.ino()))
 }
 
-/// Writes the marker. It is not synced, because it is void after a power cut anyway.
+/// Writes the marker. It is not synced to disk, because it would have expired after a power cut anyway.
 pub(crate) fn write(data_dir: &Path, exiting: Epoch) -> io::Result<()> {
     fs::write(data_dir.join(FILE), content(data_dir, exiting.0 + 1)?)
 }

@@ -1,4 +1,4 @@
-//! Starts the control plane: the one place that wires its parts.
+//! Starts the control plane: creates its components, connects them and spawns their tasks.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,6 +45,8 @@ use crate::watch::{Follower, WatchMetrics, WatchService};
 /// # Errors
 /// The errors that the node's start would return.
 pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
+    // `is_of` returns whether this node has used the directory before, and fails if another node has. There is nothing more to
+    // check in an unused directory, or if a pending rejoin will discard the fleet's state.
     if is_of(path, name)? && fleet::rejoin::requested(path)?.is_none() {
         refuse_evicted(path)?;
         let key = path.join(NODE_KEY_FILE);
@@ -57,7 +59,7 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Why the node of this data directory would start without Raft, and the remedy. Changes nothing.
+/// If the node of this data directory would have to start without Raft, returns the reason and the remedy. Changes nothing.
 #[doc(hidden)]
 #[must_use]
 pub fn check_raft_files(path: &Path) -> Option<String> {
@@ -86,7 +88,8 @@ impl ControlPlane {
         Self::start_boxed(config, deps).await
     }
 
-    /// An `async fn` is compiled into each crate that awaits it, and this one brings all of Raft and gRPC along. The box keeps them here.
+    /// Boxes the startup future so that it is compiled only in this crate. An `async fn` is compiled into each crate that awaits
+    /// it, and this one pulls in all of Raft and gRPC.
     #[inline(never)]
     fn start_boxed(config: Config, deps: Deps) -> BoxFuture<'static, Result<Handles, StartError>> {
         Box::pin(Self::start_parts(config, deps))
@@ -98,10 +101,11 @@ impl ControlPlane {
         refuse_evicted(dir.path())?;
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
         let mut counter = EpochCounter::next(dir.epoch_file())?;
-        // If the disk refuses the epoch, Raft reports that, and does not start until it is stored.
+        // Failing to persist the epoch is not fatal here: Raft reports the error, and does not start until the write succeeds.
         let is_epoch_stored = counter.ensure_stored().is_ok();
         let mut own = describe_ourselves(&config, &key, &counter)?;
-        // A restart does not undo the switch to the next key: peers that have finished the rotation refuse the old one.
+        // If this node had already switched to the next mesh key before the restart, keep using it: peers that have finished the
+        // rotation refuse the old key.
         let trust = match &config.mesh_key_next {
             Some(next) if dir.is_next_key_in_use(FleetCa::derive(next).fingerprint()) => {
                 FleetTrust::new(next, Some(&config.mesh_key))
@@ -128,13 +132,16 @@ impl ControlPlane {
         let has_marker = restart_marker::take(dir.path(), own.epoch).unwrap_or(false);
         let is_quick_restart = has_marker && is_epoch_stored && !starting.is_new && config.mesh_key_next.is_none();
         let mut answers = if is_quick_restart { Default::default() } else { starting.ask_seeds().await? };
-        // The fleet may have finished a key rotation whose last step was forgotten here.
+        // If the seeds reject the current mesh key and a next key is configured, the fleet may have finished a key rotation
+        // without this node's key file being replaced. Retry with the next key.
         if let Some(next) = config.mesh_key_next.as_ref().filter(|_| answers.refuse_our_key()) {
             mesh_tls.set_trust(FleetTrust::new(next, Some(&config.mesh_key)));
             answers = starting.ask_seeds().await?;
         }
+        // A new node refuses to start if every seed refused it and one of them has a different mesh key.
         starting.judge(&answers)?;
-        // The members may know a higher epoch than this disk has, or show that this node's clock is wrong.
+        // Also query the members from the last checkpoint that are not seeds. They may have seen a higher epoch of this node than
+        // its disk holds, or show that its clock is wrong.
         if !is_quick_restart && (!is_epoch_stored || !answers.are_conclusive()) {
             let members = storage.checkpoint(own.id()).unwrap_or_default().fleet.nodes;
             let others = members.into_values().filter(|node| node.node_id != own.id().0).map(|node| node.mesh_addr);
@@ -142,14 +149,16 @@ impl ControlPlane {
             answers.extend(Starting { seeds: &unasked, ..starting }.ask_seeds().await?);
         }
         if let Some(seen) = answers.highest.filter(|seen| seen.boot_id != own.boot_id) {
+            // A peer has seen another process of this node, so make sure that the new epoch is higher than that one's. A write
+            // error can be ignored: the epoch is still raised in memory, and Raft does not start until it is stored.
             drop(counter.pass(seen.epoch));
             own.epoch = counter.epoch();
         }
 
         let (id, region) = (own.id(), own.record.region.as_ref().map_or(0, |region| region.id));
         let view = Arc::new(PresenceView::new(id, causeway_proto::id::RegionId(region)));
-        // Correct the clock before the log is replayed and the first client arrives, because the hybrid clock never
-        // goes back.
+        // Correct the clock before the log is replayed and the first client arrives, because the hybrid clock that timestamps
+        // claims never moves backwards.
         let clocks = answers.peer_clocks();
         view.clock().synchronise(crate::watch::micros((deps.clock)()), clocks.correction_us());
         let owner_log = OwnerLog::new(id, own.epoch, own.boot_id, Arc::clone(&view));
@@ -306,7 +315,7 @@ async fn follow_state(fleet: Arc<Fleet>, mesh_tls: Arc<MeshTls>, cancel: tokio_u
     }
 }
 
-/// Runs the view's sweep on a blocking thread whenever it has work.
+/// Runs `PresenceView::sweep` on a blocking thread whenever the view has work for it.
 async fn sweep_presence(view: Arc<PresenceView>, cancel: tokio_util::sync::CancellationToken) {
     while cancel.run_until_cancelled(view.sweep_needed()).await.is_some() {
         let view = Arc::clone(&view);
@@ -316,7 +325,8 @@ async fn sweep_presence(view: Arc<PresenceView>, cancel: tokio_util::sync::Cance
     }
 }
 
-/// Stops the process when presence shows a higher epoch under this node's id.
+/// Stops the process when the presence view shows a higher epoch for this node's ID, which means that another process has taken
+/// over its identity.
 async fn stop_when_superseded(fleet: Arc<Fleet>, cancel: tokio_util::sync::CancellationToken) {
     let mut superseded = fleet.view.superseded();
     let seen = cancel.run_until_cancelled(superseded.wait_for(Option::is_some)).await;

@@ -1,4 +1,4 @@
-//! What operators see of the control plane: from what this node knows, without waiting for anybody.
+//! Reports the state of the control plane to operators. Answers are built from this node's local state.
 
 mod observations;
 mod outages;
@@ -27,16 +27,16 @@ use crate::raft::Group;
 pub use observations::ProbeTarget;
 pub(crate) use outages::log_outages;
 
-/// Answers operators' questions about fleet and Raft from what this node knows; never waits.
+/// Answers operators' queries about the fleet and Raft. Only `raft_status_with_leader` waits for another node.
 #[derive(Debug, Clone)]
 pub struct Status {
     pub(crate) fleet: Arc<Fleet>,
 }
 
-/// Raft's group with what this node hears of it.
+/// The Raft group, together with which of its members this node can reach.
 struct Seen {
     group: Group,
-    /// Only if it is heard: Raft itself remembers a dead leader until there is another.
+    /// The leader, if this node can reach it directly. Raft itself keeps naming a dead leader until another one is elected.
     leader: Option<NodeId>,
     /// The voters that this node cannot reach, or that do not follow the log.
     unreachable: Vec<NodeId>,
@@ -50,19 +50,19 @@ impl Status {
         self.fleet.fleet_id()
     }
 
-    /// The certificate of the operators' CA as the fleet has it (DER), and, while it is being changed, that of the one before.
+    /// The DER certificates of the fleet's operator CAs: the current one and, during a CA rotation, the previous one.
     #[must_use]
     pub fn operator_cas(&self) -> Vec<bytes::Bytes> {
         self.fleet.consensus.machine().read(|state| state.fleet.operator_cas().cloned().collect())
     }
 
-    /// The name of the operator who signed something for this fleet a moment ago.
+    /// The name of the operator who signed this order, if the signature is valid for this fleet and recent.
     #[must_use]
     pub fn signer(&self, signed: &v1::SignedOrder) -> Option<String> {
         self.fleet.signer(signed)
     }
 
-    /// Whether an operator has signed that this node be drained just so.
+    /// Whether an operator has signed an order for exactly this drain of this node.
     #[doc(hidden)]
     #[must_use]
     pub fn is_drain_ordered(&self, drain: &v1::Drain) -> bool {
@@ -90,7 +90,8 @@ impl Status {
         let seen = self.group();
         let (nodes, mut findings) = self.judge_nodes(&seen);
         findings.extend(self.warnings(&seen.group));
-        // Maintenance is among the problems, because rollouts and scripts wait for `healthy` before they take the next node.
+        // Maintenance counts as a problem, not a warning, because rollouts and scripts wait for `healthy` before they take the
+        // next node out of service.
         let (warnings, problems): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.severity == Severity::Warning);
         let [problems, warnings]: [Vec<String>; 2] =
             [problems, warnings].map(|findings| findings.into_iter().map(|finding| finding.message.clone()).collect());
@@ -119,7 +120,7 @@ impl Status {
             signed_changes: state.signed_changes,
             former_operator_ca_der: state.former_operator_ca.clone(),
             mesh_key_rotation: self.fleet.rotation.progress(),
-            // The node adds it from the findings.
+            // The caller fills this in from the findings.
             health: None,
         };
         (status, findings)
@@ -132,7 +133,7 @@ impl Status {
         self.judge_nodes(&self.group()).0
     }
 
-    /// Every node's summary in the order of their names, and the fleet's failures followed by the nodes' findings.
+    /// Returns each node's summary, in order of node name, and the findings: first those of the fleet, then those of each node.
     fn judge_nodes(&self, seen: &Seen) -> (Vec<v1::NodeSummary>, Vec<Finding>) {
         let owners: BTreeMap<NodeId, OwnerStatus> =
             self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();
@@ -156,14 +157,15 @@ impl Status {
         self.fleet.verdicts().map(|(node, verdict)| (node, verdict.availability)).collect()
     }
 
-    /// The [failing](v1::Availability::Failing) nodes on which several probers agree, and those that were when they went down.
+    /// The nodes that several probers agree are [failing](v1::Availability::Failing), including those that were failing when they
+    /// went down.
     #[doc(hidden)]
     #[must_use]
     pub fn broken_listeners(&self) -> Vec<NodeId> {
         self.fleet.verdicts().filter(|(_, verdict)| verdict.listener == Service::Broken).map(|(node, _)| node).collect()
     }
 
-    /// Whether the fleet has several relays, and all that run refuse clients for this reason.
+    /// Whether the fleet has several running relays, and all of them refuse clients for the reason `code`.
     #[doc(hidden)]
     #[must_use]
     pub fn is_shared_refusal(&self, code: Code) -> bool {
@@ -198,7 +200,7 @@ impl Status {
         }
     }
 
-    /// What clients type to reach the doors of each node, by the nodes' names. Who has none is left out.
+    /// Each node's client connection strings, by node name and then by protocol. Nodes that publish none are omitted.
     #[must_use]
     pub fn doors(&self) -> BTreeMap<String, Published> {
         let nodes = self.fleet.directory.nodes();
@@ -222,7 +224,7 @@ impl Status {
         regions.into_values().collect()
     }
 
-    /// This node's part in Raft.
+    /// The state of Raft on this node.
     #[doc(hidden)]
     #[must_use]
     pub fn raft_status(&self) -> v1::RaftStatus {
@@ -237,7 +239,8 @@ impl Status {
         status
     }
 
-    /// As [`Self::raft_status`], with what only the leader knows of the members, if it tells that in time.
+    /// Like [`Self::raft_status`], but adds each member's replication progress, which only the leader knows. That is omitted if
+    /// the leader does not answer in time.
     #[doc(hidden)]
     pub async fn raft_status_with_leader(&self) -> v1::RaftStatus {
         let mut status = self.raft_status();
@@ -265,7 +268,7 @@ impl Status {
         status
     }
 
-    /// What this node knows of each other node's streams; the node fills in `link_up`.
+    /// The state of the watch stream from each other node. The caller fills in `link_up`.
     #[doc(hidden)]
     #[must_use]
     pub fn peer_statuses(&self) -> Vec<v1::PeerStatus> {
@@ -289,7 +292,7 @@ impl Status {
         nodes.others().map(peer).collect()
     }
 
-    /// Whether the fleet may use a feature already: all its nodes know it, now and later.
+    /// Whether the fleet's feature level allows `feature`, which means that all current and future members support it.
     #[must_use]
     pub fn may(&self, feature: Feature) -> bool {
         self.fleet.may(feature)
@@ -302,7 +305,7 @@ impl Status {
         self.fleet.rotation.keys().fingerprints()
     }
 
-    /// This node.
+    /// This node's ID.
     #[must_use]
     pub fn own(&self) -> NodeId {
         self.fleet.own.id()
@@ -353,7 +356,7 @@ impl Status {
         Seen { leader, quorum, unreachable, group }
     }
 
-    /// What there is of doors whose clients have no DERP keys.
+    /// The number of claimed keys of each protocol other than DERP. Protocols without any are omitted.
     fn held(&self) -> BTreeMap<String, u64> {
         let kinds = [
             (KeySpace::Certificate, "tx3 targets"),

@@ -1,4 +1,5 @@
-//! The epoch counter: raised and synced at each start, so that peers can tell this process's claims from its predecessor's.
+//! The epoch counter, which numbers the processes of a node. It is incremented and synced to disk at each start, so that peers
+//! can distinguish this process's claims from its predecessor's.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,7 +11,8 @@ use causeway_secret_file::input;
 use crate::base::durable::write_durably;
 use crate::base::log_target;
 
-/// Starts that a restored backup of the counter may have missed.
+/// How far a peer's view of this node's epoch may plausibly be ahead of the stored counter: the most starts that a restored
+/// backup can have missed.
 pub const EPOCH_AHEAD_MAX: u64 = 1 << 20;
 
 /// Why the epoch counter cannot be used.
@@ -58,14 +60,15 @@ impl EpochCounter {
         Ok(Self { epoch: Epoch(Self::last(&path)?.0 + 1), path, is_stored: false })
     }
 
-    /// Stores this process's epoch, unless that is done.
+    /// Writes this process's epoch to disk, unless it is already stored.
     pub(crate) fn ensure_stored(&mut self) -> io::Result<()> {
         if self.is_stored {
             return Ok(());
         }
         let text = format!("{}\n", self.epoch);
         let stored = write_durably(&self.path, text.as_bytes());
-        // Most full file systems still overwrite a block in place, which keeps the next process from reusing this epoch.
+        // If the disk is full, overwrite the file in place, which most file systems still allow. That keeps the next process from
+        // reusing this epoch. The original error is still returned.
         if stored.as_ref().is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) {
             let mut file = fs::File::options().write(true).open(&self.path)?;
             file.write_all(text.as_bytes())?;
@@ -96,8 +99,10 @@ impl EpochCounter {
         self.epoch
     }
 
-    /// Takes the epoch after the highest one that peers have seen under this node's id; does nothing if ours is higher already, or if
-    /// theirs is further ahead than [`EPOCH_AHEAD_MAX`], because no backup is so old.
+    /// Advances the epoch past `highest_seen`, the highest one that peers have seen for this node's ID.
+    ///
+    /// Does nothing if the epoch is already higher, or if `highest_seen` is more than [`EPOCH_AHEAD_MAX`] ahead, because no
+    /// backup is that old.
     ///
     /// # Errors
     /// [`EpochError::Io`], naming the file. The epoch is then raised in memory only.

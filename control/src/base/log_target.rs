@@ -1,7 +1,7 @@
-//! The log targets of the modules that moved into a layer in release 0.6.0.
+//! Fixed log targets for the modules whose path changed in release 0.6.0.
 //!
-//! A target defaults to the module's path. Operators name targets in `log.filter` and in log queries, so these modules keep the
-//! path that they had before.
+//! A target defaults to the module's path. Operators name targets in `log.filter` and in log queries, so these modules keep
+//! logging under their old paths.
 
 pub(crate) const ADMIN: &str = "causeway_control::admin";
 pub(crate) const DATA_DIR: &str = "causeway_control::data_dir";

@@ -14,12 +14,13 @@ use tonic::transport::Server;
 use crate::base::identity::{MeshStream, MeshTls, PeerIdentity, PeerStream};
 use crate::base::peers::{CONNECTION_WINDOW, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
 
-/// The dialling side detects failures. These pings only free dead connections, and keep idle ones in the tables of firewalls.
+/// Interval between the server's HTTP/2 pings. The dialling side detects failures, so these pings only free dead connections and
+/// keep idle ones in the state tables of firewalls.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
 
-/// Concurrent streams, and so requests, per connection.
+/// Maximum number of concurrent streams, and therefore requests, per connection.
 pub const STREAMS_MAX: u32 = 256;
-/// Bytes of a request's header list.
+/// Maximum size of a request's header list, in bytes.
 pub const HEADER_LIST_MAX: u32 = 16 << 10;
 
 /// Serves `routes` on every connection of `incoming`; each request carries its [`PeerIdentity`] in its extensions. A connection ends
@@ -38,7 +39,8 @@ pub async fn serve(
     serve_peers(incoming.map(move |(stream, peer)| PeerStream::new(stream, peer, Arc::clone(&tls))).boxed(), routes, cancel).await
 }
 
-/// Boxed, so that the HTTP/2 server is compiled once, in this crate.
+/// Serves `routes` on the `incoming` connections. The future is boxed so that the HTTP/2 server is compiled only once, in this
+/// crate.
 #[inline(never)]
 pub(crate) fn serve_peers(
     incoming: BoxStream<'_, PeerStream>,

@@ -1,4 +1,4 @@
-//! What the replication paths build on: configuration, durable files, node identity, discovery and channels to other nodes.
+//! The lowest layer of the control plane: configuration, durable files, node identity, discovery and channels to other nodes.
 
 #[doc(hidden)]
 pub mod config;

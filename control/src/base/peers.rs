@@ -1,4 +1,4 @@
-//! gRPC channels to other nodes: made when first used, over [`MeshTls`], kept apart by what they carry.
+//! gRPC channels to other nodes over [`MeshTls`]. A channel connects on first use, and each kind of traffic has its own.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -23,25 +23,27 @@ use crate::base::identity::{MeshTls, MeshTlsError, PeerStream};
 use crate::base::reports::DialError;
 use crate::presence::CLAIMS_PER_OWNER_MAX;
 
-/// HTTP/2 ping while a connection is open.
+/// Interval between HTTP/2 pings on an open connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A ping that is not answered for so long means a dead peer: 10 s after it was last heard.
+/// How long a ping may stay unanswered. Together with the ping interval, a dead peer is detected 10 s after its last message.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default window caps a transcontinental stream at a few MB/s.
+/// The HTTP/2 flow control window of a stream. The default would limit a transcontinental stream to a few MB/s.
 pub(crate) const STREAM_WINDOW: u32 = 8 << 20;
-/// Room for several busy streams.
+/// The HTTP/2 flow control window of a connection, with room for several busy streams.
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Largest gRPC message between nodes: a command with all that a node may claim. Snapshots go in pieces.
+/// Maximum size of a gRPC message between nodes. It fits a command with all the claims that a node may hold. Raft snapshots are
+/// sent in pieces.
 pub const MESSAGE_SIZE_MAX: usize = 12 << 20;
 
 const _: () = assert!(CLAIMS_PER_OWNER_MAX * PACKED_OP_LEN + (64 << 10) <= MESSAGE_SIZE_MAX);
 
-/// What a message takes longer than a short one on a line of 8 Mbit/s, the slowest that a busy fleet is made for.
+/// The time to transfer `bytes` at 8 Mbit/s, the slowest connection that a busy fleet is designed for. Callers add it to
+/// timeouts.
 pub(crate) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64)
 }
 
-/// What a channel carries. Each use has a connection of its own, so that bulk never delays a heartbeat.
+/// The kind of traffic on a channel. Each kind has its own connection, so that bulk transfers never delay a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ChannelUse {
     /// Raft log entries.
@@ -50,16 +52,16 @@ pub enum ChannelUse {
     RaftHeartbeat,
     /// Raft snapshots.
     RaftSnapshot,
-    /// Owner logs.
+    /// Owner logs: the changes of each node's presence claims.
     Watch,
-    /// Introductions, joins, fleet heartbeats, proposals, routing questions.
+    /// Introductions, joins, fleet heartbeats, proposals and routing queries.
     Fleet,
 }
 
 /// Why there is no channel to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChannelError {
-    /// Nothing tells where the node is.
+    /// The node is not in the node set, so its address is unknown.
     #[error("node {0} is not known")]
     Unknown(NodeId),
     /// Dialling ourselves is always a mistake.
@@ -67,7 +69,7 @@ pub enum ChannelError {
     Own(NodeId),
 }
 
-/// A connection to another node. Each call, be it unary or a stream, carries the trace that it is made in.
+/// A connection to another node. Every call, unary or streaming, carries the current trace context in its headers.
 #[derive(Debug, Clone)]
 pub struct PeerChannel {
     channel: Channel,
@@ -135,7 +137,8 @@ impl PeerChannels {
         }
     }
 
-    /// Lets every connection to a node be made anew when it is next needed. What is under way ends where it is.
+    /// Drops all cached channels, so that the next call to each node opens a new connection. Calls in progress finish on their
+    /// old connection.
     pub(crate) fn renew(&self) {
         self.inner.channels.lock().clear();
     }
@@ -185,7 +188,8 @@ impl PeerChannels {
         let channel = Endpoint::from_static("http://node.causeway.internal")
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            // Health reports use that connection as soon as the watch stream is late. A vote must not meet a dead one.
+            // Ping idle connections too, so that a Raft vote is not sent over a dead one. The `Fleet` connection is exempt,
+            // because health reports start using it as soon as the watch stream is late.
             .keep_alive_while_idle(channel_use != ChannelUse::Fleet)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)

@@ -67,8 +67,8 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     Ok(tokio::task::spawn_blocking(work).await?)
 }
 
-/// Runs a short disk operation of a synchronous caller. If the disk stalls, the runtime's other tasks, logins among them, continue on
-/// another thread. The caller must hold no lock that they need.
+/// Runs a short disk operation for a synchronous caller. If the disk stalls, the runtime's other tasks, including logins,
+/// continue on another thread. The caller must hold no lock that they need.
 pub fn on_disk<T>(work: impl FnOnce() -> T) -> T {
     let is_worker = tokio::task::try_id().is_some()
         && Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);

@@ -18,7 +18,7 @@ pub(crate) enum CallRefused {
     Malformed,
     /// The peer belongs to another fleet.
     OtherFleet,
-    /// The peer is on the other side of a recovery.
+    /// The peer is on a different branch of the Raft log, as a result of a recovery from lost quorum.
     OtherHistory,
     /// The peer's clock, or this node's, is off.
     ClockOff,

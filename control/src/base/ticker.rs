@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Ticks at the multiples of any period since its creation.
+/// A shared time base for timers. For any period, it ticks at the multiples of that period since the ticker was created.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticker {
     origin: Instant,

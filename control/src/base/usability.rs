@@ -1,4 +1,4 @@
-//! What each node reports about itself in its heartbeats. Clients can use a node that reports no fault.
+//! The faults and warnings that each node reports about itself in its heartbeats. Clients can use a node that reports no fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::presence::OWNERS_MAX;
 
 /// How many faults, and how many warnings, of a peer are kept.
 const FINDINGS_MAX: usize = 8;
-/// The longest text of a peer that is kept, in characters.
+/// Maximum length, in characters, of a text that is kept from a peer's report.
 const TEXT_LEN_MAX: usize = 512;
 /// How many connection strings of a peer are kept.
 const DOORS_MAX: usize = 16;
@@ -91,7 +91,7 @@ impl SelfReport {
         )
     }
 
-    /// The findings that peers keep.
+    /// This report's findings in wire format, limited to the number that peers keep.
     pub(crate) fn to_findings(&self) -> peer::OwnFindings {
         let typed = |finding: &Finding| v1::ReportedFinding {
             code: finding.code.entry().name.to_owned(),
@@ -125,14 +125,14 @@ impl SelfReport {
 pub struct UsabilityBoard {
     this: NodeId,
     own: watch::Sender<Arc<SelfReport>>,
-    /// This node's health report. Only a new condition notifies the receivers.
+    /// This node's health report. Receivers are notified only when its `condition` changes.
     pub(crate) health: watch::Sender<Option<Arc<Known>>>,
     /// The value that [`Self::own`] publishes.
     own_text: watch::Sender<Arc<Usability>>,
     /// Each peer's report, with its time of arrival. A report is kept while its node is unreachable, so that an outage does
     /// not look like a recovery.
     peers: Mutex<BTreeMap<NodeId, (Arc<SelfReport>, Instant)>>,
-    /// Cloned by [`Self::hold_lease`].
+    /// Each active [`Self::hold_lease`] owns a clone, so the reference count shows whether the lease is held.
     lease_holds: Arc<()>,
 }
 
@@ -158,7 +158,7 @@ impl UsabilityBoard {
         self.publish(faults, warnings, text);
     }
 
-    /// Replaces this node's report. Peers learn of a change at once.
+    /// Like `report`, but takes the findings as plain text.
     pub fn say(&self, own: Usability) {
         let faults = legacy::findings_of_texts(self.this, &own.aside_because, Code::NodeNotServing);
         let warnings = legacy::findings_of_texts(self.this, &own.warnings, Code::NodeWarning).into_iter();
@@ -166,7 +166,8 @@ impl UsabilityBoard {
     }
 
     fn publish(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, text: Usability) {
-        // Peers keep only the first few, and the outages of many networks must not displace the node's own findings.
+        // Sort admission warnings last. Peers keep only the first few warnings, and outages at many networks must not displace
+        // this node's own findings.
         warnings.sort_by_key(|warning| (warning.code.subject() == Subject::Admission, warning.severity));
         update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), ..own.clone() });
         update(&self.own_text, |_| text);
@@ -211,7 +212,8 @@ impl UsabilityBoard {
         }
     }
 
-    /// Forgets that the previous process of `peer` has shut down. The new one may crash before its first heartbeat.
+    /// Clears the graceful-shutdown flag that the previous process of `peer` reported, because the new process may crash before
+    /// its first heartbeat.
     pub(crate) fn restarted(&self, peer: NodeId) {
         if let Some((report, _)) = self.peers.lock().get_mut(&peer) {
             Arc::make_mut(report).is_stopping = false;

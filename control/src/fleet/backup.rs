@@ -50,7 +50,7 @@ impl Fleet {
         Exported { items, missing, ..Exported::default() }
     }
 
-    /// Commits the fleet's items, if this node leads.
+    /// Restores the fleet's state from the items of a backup, if this node is the leader.
     pub(super) async fn commit_restoration(&self, restoration: &Restoration) -> Result<Proposed, AdminError> {
         for (committed, item) in restoration.items.iter().enumerate() {
             let invalid = || AdminError::Invalid(format!("the leader cannot read the backup's item {:?}", item.kind));
@@ -75,7 +75,8 @@ impl Fleet {
         Ok(Proposed::Done)
     }
 
-    /// Checks that the node `from` may have this node's keys replaced. That takes the authority of a fleet change.
+    /// Checks that the node `from` is authorised to replace this node's keys. As for a change of the fleet, another node must be
+    /// a voter or present an operator's signed order.
     pub(crate) fn authorise_restoration(
         &self,
         restoration: &Restoration,

@@ -29,7 +29,7 @@ use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 use crate::raft::{Consensus, Happenings, NotDone};
 
-/// Time limit for forming a fleet. It covers an election and a commit over the slowest links.
+/// Time limit for forming a fleet. It covers an election and a commit over the slowest network paths.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for nodes that a caller of `init_cluster` may request.
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -215,7 +215,8 @@ async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> R
     if let Some((_, theirs)) = seen.iter().find(|(_, answer)| !answer.fleet_id.is_empty()) {
         return found_formed(fleet, &request, &theirs.fleet_id).await;
     }
-    // A silent seed may be a node of an existing fleet, which would stay apart from this one.
+    // Refuse to form a fleet while a seed does not answer: it may belong to an existing fleet, which would then be split from the
+    // new one.
     if request.expected_nodes == 0
         && request.voters.is_empty()
         && let Some(silent) = fleet.seed_failures().first()

@@ -138,7 +138,7 @@ impl Fleet {
         {
             return Err(self.objection_to(&change).map_or(no_quorum, AdminError::Refused));
         }
-        // The signature is forwarded even if it does not count here: the leader's state may be ahead of this node's.
+        // Forward the signature even if this node treats the change as unsigned: the leader's state may be ahead of this node's.
         let (is_signed, signed) = (order.is_some(), signed.cloned());
         let leader = match self.propose_change(change.clone(), order).await? {
             Proposed::Done => return Ok(()),
@@ -188,7 +188,8 @@ impl Fleet {
         }
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
             _ if is_not_applied(&status) => AdminError::NotApplied(status.message().to_owned()),
-            // A leader that knows these changes refuses them with other codes, so this one does not know them.
+            // A leader that supports these kinds of change refuses them with other status codes, so `InvalidArgument` means that
+            // it runs an older release.
             Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
                 "the leader, {}, runs an older release that does not support this change: upgrade it first",
                 self.name_of(leader)
@@ -196,7 +197,7 @@ impl Fleet {
             Code::InvalidArgument => AdminError::Invalid(status.message().to_owned()),
             Code::FailedPrecondition => AdminError::Refused(status.message().to_owned()),
             Code::DeadlineExceeded => self.not_in_time(),
-            // Only a transport error has a source.
+            // Only a transport error has an error source. A status that the leader sent has none.
             _ if std::error::Error::source(&status).is_some() => AdminError::Unavailable(format!(
                 "the connection to the leader, {}, was lost ({}), and the change {UNKNOWN_OUTCOME}",
                 self.name_of(leader),
@@ -227,7 +228,8 @@ impl Fleet {
     #[inline(never)]
     pub(super) fn propose_change(&self, change: Change, order: Option<Order>) -> BoxFuture<'_, Result<Proposed, AdminError>> {
         Box::pin(async move {
-            // An eviction remains possible, so that a node which falsely reports a split can be removed.
+            // A split blocks changes, but an eviction remains possible, so that a node which falsely reports a split can be
+            // removed.
             let is_eviction = matches!(change, Change::EvictNode(_) | Change::EvictAtAnyCost(_));
             if let Some(split) = self.frozen_by_split().filter(|_| !is_eviction || self.consensus.given_up_by().is_some()) {
                 return Err(AdminError::Refused(split));
@@ -253,7 +255,8 @@ impl Fleet {
                 Mechanism::Tokens(change) => self.commit_tokens(change).await,
             };
             match proposed? {
-                // The signature is used up, so the next leader needs a new one.
+                // The signed order is already marked as used, so it cannot be forwarded to the next leader. The operator must
+                // sign again.
                 Proposed::NotLeader(_) if is_signed => Err(self.no_leader()),
                 proposed => Ok(proposed),
             }

@@ -9,7 +9,9 @@ pub(super) fn offset_us(sent_us: u64, theirs_us: u64, received_us: u64) -> i64 {
     i64::try_from(i128::from(theirs_us) - i128::from(middle_us)).unwrap_or(i64::MAX)
 }
 
-/// The larger group of peers that disagree with this node in one direction: its size, its least offset in ms, and where this node's clock is.
+/// Finds the peers whose clocks differ from this node's by more than `OFFSET_MAX_US`, and takes the direction with more of them.
+///
+/// Returns their number, their smallest offset in ms, and whether this node's clock is "ahead of" or "behind" theirs.
 fn dissent(offsets_us: &[i64]) -> Option<(usize, u64, &'static str)> {
     let group = |(sign, direction): (i64, &'static str)| {
         let offsets = offsets_us.iter().filter(|offset| offset.signum() == sign).map(|offset| offset.unsigned_abs());
@@ -19,7 +21,7 @@ fn dissent(offsets_us: &[i64]) -> Option<(usize, u64, &'static str)> {
     [(-1, "ahead of"), (1, "behind")].into_iter().filter_map(group).max()
 }
 
-/// What a running node reports if most of its peers disagree with it.
+/// The fault that this node reports if the clocks of most of its peers disagree with its own.
 pub(super) fn fault(offsets_us: &[i64]) -> Option<String> {
     let (_, by_ms, direction) = dissent(offsets_us).filter(|(peers, ..)| peers * 2 > offsets_us.len())?;
     Some(format!(

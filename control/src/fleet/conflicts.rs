@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::v1;
 
-/// Number and code of a node's region.
+/// The ID and code of a node's region.
 fn region(record: &v1::NodeRecord) -> Option<(RegionId, &str)> {
     record.region.as_ref().map(|region| (RegionId(region.id), region.code.as_str()))
 }

@@ -1,12 +1,12 @@
-//! The node's data directory: one process at a time, one node for ever.
+//! The node's data directory. Only one process may use it at a time, and it belongs to one node name permanently.
 //!
 //! ```text
 //! DATA_DIR/lock                 flock held while a process uses the directory
-//! DATA_DIR/version              how all of this is laid out; release 0.1.0 wrote none, which means 1
+//! DATA_DIR/version              version of this layout; 1 if missing, because release 0.1.0 did not write it
 //! DATA_DIR/identity/node.key    Ed25519 identity key
 //! DATA_DIR/identity/name        the node's name, written on first start
 //! DATA_DIR/identity/epoch       counter raised at each start
-//! DATA_DIR/identity/incarnation  of the nonce that the machine was enrolled by, if it was
+//! DATA_DIR/identity/incarnation  ID derived from the machine's enrolment nonce, if it was enrolled
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
 //! DATA_DIR/identity/rejoin      makes the next start discard the fleet's state and join again
@@ -15,7 +15,7 @@
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
 //! DATA_DIR/checkpoint/          the last members, evictions and settings, for a start without Raft
-//! DATA_DIR/restart              left by a process whose clients wait for the next one
+//! DATA_DIR/restart              marker from an exiting process, which lets the next one skip its startup queries
 //! DATA_DIR/derpmap.json         the last DERP map that was served
 //! ```
 
@@ -32,7 +32,7 @@ use crate::base::log_target;
 use crate::raft::Storage;
 use crate::raft::types::GROUP_ID;
 
-/// Files below the directory.
+/// The paths of files, relative to the data directory.
 const VERSION_FILE: &str = "version";
 const NAME_FILE: &str = "identity/name";
 pub(crate) const EVICTED_FILE: &str = "identity/evicted";
@@ -46,17 +46,20 @@ pub(crate) const INCARNATION_FILE: &str = "identity/incarnation";
 pub(crate) const SEALING_KEYS_FILE: &str = "identity/sealing-keys";
 pub(crate) const MESH_KEY_FILE: &str = "mesh.key";
 
-/// Brings a directory from one version to the next. It may find any part missing, or its own work half done by a process that was killed.
+/// Migrates a data directory from one version to the next. It must tolerate missing files, and a migration that a killed process
+/// left half done.
 type Upgrade = fn(&Path) -> io::Result<()>;
 
-/// From version 1 to 2, from 2 to 3 and so on. A release that changes what stands in the directory, or raises a crate that writes it,
-/// adds one, with a test on a directory of the release before.
+/// The migrations from version 1 to 2, from 2 to 3, and so on.
+///
+/// A release that changes the directory's contents, or upgrades a crate that writes them, adds one here, with a test on a
+/// directory written by the previous release.
 const UPGRADES: &[Upgrade] = &[];
 
 /// Why the data directory cannot be used. Every message names the directory or file.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// A file or directory cannot be read or made.
+    /// A file or directory cannot be read or created.
     #[error("data directory: {path}: {source}")]
     Io {
         /// The file or directory.
@@ -111,7 +114,7 @@ impl DataDirError {
     }
 }
 
-/// A locked data directory. The lock ends when this is dropped.
+/// A locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -119,13 +122,13 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes (mode 0700) or opens the directory, locks it, and checks that it belongs to the node called `name`.
+    /// Creates (with mode 0700) or opens the directory, locks it, and checks that it belongs to the node called `name`.
     ///
     /// # Errors
     /// [`DataDirError`], naming the directory.
     pub fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
         for dir in [path.to_owned(), path.join("identity"), path.join("raft")] {
-            // A node that has an identity also starts on a disk that refuses writes.
+            // Ignore the error if the node already has an identity key, so that it can start on a disk that refuses writes.
             if let Err(error) = make_dir(&dir)
                 && !path.join(NODE_KEY_FILE).exists()
             {
@@ -155,14 +158,14 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Brings the directory to the newest version, one upgrade after the other, and writes down each.
+    /// Runs the pending migrations in order, and stores the new version after each one.
     fn bring_up(&self, upgrades: &[Upgrade]) -> Result<(), DataDirError> {
         let (path, known) = (self.path.join(VERSION_FILE), upgrades.len() + 1);
         let store = |version: usize| write_durably(&path, format!("{version}\n").as_bytes()).map_err(DataDirError::io(&path));
         let found = match version(&self.path, known)? {
             Some(found) => found,
             None => {
-                // A missing file means the same.
+                // A failed write is harmless, because a missing file also means version 1.
                 drop(store(1));
                 1
             }
@@ -250,7 +253,7 @@ pub(crate) fn raft_storage(path: &Path) -> Storage {
     Storage::new(raft_dir(path, GROUP_ID), path.join(VOTER_FILE), path.join(CHECKPOINT_DIR))
 }
 
-/// The version of a data directory, if it has one; at most `known`.
+/// Reads the version of a data directory, or `None` if it has no version file. A version above `known` is an error.
 fn version(dir: &Path, known: usize) -> Result<Option<usize>, DataDirError> {
     let path = dir.join(VERSION_FILE);
     let found = match input::read_string(&path) {
@@ -265,7 +268,7 @@ fn version(dir: &Path, known: usize) -> Result<Option<usize>, DataDirError> {
     }
 }
 
-/// Whether the directory has a node already, which must be called `name`.
+/// Whether a node has already used the directory. Fails if that node's name is not `name`.
 fn has_owner(path: &Path, name: &str) -> Result<bool, DataDirError> {
     let file = path.join(NAME_FILE);
     match input::read_string(&file) {
@@ -282,7 +285,8 @@ fn has_owner(path: &Path, name: &str) -> Result<bool, DataDirError> {
     }
 }
 
-/// Whether a directory has a node already, called `name`, which a start here could use as far as its version goes. Changes nothing.
+/// Whether the directory already belongs to the node called `name`. Returns false if no node has used it yet, and fails if it
+/// belongs to another node or has an unsupported version. Changes nothing.
 ///
 /// # Errors
 /// As [`DataDir::open`].

@@ -44,7 +44,8 @@ struct Introduced {
     hearsay: bool,
 }
 
-/// A voter that a recovery gave up is listed only after it has answered or called, because most are gone.
+/// Whether a node must be left out of the node set. Evicted nodes always are. A voter that a recovery removed is included only
+/// after direct contact, because most such voters are gone.
 fn is_barred(view: &FleetView, id: NodeId, hearsay: bool) -> bool {
     view.fleet.is_evicted_by_name(id) || (hearsay && view.fleet.given_up.contains(&id))
 }

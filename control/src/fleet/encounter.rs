@@ -1,5 +1,5 @@
-//! Decides how this node reacts when a peer presents a fleet ID, a Raft history or an eviction. [`decide`] is the only place that
-//! concludes that this node is evicted.
+//! Decides how this node reacts when a peer presents a fleet ID, a branch of the Raft log (a history), or the claim that this
+//! node is evicted. Only [`decide`] concludes that this node is evicted.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::History;
@@ -18,16 +18,16 @@ struct Local<'a> {
     history: HistoryId,
 }
 
-/// What this node's state says about a peer.
+/// A peer's status according to this node's replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// A member, or this node's own log.
+    /// A member of the fleet, or this node itself when the information comes from its own Raft log.
     Member,
     /// Holds the mesh key, but is not admitted.
     Stranger,
-    /// A voter that a recovery gave up.
+    /// A voter that a recovery from lost quorum removed.
     GivenUp,
-    /// Evicted by name.
+    /// Evicted explicitly, not merely removed by a recovery.
     Evicted,
 }
 
@@ -36,7 +36,7 @@ pub(super) enum Standing {
 pub(crate) enum Presented<'a> {
     /// Its fleet ID, which is empty if it is in no fleet.
     Fleet(&'a str),
-    /// Its fleet ID, when its fleet outranks this node's.
+    /// The peer's fleet ID, if its fleet takes precedence over this node's when the two are merged.
     PrevailingFleet(&'a str),
     History(&'a History),
     /// It has evicted this node.
@@ -62,10 +62,11 @@ pub(crate) enum Action {
 fn decide(local: Local<'_>, standing: Standing, presented: Presented<'_>) -> Action {
     let is_foreign = |fleet_id: &str| !local.fleet_id.is_empty() && !fleet_id.is_empty() && fleet_id != local.fleet_id;
     match (standing, presented) {
-        // It may be compromised, so nothing that it presents has an effect.
+        // An evicted peer may be compromised, so nothing that it presents has an effect.
         (Standing::Evicted, _) => Action::Report,
         (Standing::Member, Presented::Eviction) => Action::Exit,
-        // The other side refuses all connections from this one, so it cannot learn of the recovery and stand down.
+        // The removed voter has evicted this node and refuses all its connections. It can therefore never learn of the recovery
+        // and leave Raft, so this side must stop accepting changes.
         (Standing::GivenUp, Presented::Eviction) => Action::Yield,
         (Standing::Stranger, Presented::Eviction) => Action::Report,
         (_, Presented::Fleet(fleet_id)) if is_foreign(fleet_id) => Action::Report,
@@ -89,7 +90,8 @@ impl Fleet {
             let fleet = &state.fleet;
             (fleet.is_evicted_by_name(peer), fleet.given_up.contains(&peer), fleet.nodes.contains_key(&peer))
         });
-        // Release 0.2.0 refuses a voter that was given up as if it were evicted by name, so such a voter trusts only the recovery's origin.
+        // Release 0.2.0 refuses a voter that a recovery removed as if it were evicted explicitly. If this node is such a voter,
+        // it therefore trusts only the node that ran the recovery.
         let is_trusted = self.consensus.given_up_by().is_none_or(|recovery| recovery.id().1 == peer.0);
         if is_evicted {
             Standing::Evicted

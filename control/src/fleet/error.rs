@@ -1,4 +1,4 @@
-//! Why the control plane cannot start, why it must stop, and why it does not do what an operator asks.
+//! The control plane's errors: why it cannot start, why it must stop, and why an operator's request failed.
 
 use causeway_proto::id::Epoch;
 use causeway_rpc::naming::NotOneNode;
@@ -13,7 +13,7 @@ use crate::fleet::data_dir::DataDirError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The data directory is in use, another node's, or unusable.
+    /// The data directory is in use, belongs to another node, or is unusable.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The identity key is unusable.
@@ -30,7 +30,7 @@ pub enum StartError {
         "this node's clock is {by_ms} ms {direction} its peers' (the limit is 5000 ms): check time synchronisation (NTP), and start again"
     )]
     ClockOff {
-        /// How far, in milliseconds.
+        /// The size of the difference, in milliseconds.
         by_ms: u64,
         /// `ahead of` or `behind`.
         direction: &'static str,
@@ -42,7 +42,7 @@ pub enum StartError {
     WrongMeshKey {
         /// Fingerprint of our mesh key.
         ours: String,
-        /// Fingerprint of theirs, or why it is not known.
+        /// Fingerprint of the seeds' mesh key, or the reason why it is unknown.
         theirs: String,
     },
     /// Peers can reach another process with this node's identity.
@@ -58,7 +58,7 @@ pub enum StartError {
     Config {
         /// The configuration field.
         field: &'static str,
-        /// What would be right.
+        /// A description of the expected value.
         expected: String,
     },
 }
@@ -82,7 +82,7 @@ pub enum Fatal {
         "this node was evicted from the fleet: to return as a new node that keeps its certificate and usage records, run `causeway join` with a new token, or if it has seeds in `[discovery]`, create the empty file `identity/rejoin` in its data directory and start it"
     )]
     Evicted,
-    /// The fleet uses what this release does not know.
+    /// The fleet's feature level is higher than this release supports.
     #[error(transparent)]
     TooNew(#[from] TooNew),
     /// An operator has run `causeway node rejoin`, which the next start completes.
@@ -90,33 +90,34 @@ pub enum Fatal {
     Rejoining,
 }
 
-/// Why an operator's request was not done.
+/// Why an operator's request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// Something in the request is wrong; says what would be right.
+    /// The request is invalid. The message says what was expected.
     #[error("{0}")]
     Invalid(String),
-    /// What was asked for does not exist.
+    /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// It would do harm, or change what is there; says what, and what to do.
+    /// The request would cause harm or conflicts with the current state. The message gives the reason and the remedy.
     #[error("{0}")]
     Refused(String),
-    /// Not possible in the fleet's present state; says why.
+    /// The request is not possible in the fleet's current state. The message gives the reason.
     #[error("{0}")]
     Unavailable(String),
-    /// Not done in time; the outcome is unknown.
+    /// The request did not complete in time, and its outcome is unknown.
     #[error("{0}")]
     TimedOut(String),
-    /// The change was certainly not applied, and may succeed if it is repeated. Released methods return [`Self::Unavailable`] instead.
+    /// The change was certainly not applied, and may succeed if it is retried. Methods of the released API return
+    /// [`Self::Unavailable`] instead.
     #[doc(hidden)]
     #[error("{0}")]
     NotApplied(String),
 }
 
 impl AdminError {
-    /// The same error, without the promise of [`Self::NotApplied`].
+    /// Converts [`Self::NotApplied`] to `Unavailable`, which does not guarantee that a retry is safe. Other errors are unchanged.
     pub(crate) fn without_retry(self) -> Self {
         match self {
             Self::NotApplied(why) => Self::Unavailable(why),

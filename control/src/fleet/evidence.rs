@@ -1,4 +1,4 @@
-//! Collects what this node knows about each node, for the [verdict](crate::fleet::verdict).
+//! Collects what this node knows about each node's health, as input for the [verdict](crate::fleet::verdict).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use crate::raft::map_state::is_relay;
 /// A finding's code, and its message without the leading node name.
 type Fault = (Code, String);
 
-/// A link needs this long to notice that a relay has died.
+/// The time that `causeway link` needs to notice that a relay has died.
 const LINK_DETECTION_TIME: Duration = Duration::from_secs(8);
 
 /// What the running nodes report about one node.
@@ -56,12 +56,14 @@ impl Fleet {
         let evidence = |entry: &NodeEntry| {
             let (node, name) = (entry.id(), &entry.record.name);
             let (reach, report) = (self.reach(node), self.service_report(node));
-            // A node that serves again, but gets no log, cannot learn that its lease has ended.
+            // If this node serves clients again but lags behind the Raft log, it cannot learn that its lease has ended, so ignore
+            // the lease.
             let is_back = node == self.own.id() && self.only_lags(node) && report.faults.is_empty();
             let is_leased = leases.contains_key(&node) && !is_back;
             let Testimony { probes, link_failures } = testimonies.remove(&node).unwrap_or_default();
             let finding = |(code, fault): Fault| code.of_node(node, format!("node `{name}` {fault}"));
-            // A machine with several addresses may connect from any of them.
+            // A differing source address does not indicate a move if the machine still has its advertised address: with several
+            // addresses, it may connect from any of them.
             let other_address = if self.report_of(node).is_some_and(|known| known.condition.has_mesh_address) {
                 None
             } else {
@@ -82,7 +84,8 @@ impl Fleet {
             let is_neighbour =
                 |other: &NodeEntry| other.id() != node && other.region_id() == entry.region_id() && is_open(&other);
             let shares_region = nodes.iter().any(is_neighbour);
-            // This node takes its peers' view of itself, unless that could take its whole region out of the map.
+            // If no peer can dial this node, it counts itself as undialable too, unless that could take its whole region out of
+            // the DERP map.
             let is_undialable = node == self.own.id() && shares_region && link.is_some() && !self.is_dialled_by_any(&nodes);
             let facts = self.latest_relay_facts(node);
             let works_for_clients = facts.hears_clients && self.reports.reached_by_links.lock().contains_key(name);
@@ -135,13 +138,13 @@ impl Fleet {
         }
     }
 
-    /// Whether a link has reached `node` since this node began failing to dial it.
+    /// Whether `causeway link` has reached `node` since this node began failing to dial it.
     pub(crate) fn is_still_reached_by_link(&self, node: &NodeEntry) -> bool {
         let Some(reported_at) = self.reports.reached_by_links.lock().get(&node.record.name).copied() else { return false };
         self.dial_failure(node.id()).is_some_and(|(_, since)| reported_at >= since + LINK_DETECTION_TIME)
     }
 
-    /// Whether a running member can dial this node. One without reports is assumed to.
+    /// Whether any running member can dial this node. A member that sends no reports is assumed to be able to.
     fn is_dialled_by_any(&self, nodes: &NodeSet) -> bool {
         let mut running = nodes.others().filter(|peer| peer.admitted && self.reach(peer.id()) > Reach::Down);
         running.any(|peer| self.report_of(peer.id()).is_none_or(|known| known.reaches(self.own.id())))
@@ -155,7 +158,8 @@ impl Fleet {
         self.report_of(node).map(|known| known.condition.admission()).unwrap_or_default()
     }
 
-    /// Release 0.3.0 reports only its worst source.
+    /// Whether `node` admits new clients. Release 0.3.0 reports only the state of its worst admission source, so for such a node
+    /// the answer is derived from that.
     fn admits(&self, node: NodeId) -> Admits {
         match self.report_of(node).map(|known| known.condition.admits()).unwrap_or_default() {
             Admits::Unspecified if self.admission_of(node) == Admission::Verified => Admits::Verified,
@@ -168,7 +172,8 @@ impl Fleet {
         if admits != Admits::Unspecified {
             return admits >= Admits::Unverified;
         }
-        // A node of 0.3.0 is as good as this one if the same networks fail at both.
+        // Release 0.3.0 does not report this. Assume that such a node has an open network if this node has one, and every network
+        // that fails there also fails here.
         let failing_networks = |node: NodeId| -> BTreeSet<Option<String>> {
             let report = self.usability.of(node);
             let failures = report.warnings.iter().filter(|finding| finding.severity == Severity::Failure);
@@ -190,7 +195,7 @@ impl Fleet {
                 continue;
             };
             let (by, condition) = (report.node, &report.condition);
-            // This node's report trails its probes, which matters right after its start.
+            // Use this node's probe results directly, because its own report lags behind them. That matters right after a start.
             let (probes, own_probe) =
                 if by == self.own.id() { (&own_probes, &None) } else { (&condition.probes, &condition.own_probe) };
             for probe in probes.iter().chain(own_probe) {
@@ -256,7 +261,8 @@ impl Fleet {
             },
             None if is_leased => "it is in maintenance".to_owned(),
             None if !node.admitted => "it is not in the fleet yet".to_owned(),
-            // After a start on a read-only disk, it may have the epoch of its predecessor.
+            // The node answers calls, but has no watch stream. After a start on a read-only disk, it may be reusing the epoch of
+            // its previous process.
             None if matches!(self.reports.contact(id), Some(Contact::Answered { .. })) => {
                 format!(
                     "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
@@ -323,8 +329,8 @@ impl Fleet {
         if !self.only_lags(id) || !link_failures.iter().any(|(peer, _)| leads(*peer)) {
             return Some(Code::RaftFault.of_node(id, format!("node `{name}` {fault}")));
         }
-        // The broken mesh link has its own finding. The lag matters only to programs that read this node's map, which look
-        // for this code.
+        // The broken mesh link has its own finding. The lag matters only to programs that read this node's DERP map, and they
+        // look for `RaftFault`, so report it only for this node, as a warning.
         let message = format!("node `{name}` has stale settings and a stale DERP map until the leader can connect to it");
         (id == self.own.id()).then(|| Finding { severity: Severity::Warning, ..Code::RaftFault.of_node(id, message) })
     }

@@ -20,11 +20,11 @@ use crate::fleet::error::StartError;
 use crate::presence::clock::PeerClocks;
 use crate::watch::WATCH_SILENCE_MAX;
 
-/// Seeds get this long to answer. One that is starting too accepts connections, but does not answer yet.
+/// How long the seeds have to answer. A seed that is itself starting accepts connections, but does not answer yet.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between queries about a previous process of this node, which may have just died.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// For this long, peers may still forward the reports of a predecessor that has died.
+/// How long peers may still forward the reports of this node's previous process after it has died.
 const FORWARDING_TIME: Duration = Duration::from_secs(1);
 
 /// A node that is starting.
@@ -59,7 +59,8 @@ impl Answers {
         self.clock_offsets_us.extend(more.clock_offsets_us);
     }
 
-    /// Whether a seed knows this node, and all agree with its clock.
+    /// Whether at least one seed has reported this node's last known epoch, and the clocks of all seeds that answered agree with
+    /// this node's.
     pub(crate) fn are_conclusive(&self) -> bool {
         self.highest.is_some() && self.clock_offsets_us.iter().all(|(_, offset)| offset.unsigned_abs() <= clocks::OFFSET_MAX_US)
     }
@@ -70,12 +71,12 @@ impl Answers {
         clocks
     }
 
-    /// Whether no seed answered, and at least one that this node trusts rejected this node's mesh key.
+    /// Whether no seed answered, and at least one seed whose own certificate is trusted here rejected this node's mesh key.
     pub(crate) fn refuse_our_key(&self) -> bool {
         self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
     }
 
-    /// Whether a member of `fleet` has refused this node as evicted, which is then recorded.
+    /// Whether a member of `fleet` has refused this node as evicted. If so, the eviction is recorded in the data directory.
     pub(crate) fn show_eviction(&self, fleet: &Fleet) -> bool {
         let is_final = |seed| fleet.encounter(seed, Presented::Eviction) == Action::Exit;
         self.refusals.iter().any(|refusal| matches!(refusal, DialError::EvictedBy(seed) if is_final(*seed)))
@@ -147,7 +148,8 @@ async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
     let Ok(Some((seed, first))) = tokio::time::timeout(ANSWER_TIMEOUT, answers.next()).await else {
         return false;
     };
-    // Peers take a moment to notice a death, and last reports may still be on their way. Only a live process keeps sending more.
+    // Peers take a moment to notice that a process has died, and its last reports may still be in transit. So it counts as alive
+    // only if new reports keep arriving.
     let keeps_reporting = async {
         let (mut last, mut reports, began) = (first, 0, Instant::now());
         while is_reporting(&last) {

@@ -31,7 +31,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many peers forward a node's report to one that cannot dial it.
 const FORWARDERS: usize = 3;
-/// A clock that seems to have moved by this much is measured again.
+/// If heartbeats suggest that a peer's clock offset has changed by this much, the offset is measured again with a call.
 const CLOCK_DRIFT_MAX_US: u64 = 500_000;
 /// Longest text in a report, in characters.
 const TEXT_LEN_MAX: usize = 1000;
@@ -61,7 +61,7 @@ pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToke
             let mut tick = pin!(fleet.ticker.tick(UPDATE_INTERVAL));
             loop {
                 tokio::select! {
-                    // Calls that are due at the same tick take the new report along.
+                    // Poll the tick first, so that calls that are due at the same tick carry the new report.
                     biased;
                     () = &mut tick => break,
                     Some(_) = tasks.next() => {}
@@ -143,7 +143,7 @@ impl Fleet {
     }
 
     fn update_routes(&self) {
-        // The search takes quadratic time, and finds nothing in a full mesh.
+        // Skip the route search in a full mesh: it takes quadratic time and would find nothing.
         let is_full_mesh = self.directory.nodes().others().all(|node| self.reach(node.id()) == Reach::Direct);
         self.view.set_routes(&if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) });
     }
@@ -174,14 +174,16 @@ impl Fleet {
                 self.reports.set_contact(peer, Some(contact));
             }
             let due = self.ticker.next(EXCHANGE_INTERVAL);
-            // Heartbeats deliver a change to a peer that follows this node.
+            // Wait for the next interval. A change of this node's report ends the wait early, unless watch heartbeats deliver it
+            // to the peer anyway.
             while matches!(tokio::time::timeout_at(due, health.changed()).await, Ok(Ok(())))
                 && self.streamed_report(peer).is_some()
             {}
         }
     }
 
-    /// The report of `peer`, if the heartbeats in both directions carry reports, and show the clock that the last call has measured.
+    /// The report of `peer`, if watch heartbeats currently carry reports in both directions, and the clock offset that they show
+    /// matches the one measured by the last call.
     fn streamed_report(&self, peer: NodeId) -> Option<Arc<Known>> {
         let (arrived_at, offset_us) = self.reports.streamed.lock().get(&peer).copied()?;
         let Contact::Answered { clock_offset_us } = self.reports.contact(peer)? else { return None };
@@ -193,12 +195,13 @@ impl Fleet {
         self.streamed_report(peer).is_some_and(|theirs| self.to_forward(&theirs).is_empty())
     }
 
-    /// The reports that this node forwards to the author of `theirs`.
+    /// The reports that this node forwards to the author of `theirs`: those of nodes that the author cannot dial.
     fn to_forward(&self, theirs: &Known) -> Vec<Arc<Known>> {
         let own = self.own.id();
         let mut missing = self.reports.matching(now(), |node| node != own && node != theirs.node && !theirs.reaches(node));
         if !missing.is_empty() {
-            // Each receiver ranks its forwarders differently, which spreads the work.
+            // Only the first `FORWARDERS` suitable peers forward a report. They are ranked by XOR distance to the receiver's ID,
+            // which spreads the work.
             let before =
                 self.reports.matching(now(), |node| node.0 ^ theirs.node.0 < own.0 ^ theirs.node.0 && theirs.reaches(node));
             missing.retain(|known| before.iter().filter(|other| other.reaches(known.node)).nth(FORWARDERS - 1).is_none());
@@ -223,7 +226,8 @@ impl Fleet {
             Err(status) if status.code() == Code::Unimplemented => Contact::Legacy,
             Err(status) => {
                 let error = self.peers.diagnose(&node.record.mesh_addr, Some(peer), &status).await;
-                // The leader stops replicating to an evicted node, so a refusal is usually how it finds out.
+                // The leader stops replicating to an evicted node, so such a node usually learns of its eviction from a refused
+                // connection.
                 self.sight_refusal(&node.record.mesh_addr, &error);
                 failed(error)
             }
@@ -249,7 +253,8 @@ impl Fleet {
         };
         let of_others = reports.into_iter().filter(|report| report.node_id != self.own.id().0).filter(is_ours);
         for known in of_others.filter_map(|report| self.reports.record(report, now())) {
-            // A report is a heartbeat that needs no direct link to the leader. It must not raise the epoch, because any node can forge it.
+            // A report counts as a heartbeat, even without a direct connection to the leader. It must not raise the known epoch,
+            // because any node can forge a report.
             let epoch = self.incarnations.epoch_of(known.node);
             if Epoch(known.epoch) >= epoch {
                 self.fences.heartbeat(known.node, epoch, known.made_at);

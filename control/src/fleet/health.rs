@@ -34,7 +34,7 @@ pub(super) enum RaftFault {
 pub(super) struct SelfCheck {
     /// The fleet and the history that the other fields refer to.
     log: (String, HistoryId),
-    /// An index that a peer had committed, and when that became known.
+    /// A log index that a peer has committed and this node must reach, and when this node learned of it.
     due: Option<(u64, Instant)>,
     diverged: Option<String>,
 }
@@ -78,15 +78,15 @@ impl SelfCheck {
 }
 
 impl Fleet {
-    /// A node's recent report, unless it is that of a process that has been replaced.
+    /// A node's recent report, unless it comes from a process that a newer one has replaced.
     pub(crate) fn report_of(&self, node: NodeId) -> Option<Arc<Known>> {
         self.reports.of(node, now()).filter(|known| known.epoch >= self.view.cursor(node).epoch.0)
     }
 
-    /// The reports of the other nodes that share this one's history.
+    /// The reports of the other nodes that are on the same branch of the Raft log as this one.
     pub(super) fn peers_in_history(&self) -> Vec<Arc<Known>> {
         let (history, nodes) = (self.consensus.history().id(), self.directory.nodes());
-        // The log of a node that is in no fleet may be that of a half-formed one.
+        // Skip nodes that are in no fleet: their log may be left over from a fleet that was never fully formed.
         let reports =
             nodes.others().filter_map(|node| self.report_of(node.id())).filter(|known| !known.condition.fleet_id.is_empty());
         reports.filter(|known| known.condition.history.as_ref().is_some_and(|theirs| theirs.id() == history)).collect()
@@ -113,7 +113,7 @@ impl Fleet {
         // The last report of a node that has just died is still recent, but was made before its connections failed.
         self.report_of(node).is_some_and(|known| match self.dial_failure(node) {
             Some((_, since)) => known.made_at > since,
-            // It answers calls, but its claims are refused if their timestamps are far ahead.
+            // The node answers calls. If its clock is far ahead, it has no watch stream because its claims are refused.
             None => !known.condition.clock_fault.is_empty(),
         })
     }
@@ -183,7 +183,7 @@ impl Fleet {
             || self.reports.contact(node) == Some(Contact::Legacy)
     }
 
-    /// Another running node that reports that it leads, with a quorum.
+    /// Another running node that reports being the leader and having a quorum.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
         self.peers_in_history()
             .iter()
@@ -191,7 +191,8 @@ impl Fleet {
             .map(|peer| peer.node)
     }
 
-    /// Whether this node has applied what a leader with a quorum has reported as committed in its term.
+    /// Whether this node has applied every entry that a leader with a quorum reports as committed, including one of that leader's
+    /// term.
     pub(crate) fn is_caught_up(&self) -> bool {
         let applied = self.consensus.machine().read(|state| state.last_applied).map(log_id_message);
         let mut reports = self.peers_in_history().into_iter().chain(self.report_of(self.own.id()));

@@ -38,8 +38,8 @@ pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken
                 Some(leader) if leader != fleet.own.id() => fleet.heartbeat_leader(leader).await,
                 _ => false,
             };
-            // This node is the leader, or is cut off from it. A clone of this node may have replaced it, which the voters
-            // would report.
+            // No other node answered as leader, so this node is the leader or is cut off from it. Ask the voters, which would
+            // report a clone that has replaced this node.
             if !taken {
                 fleet.heartbeat_voters().await;
             }
@@ -113,7 +113,8 @@ impl Fleet {
     }
 }
 
-/// While this node leads: proposes fences, unfences and drops.
+/// While this node is the leader, proposes to fence nodes whose heartbeats have stopped, to lift fences, and to delete the claims
+/// of nodes that stay fenced.
 pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let mut changes = fleet.consensus.machine().subscribe();
     let mut leading = false;

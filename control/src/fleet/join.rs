@@ -23,11 +23,11 @@ use crate::fleet::error::StartError;
 use crate::fleet::verdict::Reach;
 use crate::watch::micros;
 
-/// A node that cannot join for this long logs why. Seeds that were merely starting have answered by then.
+/// How long joining must fail before the reason is logged. Seeds that were merely starting have answered by then.
 const LOG_AFTER: Duration = Duration::from_secs(10);
 /// Interval between rounds until the fleet has this node's current record.
 const ROUND_SEARCHING: Duration = Duration::from_millis(250);
-/// Each answer to an introduction lists all nodes, so a round among more nodes than this is followed by a longer pause.
+/// With more unadmitted nodes than this, the pause between rounds grows, because each answer to an introduction lists all nodes.
 const ROUND_NODES: usize = 8;
 /// Interval between rounds once the fleet has this node's current record.
 const ROUND_SETTLED: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub(crate) struct Joining {
     problem: Mutex<Option<String>>,
     /// The seeds that did not answer, and why.
     failed_seeds: Mutex<BTreeMap<String, DialError>>,
-    /// During a rejoin: the addresses of the side to join, and the node that answered at each.
+    /// During a rejoin: the mesh addresses of the side of the split to join, and the node that answered at each.
     sponsors: Mutex<BTreeMap<String, Option<NodeId>>>,
 }
 
@@ -50,7 +50,7 @@ impl Joining {
         self.problem.lock().clone()
     }
 
-    /// Until it is in a fleet, the node asks for admission only at these mesh addresses, if there are any.
+    /// Restricts admission requests to these mesh addresses until the node is in a fleet. An empty list lifts the restriction.
     pub(crate) fn restrict_to(&self, addresses: Vec<String>) {
         *self.sponsors.lock() = addresses.into_iter().map(|address| (address, None)).collect();
     }
@@ -133,7 +133,8 @@ fn searching_pause(nodes: usize) -> Duration {
 }
 
 impl Fleet {
-    /// Whether the fleet has this process's record. State from a discarded log does not count: the new one may never have had it.
+    /// Whether the fleet has stored this node's current record. State from a discarded log does not count, because the new log
+    /// may never have contained the record.
     fn is_settled(&self) -> bool {
         self.is_own_record_stored() == Some(true) && !self.consensus.is_rebuilding()
     }
@@ -150,7 +151,7 @@ impl Fleet {
     /// Returns an error if no node answered and a seed has a different mesh key.
     async fn meet(&self, sources: &mut [Box<dyn Discovery>], settled: bool) -> Option<StartError> {
         let (nodes, is_in_fleet) = (self.directory.nodes(), !self.fleet_id().is_empty());
-        // A node that this one has never heard of may have taken the address of an unreachable member.
+        // Keep dialling a seed whose address belongs to an unreachable member: an unknown node may have taken over that address.
         let holders = nodes.iter().filter(|node| !is_in_fleet || self.dial_failure(node.id()).is_none());
         let known: BTreeSet<&str> = holders.map(|node| node.record.mesh_addr.as_str()).collect();
         let seeds = sources.iter_mut().flat_map(|source| source.seeds()).filter(|seed| !known.contains(seed.as_str()));
@@ -159,9 +160,10 @@ impl Fleet {
         let mut seeds: BTreeSet<String> = seeds.chain(taken_over.filter(|addr| !known.contains(addr.as_str()))).collect();
         seeds.extend(self.joining.sponsors.lock().keys().cloned());
         let strangers = seeds.into_iter().map(|seed| (DialTarget::Seed(seed.clone()), self.peers.seed_channel(&seed)));
-        // The recovered side lists a voter that it gave up only while that voter introduces itself.
+        // A voter that a recovery removed must keep introducing itself to all nodes, because the recovered side lists it only
+        // while it does.
         let meets_all = !settled || self.consensus.given_up_by().is_some();
-        // The reports of a member that has moved to another fleet are discarded.
+        // A member that answers but has no report may have moved to another fleet, whose reports are discarded.
         let may_have_moved =
             |id| matches!(self.reports.contact(id), Some(Contact::Answered { .. })) && self.report_of(id).is_none();
         // A member that does not follow the log learns this node's new address only from an introduction.
@@ -200,7 +202,7 @@ impl Fleet {
         stranger
     }
 
-    /// Forgets nodes outside the fleet that are not expected back: another node has their address, or a recovery gave them up.
+    /// Forgets unreachable non-members that are not expected back: another node has their address, or a recovery removed them.
     fn forget_departed(&self) {
         for node in self
             .directory
@@ -240,7 +242,8 @@ impl Fleet {
                 self.joining.sponsors.lock().remove(seed);
             }
             self.joining.sponsors.lock().entry(seed.clone()).and_modify(|sponsor| *sponsor = Some(id));
-            // It learns of the recovery from this node's reports, even if it cannot dial this node.
+            // Add a voter that a recovery removed to the node set, so that it learns of the recovery from this node's reports
+            // even if it cannot dial this node.
             if self.standing_of(id) == Standing::GivenUp {
                 self.directory.introduce(record.clone(), true, now()).ok();
             }
@@ -261,7 +264,8 @@ impl Fleet {
         let nodes = self.directory.nodes();
         let mut candidates: Vec<NodeId> = ask.into_iter().chain(nodes.others().map(NodeEntry::id)).collect();
         candidates.retain(|node| self.joining.may_ask(*node));
-        // Each node that is down costs a timeout. The sort is stable, so a reachable leader stays first.
+        // Ask reachable nodes first, because each node that is down costs a timeout. The sort is stable, so a reachable leader
+        // stays first.
         candidates.sort_by_cached_key(|node| self.reach(*node) < Reach::Indirect);
         let mut asked = BTreeSet::new();
         let (mut problem, mut refused) = (None, false);
@@ -365,7 +369,7 @@ enum Asked {
     NoLeader,
 }
 
-/// The error of a node whose mesh key a seed does not share, if that is why the seed could not be dialled.
+/// Converts a failure to dial a seed into the "wrong mesh key" startup error, if a key mismatch was the cause.
 pub(super) fn wrong_mesh_key(peers: &PeerChannels, error: &DialError) -> Option<StartError> {
     let DialError::MeshKey(theirs) = error else { return None };
     let theirs = theirs.clone().unwrap_or_else(|| "unknown, it refuses our certificate".to_owned());

@@ -13,22 +13,22 @@ use crate::base::peers::ChannelUse;
 use crate::fleet::error::AdminError;
 use crate::fleet::verdict::Reach;
 
-/// How long a change waits for the next leader. The constant below is the polling interval.
+/// How long a change waits for the next leader. The leader is looked up every `LEADER_POLL_INTERVAL`.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Fleet {
-    /// Waits for the next leader if an election is under way, because clients before 0.5.0 do not retry.
+    /// Waits for the next leader if an election is under way, because operator API clients before release 0.5.0 do not retry.
     pub(crate) async fn expect_leader(&self) {
         let election = async {
-            // Followers name a leader that has stopped until they elect the next one.
+            // Followers keep naming a stopped leader until they elect the next one, so check that it can still vote.
             while self.consensus.leader().is_none_or(|leader| !self.liveness(leader).can_vote())
                 && self.reachable_voters().is_majority()
             {
                 tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
-        // The caller reports a leader that is still missing.
+        // Ignore a timeout: the caller reports that there is still no leader.
         drop(tokio::time::timeout(ELECTION_MAX, election).await);
     }
 
@@ -46,7 +46,7 @@ impl Fleet {
             let any_key = v1::ReadPresenceRequest { key: vec![1; 32].into(), ..Default::default() };
             within(timeout, self.client_over(leader, channel)?.read_presence(any_key)).await
         };
-        // Both may be dropped, because a read changes nothing.
+        // Cancelling either branch is safe, because a read changes nothing.
         let answer = tokio::select! {
             answer = read => answer,
             _ = self.consensus.leader_other_than(Some(leader)) => {

@@ -44,9 +44,11 @@ impl Fleet {
             self.liveness(voter).is_available()
                 && group.tally(|peer| peer == voter || (dials(peer) && self.liveness(peer).can_vote())).is_majority()
         };
-        // openraft lets a leader without a vote keep leading. If it was the only voter, its drain found no successor yet.
+        // openraft lets a leader that is no longer a voter keep leading. That happens if it was the only voter when it was
+        // drained, so that it had no successor yet.
         let is_leaving = !group.voters.contains(&self.own.id()) && self.leases().contains_key(&self.own.id());
-        // A leader whose disk has stalled keeps its term, because heartbeats need no sync.
+        // A leader whose disk has stalled would stay the leader, because heartbeats need no sync. A score of 0 makes it hand
+        // over.
         let own_score = if is_leaving || self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
         let mut better: Vec<NodeId> =
             group.voters.iter().copied().filter(|voter| score(*voter) > own_score && could_win(*voter)).collect();

@@ -67,8 +67,9 @@ fn lease_refusal(node: NodeId, members: &[Member], leases: &Leases) -> Option<St
     })
 }
 
-/// Two running members that depend on `node`, because their own link is broken. Raft does not travel through other nodes, so between
-/// voters only another voter can take its place.
+/// Finds two running members whose direct mesh link is broken, and which only `node` connects.
+///
+/// Raft traffic is not forwarded through other nodes, so between voters only another voter can replace `node`.
 fn bridged_by<'a>(node: &Member, running: &[&'a Member], are_linked: impl Fn(NodeId, NodeId) -> bool) -> Option<[&'a Member; 2]> {
     let others = || running.iter().copied().filter(|other| other.id != node.id);
     let pairs = others().flat_map(|one| others().filter(|other| one.id < other.id).map(move |other| [one, other]));
@@ -136,7 +137,8 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         let leases = &fleet.leases();
         let refusing: BTreeSet<NodeId> =
             leases.keys().copied().filter(|holder| !fleet.service_report(*holder).faults.is_empty()).collect();
-        // A node that serves again is back even behind a broken mesh link, which its lease would otherwise hide.
+        // A node that serves clients again counts as back even if its mesh link is broken. Otherwise its lease would hide that
+        // fault.
         let is_back = |holder: NodeId| fleet.still_reports(holder) && !refusing.contains(&holder);
         let is_alive =
             |holder: &NodeId| (fleet.reach(*holder) == Reach::Direct || is_back(*holder)) && !view.fenced.contains(holder);
@@ -201,7 +203,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Gives up this node's lease. The leader ends a stored one by itself, seconds later, but it must not evict the node meanwhile.
+    /// Releases this node's lease.
+    ///
+    /// The leader ends a lease stored in Raft by itself a few seconds later. A lease for leaving the fleet is changed to plain
+    /// maintenance, so that the node is not evicted meanwhile.
     pub(crate) async fn release_lease(&self) -> Result<(), AdminError> {
         self.usability.set_lease(None);
         if self.leases().get(&self.own.id()).is_some_and(|lease| lease.reason().is_permanent()) {
@@ -217,10 +222,11 @@ impl Fleet {
         }
         let (node, mut members) = (NodeId(lease.node_id), self.observe_members());
         let sound: BTreeSet<NodeId> = self.verdicts().filter(|(_, verdict)| !verdict.has_own_fault).map(|(id, _)| id).collect();
-        // Otherwise two failing nodes would block each other's repair.
+        // Other nodes' faults block the lease only if the requester is healthy itself. Otherwise two failing nodes would block
+        // each other's repair.
         if sound.contains(&node) {
             for member in &mut members {
-                // A broken link to the leader costs a vote, unless it is the leader that goes away.
+                // A voter whose mesh link to the leader is broken cannot vote, unless it is the leader that goes out of service.
                 let keeps_vote = node == self.own.id() && self.reach(member.id) == Reach::Indirect;
                 let needs_vote = member.votes && self.is_voter(node);
                 let serves_despite_link = self.still_reports(member.id) && (keeps_vote || !needs_vote);
@@ -230,7 +236,7 @@ impl Fleet {
         self.only_route(node, &members).or_else(|| lease_refusal(node, &members, &self.leases()))
     }
 
-    /// The refusal for a node on which two others depend.
+    /// The reason to refuse a lease if `node` is the only route between two other members.
     fn only_route(&self, node: NodeId, members: &[Member]) -> Option<String> {
         let runs = |member: &&Member| !member.evicted && !member.leased && self.reach(member.id) > Reach::Down;
         let running: Vec<&Member> = members.iter().filter(runs).collect();

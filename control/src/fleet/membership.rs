@@ -23,7 +23,7 @@ use crate::raft::{Group, NotDone};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the nodes that an operator names as voters have to catch up with the log.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
-/// Within this time, all nodes notice and report that a node has become unreachable.
+/// The time within which all nodes notice and report that a node has become unreachable.
 const SILENCE_AGREED: Duration = Duration::from_secs(5);
 
 /// The leader's state for changing Raft's members.
@@ -56,7 +56,7 @@ impl Fleet {
     /// Makes the most urgent change of Raft's members, if there is one.
     async fn reconcile_members(&self) {
         let members = self.observe_members();
-        // An operator's change is under way.
+        // If the lock is taken, an operator's change of voters is in progress.
         let Ok(_alone) = self.membership.changing_voters.try_lock() else { return };
         let group = self.consensus.group();
         if let Some(voters) = group.unfinished_voters().cloned().or_else(|| next_voters(&members, self.own.id())) {
@@ -120,7 +120,8 @@ impl Fleet {
                 return match self.consensus.change_voters(wanted).await {
                     Ok(()) => Ok(()),
                     Err(NotDone::TimedOut) => Err(self.not_in_time()),
-                    // The joint configuration may be committed, and the next leader completes it.
+                    // Leadership was lost midway. The joint configuration may already be committed, in which case the next leader
+                    // completes the change.
                     Err(NotDone::Forward(_)) => Err(interrupted()),
                     Err(NotDone::NotYet(why)) => Err(AdminError::NotApplied(why)),
                     Err(error) => Err(AdminError::Unavailable(error.to_string())),
@@ -171,7 +172,9 @@ impl Fleet {
         other_region(record, nodes.iter().filter(|(id, _)| !view.fenced.contains(id)).map(|(_, known)| known))
     }
 
-    /// Says how `node` is known to run; `None` if it is down. Peers may list a node for some seconds after its death.
+    /// Describes the evidence that `node` is running, or returns `None` if it is down.
+    ///
+    /// Indirect evidence must last for `SILENCE_AGREED`, because peers may list a node for some seconds after it has died.
     pub(crate) async fn sign_of_life(&self, node: NodeId) -> Option<String> {
         let deadline = Instant::now() + SILENCE_AGREED;
         loop {

@@ -30,7 +30,8 @@ type Given = (MeshKey, Option<MeshKey>);
 #[derive(Debug, Clone)]
 pub struct MeshKeys(watch::Sender<Configured>);
 
-// Part of the released API. The value is replaced in one assignment, so a panic cannot leave it half written.
+// These impls are part of the released API. They are sound because the value is replaced in one assignment, so a panic cannot
+// leave it half written.
 impl std::panic::UnwindSafe for MeshKeys {}
 impl std::panic::RefUnwindSafe for MeshKeys {}
 
@@ -40,7 +41,7 @@ type Fingerprints = (String, Option<String>);
 #[derive(Debug)]
 struct Configured {
     keys: Given,
-    /// Cached, because deriving one takes a signature.
+    /// Cached, because computing a fingerprint requires a signing operation.
     fingerprints: Fingerprints,
 }
 
@@ -176,7 +177,7 @@ impl Fleet {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// How far the rotation is. It asks for the last step only when nothing needs the old key any more.
+    /// Describes the progress of the rotation. Tells the operator to replace the old key only once nothing needs it any more.
     fn rotation_progress(
         &self,
         tls: &MeshTls,

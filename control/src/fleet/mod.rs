@@ -101,7 +101,7 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a proposal at the leader, including the round trip to a quorum.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The largest request to the `Fleet` service is a change that carries a policy.
+/// Maximum size of a request to the `Fleet` service. The largest one is a change that carries a policy.
 const REQUEST_LEN_MAX: usize = causeway_rpc::policy::MESSAGE_LEN_MAX;
 
 /// The identity that this process presents to its peers.
@@ -196,7 +196,7 @@ impl Fleet {
     ) -> Self {
         let keyring = Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref())
             .with_earlier(standalone_key::load(dir.path()).ok());
-        // The parts keep the directory locked until the last task has ended.
+        // The components share ownership of the directory, so it stays locked until the last task has ended.
         let dir = Arc::new(dir);
         let fatal = FatalSignal::new(Arc::clone(&dir));
         Self {
@@ -240,7 +240,8 @@ impl Fleet {
         v1::Introduction {
             record: Some(self.directory.own_record()),
             generation: self.consensus.history().id().0,
-            // Release 0.3.0 knows an empty fleet only by this number.
+            // Release 0.3.0 does not read `has_settings`. Report 0 members for an empty fleet, so that such a peer still
+            // recognises it.
             members: if has_settings || members > 1 { members as u64 } else { 0 },
             has_settings: Some(has_settings),
             ..introduction

@@ -1,5 +1,7 @@
 //! Verifies orders, which are changes that an operator has signed. The leader trusts the signature, not the node that forwards
-//! it. Any node may therefore forward an order, and the mesh key alone is not enough to act as an operator.
+//! it.
+//!
+//! Any node may therefore forward an order, and the mesh key alone is not enough to act as an operator.
 //!
 //! An order is single-use and expires after a few minutes. Raft stores its ID until after it has expired, so that no later leader
 //! accepts it again.
@@ -71,7 +73,7 @@ fn needs_signature(state: &FleetState, change: &Change) -> bool {
         Change::FirstSecret(_) | Change::FeatureLevel(_) => false,
         // An operator who turns signed changes on must sign, to prove the ability to do so.
         Change::Access(access) => access.signed_changes == Some(true) || state.signed_changes,
-        // Cancelling an eviction is part of an undrain.
+        // Cancelling an eviction needs no signature of its own, because it is part of an undrain.
         Change::Lease(lease) if cancels_eviction(state, lease) => false,
         Change::Tokens(change) if tokens::is_redemption(change) => false,
         _ => state.signed_changes,
@@ -90,7 +92,8 @@ impl Fleet {
     pub(super) fn order_for(&self, change: &Change, signed: Option<&v1::SignedOrder>) -> Result<Option<Order>, AdminError> {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let needed = needs_signature(&state, change);
-        // Below that level, the fleet may have nodes that ignore signatures.
+        // Below `Feature::SignedChanges`, the fleet may have nodes that ignore signatures, so an optional signature is ignored
+        // here too.
         let Some(signed) = signed.filter(|_| needed || state.level() >= Feature::SignedChanges.level()) else {
             return if needed { Err(unauthorised(HOW_TO_SIGN)) } else { Ok(None) };
         };
@@ -168,7 +171,8 @@ impl Fleet {
                 asked.change_voters && wanted.is_ok_and(|wanted| wanted.iter().map(|id| id.0).eq(voters.node_ids.iter().copied()))
             }
             (Wish::DrainNode(asked), Change::Lease(lease)) => {
-                // Otherwise a node could turn a signed drain into an eviction.
+                // A lease that removes the node permanently must match the signed reason. Otherwise a node could turn a signed
+                // drain into an eviction.
                 let is_signed_kind = asked.drain.as_ref().is_some_and(|drain| drain.reason() == lease.reason());
                 is(&asked.node, lease.node_id) && (is_signed_kind || !lease.reason().is_permanent())
             }
@@ -227,7 +231,7 @@ impl Fleet {
     pub(crate) fn is_ordered(&self, drain: &v1::Drain) -> bool {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let Some(signed) = drain.signed.as_ref().filter(|_| !drain.without_lease) else { return false };
-        // An older node that forwards the drain drops its kind and `on_trial`.
+        // A node of an older release drops the kind and `on_trial` when it forwards a drain, so compare without them.
         let comparable = |drain: &v1::Drain| {
             let mut drain = v1::Drain { signed: None, on_trial: false, ..drain.clone() };
             drain.normalise_reason();

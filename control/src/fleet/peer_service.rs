@@ -12,7 +12,7 @@ use crate::base::identity::PeerIdentity;
 use crate::base::peers::MESSAGE_SIZE_MAX;
 use crate::fleet::verdict::Reach;
 
-/// Reports of all nodes of the largest fleet, each with a failure for every other node, fit in this.
+/// Maximum size of a request. It fits the reports of all nodes of the largest fleet, each with a failure for every other node.
 const REQUEST_SIZE_MAX: usize = 2 << 20;
 
 #[derive(Debug)]

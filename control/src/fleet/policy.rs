@@ -1,4 +1,4 @@
-//! Commits revisions of the fleet's policy, and decrypts them. What a policy means is up to the node.
+//! Commits and decrypts revisions of the fleet's policy. The content is opaque here: the rest of the node interprets it.
 
 use bytes::Bytes;
 use causeway_rpc::policy::{EMBEDDED, check_len};
@@ -54,7 +54,8 @@ impl Fleet {
         })
     }
 
-    /// The content that `draft` stands for.
+    /// Resolves `draft` to the full policy content. A draft without content reverts to the previous revision, and a file with
+    /// `copy_of` is copied from the current one.
     pub(crate) fn resolve_policy(&self, draft: &Draft) -> Result<Content, AdminError> {
         if let Some(conflict) = self.concurrent_edit(draft.base) {
             return Err(AdminError::Refused(conflict));
@@ -65,7 +66,7 @@ impl Fleet {
         let base = if content.files.iter().any(is_copy) { stored(0)? } else { Content::default() };
         for file in content.files.iter_mut().filter(|file| is_copy(file)) {
             let name = std::mem::take(&mut file.copy_of);
-            // A secret must not become a file that is shown.
+            // The `secret` flags must match, so that a secret file cannot be copied into one whose content is displayed.
             let original = base.file(&name).filter(|original| original.secret == file.secret);
             let unknown =
                 || AdminError::Invalid(format!("the fleet's policy has no such file as {EMBEDDED}{name}: name a local file"));

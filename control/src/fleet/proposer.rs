@@ -21,11 +21,12 @@ use crate::raft::types::{Command, Reply};
 
 /// How long operations are collected before a batch is sent.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
-/// The least time between two batches that are not full. Each costs every node a disk sync, and routing does not wait for it.
+/// Minimum time between two batches that are not full. Each batch costs every node a disk sync, and the delay is harmless because
+/// routing does not wait for Raft.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum size of the packed operations in one command. A reset may be larger.
 pub(super) const BATCH_BYTES_MAX: usize = 64 << 10;
-/// Shortest and longest wait when no leader takes the batch; operations keep gathering meanwhile.
+/// The range of the random delay, in ms, before a retry when no leader accepts a batch. Operations keep accumulating meanwhile.
 const RETRY_MS: std::ops::Range<u64> = 100..500;
 /// Delay after a refusal that only an operator can resolve.
 const REFUSED_WAIT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! While this node leads: commits the commands that the record store builds.
+//! Commits token changes and reseals secrets after a mesh key change, while this node is the leader. The record store builds the
+//! commands.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::base::identity::SealingKey;
 use crate::fleet::error::AdminError;
 use crate::fleet::records::{record, tokens};
 
-/// How often a redemption starts over because another one was committed first.
+/// Maximum number of attempts to redeem a token. An attempt fails if another redemption is committed first.
 const REDEEM_ATTEMPTS: u32 = tokens::USES_MAX;
 /// Interval between checks for records that are sealed with an earlier mesh key.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +23,7 @@ const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn keep_records_readable(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         loop {
+            // Retry a failed write of the sealing keys. `Keyring::set` has already logged the failure.
             drop(fleet.records.keyring().store());
             if fleet.consensus.is_leader() {
                 fleet.reseal().await;

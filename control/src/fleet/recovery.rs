@@ -1,5 +1,7 @@
-//! `raft recover`: checks that a recovery is needed and safe on this node, explains what it loses, and starts it. The mechanism
-//! is in [`history`](crate::raft::history).
+//! Implements `causeway raft recover`, which restores a lost quorum: checks that a recovery is needed and safe on this node,
+//! explains what it loses, and starts it.
+//!
+//! The mechanism is in [`history`](crate::raft::history).
 
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use crate::raft::history::log_id;
 
 /// Time limit for a recovery, which reads the log once and commits a few entries as the only voter.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
-/// A node that has run for this long has read its log, and has had a report from every peer that can reach it.
+/// Minimum uptime before a recovery is allowed. By then the node has read its log, and has had a report from every peer that can
+/// reach it.
 const UPTIME_MIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -55,7 +58,7 @@ impl Fleet {
         Ok(lost)
     }
 
-    /// A voter that a recovery gave up, which may still connect until it is evicted by name.
+    /// Finds, by name or ID, a voter that a recovery removed. Such a voter may still connect until it is evicted explicitly.
     pub(crate) fn find_given_up(&self, name_or_id: &str) -> Option<NodeId> {
         self.consensus.machine().read(|state| {
             let has_name = |record: &v1::NodeRecord| record.name == name_or_id;
@@ -73,7 +76,8 @@ impl Fleet {
         !group.voters.is_empty() && !group.tally(|voter| self.reach(voter) > Reach::Down).is_majority()
     }
 
-    /// Whether the leader continues a log other than this node's. A recovery here chooses this node's.
+    /// Whether the leader's log has forked from this node's. A recovery on this node makes the fleet continue with this node's
+    /// log.
     fn is_stranded(&self) -> bool {
         self.consensus.given_up_by().is_some() || self.consensus.leader_behind().is_some()
     }
@@ -144,7 +148,7 @@ impl Fleet {
         if let Some(node) = nodes.others().find(|node| node.admitted && !is_known(node.id())) {
             return Some(format!("the state of {} is not known yet: try again in a few seconds", self.name_of(node.id())));
         }
-        // A voter that was given up has closed its log, and reports only what it has committed.
+        // A voter that a recovery removed has closed its log and reports only its commit index, so compare that too.
         let extent = |progress: &Progress| {
             (progress.in_history, progress.last_log.map(log_id), is_given_up.then_some(progress.committed_index))
         };

@@ -1,4 +1,4 @@
-//! `node rejoin`: a node discards its copy of the fleet's state, keeps all other data, and joins again.
+//! Implements `causeway node rejoin`: a node discards its copy of the fleet's state, keeps all other data, and joins again.
 //!
 //! The request is stored, and carried out by the next start. A node that has voted or changes sides gets a new identity: a voter must not
 //! forget its votes, an eviction is permanent, and the side that it leaves must not replicate to it.
@@ -89,7 +89,8 @@ impl Fleet {
     }
 }
 
-/// The request to rejoin that is stored in a data directory. An operator makes one for a stopped node by creating an empty file.
+/// Reads the rejoin request that is stored in a data directory, if any. An operator can request a rejoin of a stopped node by
+/// creating the file empty.
 pub(crate) fn requested(data_dir: &Path) -> Result<Option<Rejoin>, DataDirError> {
     let file = data_dir.join(REJOIN_FILE);
     let bytes = match input::read(&file, input::SMALL) {

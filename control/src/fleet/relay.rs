@@ -17,7 +17,7 @@ use crate::presence::Command;
 const LONG_POLL: Duration = Duration::from_secs(1);
 /// Interval between checks of the route, and the delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// At most one pull per owner in this time.
+/// Pause after a successful pull, which limits the rate of pulls per owner.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
 /// Maximum number of intermediate nodes between the requester and the owner.
 const HOPS_MAX: u32 = causeway_proto::packet::PATH_LEN_MAX as u32 - 2;
@@ -70,7 +70,7 @@ pub(super) async fn answer(fleet: &Fleet, request: PullClaimsRequest) -> Result<
 async fn forward(fleet: &Fleet, request: PullClaimsRequest) -> Result<PulledClaims, Status> {
     let owner = NodeId(request.owner);
     let next_hops = || if fleet.view.hears(owner) { vec![owner] } else { fleet.view.transits(owner) };
-    // At random, because a neighbour of an older release cannot relay.
+    // Choose the next hop at random, because a neighbour that runs an older release cannot relay the request.
     let hop = rand::seq::IndexedRandom::choose(next_hops().as_slice(), &mut rand::rng()).copied();
     let hop = hop.ok_or_else(|| Status::unavailable("no route to that node"))?;
     let channel = fleet.peers.channel(hop, ChannelUse::Watch).map_err(|error| Status::unavailable(error.to_string()))?;

@@ -54,7 +54,7 @@ impl Fleet {
             return false;
         }
         let members = self.observe_members();
-        // A steady successor can take over the vote at once.
+        // The successor must be up to date with the log, so that it can take over the old node's vote at once.
         let mut successors = members.iter().filter(|new| new.name == place.node && new.steady);
         successors.any(|new| self.answers_for(new.id, old) || self.is_verified_at(new.id, &place.host))
     }

@@ -71,7 +71,8 @@ impl FleetService {
         let before = if peer.node_id == self.fleet.own.id() {
             self.fleet.own.incarnation()
         } else {
-            // A process that ran without Raft may be known from its watch stream only.
+            // Record the process from the watch stream first, because a process that ran without Raft may be known only from
+            // there.
             let watched = self.fleet.view.cursor(peer.node_id);
             self.fleet.incarnations.observe(peer.node_id, Incarnation { epoch: watched.epoch, boot_id: watched.boot_id });
             self.fleet.incarnations.observe(peer.node_id, process)
@@ -187,7 +188,7 @@ impl FleetApi for FleetService {
         }
         let was_formed = !self.fleet.fleet_id().is_empty();
         let outcome = match self.fleet.admit(record, known).await {
-            // The caller retries.
+            // The fleet is not formed yet. An empty outcome makes the caller retry.
             Ok(Reply::Refused(_)) if !was_formed => None,
             Ok(Reply::Refused(reason)) => Some(Outcome::Refused(reason)),
             Ok(_) => {

@@ -17,7 +17,7 @@ use crate::presence::OWNERS_MAX;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::history::Branch;
 
-/// How long a sighting of a rival is kept: more than two rounds of introductions.
+/// How long a node is remembered as being on another side of a split. It covers more than two rounds of introductions.
 const SIGHTING_AGE_MAX: Duration = Duration::from_secs(15);
 /// An evicted node exits within this time, unless it is on the other side of a split.
 const EXIT_TIME: Duration = Duration::from_secs(8);
@@ -28,26 +28,26 @@ const RECOVER: &str = "`causeway raft recover --accept-loss`";
 /// The kind of split between another node and this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rift {
-    /// It has another fleet ID. `prevails`: its fleet [`outranks`] this one.
+    /// The other node has a different fleet ID. `prevails` is set if its fleet [`outranks`] this one.
     OtherFleet {
         prevails: bool,
     },
-    /// It has another fleet ID, and that fleet has nothing to keep, unlike this one.
+    /// The other node has a different fleet ID, and its fleet has no settings to preserve, whereas this one has.
     EmptyFleet,
-    /// It has evicted this node, without being a member here.
+    /// The other node has evicted this node, but is not a member here. If `yields` is set, this side stops accepting changes.
     EvictedThere {
         yields: bool,
     },
     EvictedMutually,
-    /// It is evicted by name, and keeps running.
+    /// The other node was evicted explicitly, but keeps running.
     EvictedHere,
-    /// It has begun a recovery that gave up this node.
+    /// The other node has begun a recovery that removed this node.
     Recovered,
-    /// A recovery gave it up, and it still runs.
+    /// A recovery removed the other node, but it is still running.
     GivenUp,
-    /// It leads without entries that this node has committed.
+    /// The other node is the leader, but lacks entries that this node has committed.
     LeaderBehind,
-    /// It has committed entries that the leader lacks.
+    /// The other node has committed entries that the leader lacks.
     MemberAhead,
 }
 
@@ -97,12 +97,14 @@ impl Rival {
     }
 }
 
-/// Whether an operator has stored anything in the fleet. A policy has a record too, and nodes create a tx3 certificate themselves.
+/// Whether an operator has stored anything in the fleet. A policy is detected through the record of its key. tx3 certificates do
+/// not count, because nodes create them automatically.
 pub(super) fn has_settings(state: &FleetState) -> bool {
     state.derp_map.settings.is_some() || state.secrets.iter().any(|record| record.kind != TX3)
 }
 
-/// Whether only the fleet of `other` has settings. Release 0.3.0 does not report that.
+/// Whether the fleet of `other` has settings and that of `one` has none. False if either runs release 0.3.0, which does not
+/// report this.
 fn lacks_settings(one: &v1::Introduction, other: &v1::Introduction) -> bool {
     one.has_settings == Some(false) && other.has_settings == Some(true)
 }
@@ -113,7 +115,7 @@ fn outranks(one: &v1::Introduction, other: &v1::Introduction) -> bool {
         > (lacks_settings(one, other), other.generation, other.members, &other.fleet_id)
 }
 
-/// The rivals that exchange no reports with this node, by mesh address.
+/// The nodes on another side of a split that exchange no health reports with this node, by mesh address.
 #[derive(Debug, Default)]
 pub(super) struct Sightings(Mutex<BTreeMap<String, Sighting>>);
 
@@ -187,7 +189,8 @@ impl Fleet {
     fn rivals(&self) -> Vec<Rival> {
         let recovered = self.consensus.given_up_by().map(|recovery| (NodeId(recovery.id().1), Rift::Recovered));
         let behind = self.consensus.leader_behind().map(|leader| (leader, Rift::LeaderBehind));
-        // This node's state may be from before the newest recovery, or from one that has been undone.
+        // Use the newest history that this node has seen: its applied state may predate the latest recovery, or come from one
+        // that has been undone.
         let (newest, nodes) = (self.consensus.newest_history(), self.directory.nodes());
         let others = nodes.others().map(|node| node.id()).filter(|node| self.reach(*node) > Reach::Down).filter_map(|node| {
             let is_ahead = || self.report_of(node).is_some_and(|known| known.condition.ahead_of_leader);
@@ -222,7 +225,8 @@ impl Fleet {
         self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
     }
 
-    /// A node without a fleet's state cannot follow another fleet's log if it has stored a recovery, or leads a half-formed fleet.
+    /// Whether this node is unable to join the fleet of its peers. That is so if it has no fleet state, but has stored a recovery
+    /// of another fleet or leads a half-formed one.
     pub(super) fn is_fleet_replaced(&self) -> bool {
         let (history, nodes) = (self.consensus.history(), self.directory.nodes());
         let mut reports = nodes.others().filter_map(|node| self.report_of(node.id()));

@@ -1,4 +1,5 @@
-//! Turns the evidence about a node into the verdict that the status, readiness, guards, rollouts and the DERP map use. Pure.
+//! Turns the evidence about a node into the health verdict that the status, readiness, safety checks, rollouts and the DERP map
+//! use. The functions here do no I/O.
 //!
 //! Each finding has a [`Subject`]. A broken mesh link or admission source is reported at a node, but is not that node's fault.
 //!
@@ -20,9 +21,9 @@ pub(crate) use probes::Observation;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
     Down,
-    /// Its reports arrive, but no route leads to it.
+    /// The node's reports arrive, but no route leads to it.
     Undialable,
-    /// Through other nodes.
+    /// The node is reachable only through other nodes.
     Indirect,
     Direct,
 }
@@ -32,9 +33,9 @@ pub(crate) enum Reach {
 pub(crate) enum Log {
     /// Raft has stopped, or cannot make entries durable.
     Unusable,
-    /// It could vote, but lags or has diverged.
+    /// The node can vote, but its log lags or has diverged.
     Faulty,
-    /// It has no fault, and no entry yet.
+    /// The log has no fault, but no entry yet.
     Empty,
     Current,
 }
@@ -58,13 +59,13 @@ impl Liveness {
     }
 }
 
-/// A running node cannot be reached by some members.
+/// A broken mesh link: some members cannot reach a node that is running.
 #[derive(Debug, Clone)]
 pub(crate) struct BrokenLink {
     pub(crate) finding: Finding,
     /// The node connects from another address than it advertises.
     pub(crate) has_other_address: bool,
-    /// Its region has another open relay. Their clients need the mesh to reach each other.
+    /// The node's region has another relay that accepts clients. The clients of the two need the mesh to reach each other.
     pub(crate) shares_region: bool,
 }
 
@@ -81,26 +82,26 @@ pub(crate) struct Evidence {
     pub(crate) is_stun_only: bool,
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
-    /// The node answers a link's probes, and still receives traffic from real clients on other machines. This implies
-    /// `has_clients`.
+    /// The node answers the probes of `causeway link`, and still receives traffic from real clients on other machines. This
+    /// implies `has_clients`.
     pub(crate) works_for_clients: bool,
     /// Since a probe began to fail, its clients on other machines have stopped answering.
     pub(crate) has_lost_clients: bool,
     pub(crate) is_admission_verified: bool,
     /// At least one network admits new clients.
     pub(crate) has_open_network: bool,
-    /// Most nodes have no network whose sources are verified, so clients may be no better off elsewhere.
+    /// On most nodes, no network has verified admission sources, so clients may be no better off at another node.
     pub(crate) is_admission_fault_shared: bool,
     /// No node of its region accepts new clients.
     pub(crate) is_region_closed: bool,
-    /// Why it is down or has not caught up, which a restart causes too.
+    /// Why the node is down or has not caught up. An ordinary restart causes such a finding too.
     pub(crate) absence: Option<Finding>,
     pub(crate) link: Option<BrokenLink>,
     /// Faults of its control plane, such as its log or its clock.
     pub(crate) faults: Vec<Finding>,
     /// Why it refuses all new clients, by its last report.
     pub(crate) refusals: Vec<Finding>,
-    /// What else it last reported about its service.
+    /// The warnings in the node's last report about its service.
     pub(crate) degradations: Vec<Finding>,
     pub(crate) probes: Vec<Observation>,
 }
@@ -108,11 +109,12 @@ pub(crate) struct Evidence {
 /// How well a node serves a new client. Ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Service {
-    /// It attracts clients and fails them, by its own report, or by a probe that another node or its clients' silence confirms.
+    /// Clients still choose the node, but it fails to serve them. Either the node reports this itself, or a probe fails and a
+    /// second prober or the silence of its clients confirms that.
     Broken,
     /// It is unreachable or refuses connections, so clients move on by themselves.
     Withdrawn,
-    /// There is evidence against it, but not enough to change the DERP map.
+    /// There is evidence of a fault, but not enough to change the DERP map.
     Doubtful,
     Usable,
 }
@@ -121,11 +123,11 @@ pub(crate) enum Service {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) state: v1::Verdict,
-    /// Whether a failure has the node itself as its subject.
+    /// Whether any failure is the node's own fault, as opposed to that of a mesh link or an admission source.
     pub(crate) has_own_fault: bool,
-    /// The service for clients that the node admits.
+    /// How well the node serves the clients that it admits.
     pub(crate) listener: Service,
-    /// The service for a new client of the node's best network.
+    /// How well the node serves a new client, including admission. The network in the best state decides.
     pub(crate) service: Service,
     pub(crate) availability: Availability,
     /// The checks that its current process passes.
@@ -179,7 +181,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     }
 
     let admission = admission(evidence);
-    // A node that no other reaches is lost to the fleet, even if only its mesh is blocked.
+    // A node that no other node reaches counts as at fault, even if only its mesh traffic is blocked.
     let is_own = |code: Code| code.subject() == Subject::Node || (code == Code::LinkDown && evidence.reach == Reach::Down);
     let has_own_fault = findings.iter().any(|finding| is_failure(finding) && is_own(finding.code));
     let state = if has_own_fault || (admission < Service::Usable && evidence.reach > Reach::Down) {
@@ -195,7 +197,8 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let is_withdrawn = is_cut_off || !evidence.refusals.is_empty();
     let listener = probed.service.min(if is_withdrawn { Service::Withdrawn } else { Service::Usable });
     let mut proofs = probed.proofs;
-    // The finding arrives a moment before the state of the sources.
+    // Check the findings too, because a failure appears there a moment before the reported state of the admission sources
+    // changes.
     let has_failing_source =
         evidence.degradations.iter().any(|found| is_failure(found) && found.code.subject() == Subject::Admission);
     if evidence.is_admission_verified && !has_failing_source {
@@ -223,7 +226,8 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     Verdict { state, has_own_fault, listener, service: listener.min(admission), availability, proofs, findings }
 }
 
-/// Why the node is not fully connected or has not caught up. A broken link is its own fault only if it `is_lost_to_clients` too.
+/// The findings that explain why the node is not fully connected or has not caught up. A broken mesh link counts as the node's
+/// own fault only if `is_lost_to_clients` is set.
 fn connectivity(evidence: &Evidence, is_lost_to_clients: bool, awaits_probe: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(link) = &evidence.link {
@@ -242,17 +246,18 @@ fn connectivity(evidence: &Evidence, is_lost_to_clients: bool, awaits_probe: boo
     findings
 }
 
-/// The findings that fail a node's readiness check. The caller adds the refusals, of which it learns first.
+/// The findings that fail a node's readiness check. The reasons for refusing clients are left to the caller, which learns of them
+/// first.
 ///
-/// Probes, peers and new clients may connect through a load balancer that follows readiness. A failure that only their arrival can
-/// end would be permanent, so it does not count.
+/// Probes, peers and new clients may connect through a load balancer that sends traffic only to ready nodes. A failure that only
+/// such a connection can clear would therefore be permanent, so it does not count.
 pub(crate) fn against_readiness(own: Evidence) -> Vec<Finding> {
     let has_open_network = own.has_open_network;
     let mut findings = judge(&Evidence { probes: Vec::new(), absence: None, link: None, refusals: Vec::new(), ..own }).findings;
     findings.retain(|finding| match finding.code {
         Code::ApprovalsWithdrawn => false,
         Code::AdmissionUnavailable if has_open_network => false,
-        // Whatever the cause, its map is stale.
+        // A Raft fault counts at any severity, because the node's DERP map is stale whatever the cause.
         Code::RaftFault => true,
         _ => is_failure(finding),
     });

@@ -6,10 +6,13 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::LogOp;
 
-/// A timestamp that is further ahead of the local wall clock than this does not advance the hybrid clock, so that a wrong one
-/// does not spread. The leader keeps it out of Raft, because it would advance the clock of a release before 0.3.0.
+/// How far ahead of the local wall clock a timestamp may be and still advance the hybrid clock, so that a wrong clock does not
+/// spread.
+///
+/// The leader also keeps timestamps beyond this limit out of Raft, because nodes of releases before 0.3.0 would advance their
+/// clocks to them.
 pub const AHEAD_MAX_US: u64 = 3_600_000_000;
-/// A peer's claims are not used for routing either if one is further ahead than this.
+/// If one of a peer's claims is further ahead of the local wall clock than this, its claims are not even used for routing.
 const PLAUSIBLE_MAX_US: u64 = 365 * 24 * AHEAD_MAX_US;
 /// The local clock is corrected if it differs from the median of all clocks by more than this.
 pub const STEP_MAX_US: i64 = 5_000_000;
@@ -34,7 +37,8 @@ impl HybridClock {
         }
     }
 
-    /// Takes the local wall time and its correction, and returns the previous correction.
+    /// Sets the clock correction, and moves the limit for observed timestamps according to the local wall time `now_us`. Returns
+    /// the previous correction.
     pub(crate) fn synchronise(&self, now_us: u64, correction_us: i64) -> i64 {
         let previous = self.set_correction_us(correction_us);
         self.horizon_us.store(self.corrected(now_us).saturating_add(AHEAD_MAX_US), Ordering::Relaxed);
@@ -46,7 +50,8 @@ impl HybridClock {
         self.correction_us.load(Ordering::Relaxed) != 0
     }
 
-    /// Returns a timestamp greater than all earlier ones, assigned or observed, and than the corrected wall time `now_us`.
+    /// Returns a timestamp that is greater than every earlier one, assigned or observed, and greater than the corrected wall time
+    /// `now_us`.
     pub fn mint(&self, now_us: u64) -> u64 {
         let now_us = self.corrected(now_us);
         let next = |highest: u64| now_us.max(highest).saturating_add(1);

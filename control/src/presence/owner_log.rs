@@ -20,8 +20,8 @@ use super::spaces::PerSpace;
 use super::unpack_claims;
 use super::view::PresenceView;
 
-/// Operations kept for readers that resume: 1.8 MB, or 16 s at the sustained limit of 2,000 per second (`threat-model.md` section
-/// 4.4).
+/// The number of operations kept for readers that resume. They take 1.8 MB, and cover 16 s at the sustained limit of 2,000 per
+/// second (`threat-model.md` section 4.4).
 pub const RING_OPS_MAX: usize = 32_768;
 /// Bytes of the log that the local view reads at a time.
 const VIEW_READ_MAX: usize = 64 << 10;
@@ -332,7 +332,7 @@ impl OwnerLog {
         snapshot
     }
 
-    /// Must be called under the state lock, so that a key's ranks ascend in the log.
+    /// Assigns a timestamp. Must be called under the state lock, so that a key's ranks ascend in the log.
     fn mint(&self, now_us: u64) -> u64 {
         self.inner.view.clock().mint(now_us)
     }
@@ -341,7 +341,8 @@ impl OwnerLog {
         Rank { clock_us, node: self.inner.identity.node }
     }
 
-    /// Safe to call concurrently: the view skips sequence numbers that it has already applied.
+    /// Applies the new operations to the local view. Safe to call concurrently, because the view skips sequence numbers that it
+    /// has already applied.
     fn update_view(&self) {
         let view = &self.inner.view;
         loop {

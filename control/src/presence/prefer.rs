@@ -80,7 +80,7 @@ pub struct Candidate {
     pub validity: Validity,
     /// Whether the owner is in the observer's region.
     pub own_region: bool,
-    /// Whether a Stale frame hides the claim, which lasts until the owner's log advances.
+    /// Whether the claim is hidden because its owner sent a Stale frame for it. It stays hidden until the owner's log advances.
     pub hidden: bool,
 }
 

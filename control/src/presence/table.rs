@@ -21,7 +21,7 @@ use super::spaces::PerSpace;
 pub use outcome::{Applied, Outcome, Refusal, TableEvent};
 pub use snapshot::{BLOCK_SIZE_MAX, BlockError, TableSnapshot};
 
-/// Shards by the first 12 bits of the key: about 12 KB each at 10^6 claims, 120 KB at 10^7.
+/// The number of leading key bits that select a shard. A shard holds about 12 KB at 10^6 claims, and 120 KB at 10^7.
 const SHARD_BITS: u32 = 12;
 const SHARDS: usize = 1 << SHARD_BITS;
 

@@ -146,7 +146,7 @@ impl PresenceView {
     pub fn prefer(&self, key: &ClaimKey, excluded: &dyn Fn(NodeId) -> bool) -> Option<Candidate> {
         let claims = self.claims[key.space()].pin();
         let claims = claims.get(key.bytes())?.as_slice();
-        // Loaded after the claims, so that it contains their owners.
+        // Load the owners after the claims, so that the list includes the owner of every claim.
         let owners = self.owners.load();
         claims
             .iter()

@@ -52,7 +52,7 @@ impl CheckpointDir {
         self.0.join("state")
     }
 
-    /// Returns `None` if the checkpoint is missing, damaged, or that of another identity.
+    /// Reads the checkpoint. Returns `None` if it is missing or damaged, or does not list `own` as a current or evicted node.
     pub(super) fn read(&self, own: NodeId) -> Option<Checkpoint> {
         let snapshot::SnapshotContent { meta, fleet, .. } = snapshot::read_file(&self.state_file()).ok()?;
         let history = HistoryFile::in_dir(&self.0).read().ok()?.history.unwrap_or_default();

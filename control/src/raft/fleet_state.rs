@@ -34,16 +34,16 @@ pub(crate) struct FleetState {
     pub(crate) signed_changes: bool,
     /// Admitted nodes, each pinned to its public key.
     pub(crate) nodes: BTreeMap<NodeId, v1::NodeRecord>,
-    /// Nodes that may never return.
+    /// The evicted nodes. They can never rejoin under the same ID.
     pub(crate) evicted: BTreeMap<NodeId, v1::NodeRecord>,
-    /// The nodes in `evicted` that a recovery gave up, but that no operator has evicted by name. They may still connect
-    /// and relay.
+    /// The nodes in `evicted` that a recovery from lost quorum removed, but that no operator has evicted explicitly. They may
+    /// still connect and relay.
     pub(crate) given_up: BTreeSet<NodeId>,
     /// The inputs of the DERP map other than the node records.
     pub(crate) derp_map: MapState,
     /// The stored feature level, or 0 if it was never raised. Read it with [`FleetState::level`].
     pub(crate) feature_level: u32,
-    /// The records that only the fleet's nodes can read, in order of creation.
+    /// The records of the record store, in order of creation. All but the tunnel records are encrypted.
     pub(crate) secrets: Vec<v1::Secret>,
     /// The maintenance leases. Every holder is a member of the fleet.
     pub(crate) leases: BTreeMap<NodeId, v1::Lease>,
@@ -204,7 +204,7 @@ impl FleetState {
         self.nodes.insert(NodeId(record.node_id), record);
     }
 
-    /// Removes a node permanently. An eviction by name overrides that of a recovery, in either order.
+    /// Removes a node permanently. An explicit eviction overrides a removal by a recovery (`given_up`), whichever comes first.
     fn evict(&mut self, id: NodeId, given_up: bool) {
         self.leases.remove(&id);
         if let Some(record) = self.nodes.remove(&id) {
@@ -216,7 +216,7 @@ impl FleetState {
         }
     }
 
-    /// Whether the node's connections are refused.
+    /// Whether the node was evicted explicitly, not merely removed by a recovery. Only then are its connections refused.
     pub(crate) fn is_evicted_by_name(&self, id: NodeId) -> bool {
         self.evicted.contains_key(&id) && !self.given_up.contains(&id)
     }

@@ -18,7 +18,7 @@ pub(crate) struct Group {
     pub(crate) term: u64,
     /// The union of the `voter_sets`. Empty before the group is created or joined.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// A quorum is a majority of each. During a change of voters there are two: the old and the new.
+    /// The sets of voters. A quorum needs a majority of each set. There are two during a change of voters: the old and the new.
     pub(crate) voter_sets: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
     pub(crate) members: BTreeSet<NodeId>,
@@ -34,7 +34,8 @@ impl Group {
         self.quorum_ack_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX)
     }
 
-    /// The tally of the voter set with the narrowest margin, which decides whether the able voters are a quorum.
+    /// Counts the voters for which `is_able` holds, in the voter set with the narrowest margin. That set decides whether they
+    /// form a quorum.
     pub(crate) fn tally(&self, is_able: impl Fn(NodeId) -> bool) -> Tally {
         Tally::narrowest(self.voter_sets.iter().map(|voters| voters.iter().copied()), is_able)
     }

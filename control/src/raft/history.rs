@@ -18,10 +18,10 @@ use prost::Message;
 use super::types::{Command, Entry, LeaderId, LogId, Membership};
 use crate::base::durable::write_durably;
 
-/// Generation and origin. The greater history wins.
+/// Identifies a history by its generation and by the ID of the node that ran the recovery (the origin). The greater ID wins.
 pub(crate) type HistoryId = (u64, u64);
 
-/// The rules of a [`History`], which is a generated message.
+/// The methods of [`History`]. They are in a trait because that type is a generated protobuf message.
 pub(crate) trait Branch {
     fn id(&self) -> HistoryId;
 
@@ -65,7 +65,7 @@ impl Branch for History {
     }
 
     fn continues(&self, ours: HistoryId, committed: Option<LogId>) -> bool {
-        // Within one history, a log includes every committed entry whose id is not above its last one.
+        // Within one history, a log contains every committed entry whose ID is not above that of its last entry.
         self.parent.is_some_and(|parent| (parent.generation, parent.origin) == ours) && committed <= self.base.map(log_id)
     }
 }

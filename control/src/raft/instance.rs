@@ -1,4 +1,4 @@
-//! One run of openraft, and the task that replaces it: for a recovery, for a newer history, or when its files are usable again.
+//! Runs openraft, and restarts it when needed: for a recovery, to switch to a newer history, or when its files are usable again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,14 +44,15 @@ pub(crate) struct Instance {
     pub(super) log: DiskLog,
     pub(super) history: History,
     pub(super) reversion: Reversion,
-    /// Raft's main task has ended. A panic leaves its metrics as they were, so they cannot be relied on for that.
+    /// Whether Raft's main task has ended. Its metrics cannot show this reliably, because a panic leaves them unchanged.
     ended: AtomicBool,
     /// Why this instance was stopped, while no successor is running yet.
     replaced_because: Mutex<Option<Outage>>,
 }
 
 impl Instance {
-    /// Stands in for a run that could not start. It shows the members of `checkpoint`, and refuses every call.
+    /// Creates a placeholder for a Raft instance that could not start. It reports the members of `checkpoint`, and refuses every
+    /// call.
     fn offline(own: NodeId, checkpoint: &Checkpoint, outage: Outage) -> Self {
         let mut metrics = RaftMetrics::new_initial(own.0);
         metrics.last_applied = checkpoint.meta.last_log_id;
@@ -139,7 +140,8 @@ pub(super) struct Launcher {
 }
 
 impl Launcher {
-    /// The first run or, if Raft cannot start, a stand-in with the last readable state. Fails only on the files of a newer release.
+    /// Starts the first Raft instance. If Raft cannot start, returns a placeholder with the last readable state. Fails only if a
+    /// newer release wrote the files.
     ///
     /// A node that `has_seeds` and starts without a log looks for a fleet, instead of rebuilding its own.
     pub(super) async fn launch_first(&self, has_seeds: bool) -> Result<Arc<Instance>, OpenError> {
@@ -164,12 +166,14 @@ impl Launcher {
         Ok(Arc::new(instance))
     }
 
-    /// An epoch must be durable before it enters the log, or a later process that reuses it would be taken for a clone.
+    /// Stores the epoch. It must be durable before it enters the log, or a later process that reuses it would be mistaken for a
+    /// clone.
     fn store_epoch(&self) -> Result<(), LogError> {
         self.epoch.lock().ensure_stored().map_err(self.storage.failed())
     }
 
-    /// `rebuilt_at`: for any run but the first, the index from which its state replaces the one that the node has been using.
+    /// Starts a Raft instance. On a restart, `rebuilt_at` is the log index that the new instance must reach before its state
+    /// replaces the one that the node has been using.
     #[inline(never)]
     fn launch(&self, rebuilt_at: Option<u64>) -> BoxFuture<'_, Result<Arc<Instance>, OpenError>> {
         Box::pin(async move {
@@ -241,7 +245,8 @@ impl Supervisor {
         (newest.has_lost(self.launcher.own) && newest.id() > self.instance().history.id()).then(|| newest.clone())
     }
 
-    /// Keeps Raft stopped while this node is given up, until it meets a history that includes it or begins one.
+    /// Keeps Raft stopped while a recovery has removed this node, until the node sees a newer history that includes it, or runs a
+    /// recovery itself.
     async fn stand_down(&self, instance: &Instance) {
         let mut stored = None;
         while let Some(recovery) = self.given_up_by().filter(|_| !self.recovering.load(Ordering::Relaxed)) {
@@ -263,7 +268,7 @@ impl Supervisor {
         self.recovering.load(Ordering::Relaxed) || self.newest_seen.lock().id() > self.instance().history.id()
     }
 
-    /// Requests a recovery that gives up the `lost` voters. The request is on disk when this returns.
+    /// Requests a recovery that removes the `lost` voters. The request is on disk when this returns.
     pub(super) fn recover(&self, lost: Vec<u64>) -> std::io::Result<()> {
         let (instance, state) = (self.instance(), self.machine().read(LastState::of));
         if instance.started.is_none() {
@@ -329,7 +334,8 @@ impl Supervisor {
             self.follow(&instance).await;
             instance.ended.store(true, Ordering::Relaxed);
             tracing::error!(reason = instance.stopped_because(), "Raft has stopped on this node, which keeps relaying");
-            // Raft reports `Stopped` if it finds its state machine gone before that has reported its storage error.
+            // Only a storage error leads to a restart. Raft reports `Stopped` instead if it notices that the state machine has
+            // exited before the storage error arrives.
             if !matches!(instance.metrics().running_state, Err(Fatal::StorageError(_) | Fatal::Stopped)) {
                 return std::future::pending().await;
             }
@@ -363,7 +369,8 @@ impl Supervisor {
         }
     }
 
-    /// Whether a recovery has made the votes in a damaged log irrelevant. Without any state, the node's own history is unknown.
+    /// Whether a damaged log may be discarded, because a newer recovery has made its votes irrelevant. False if the node has no
+    /// applied state, since its own history is then unknown.
     fn can_discard_log(&self, instance: &Instance) -> bool {
         let newest = self.newest_seen();
         instance.is_damaged()

@@ -153,7 +153,7 @@ impl Consensus {
         }
     }
 
-    /// Whether entries no longer become durable here. They may still be applied, once other voters have committed them.
+    /// Whether a sync of this node's log has stalled. Entries may still be applied here, once other voters have committed them.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.instance().log.syncs.is_stalled()
     }
@@ -186,7 +186,7 @@ impl Consensus {
         Some(self.instance()).filter(|instance| !instance.has_ended() && instance.is_in_history() && !self.is_changing_history())
     }
 
-    /// As [`Self::active`], for a write or a consistent read.
+    /// The Raft handle for a write or a consistent read. Fails if [`Self::active`] returns `None`.
     fn serving(&self) -> Result<Raft, NotDone> {
         let refusal = || self.instance().stopped_because().map_or(NotDone::Forward(None), NotDone::Stopped);
         self.active().ok_or_else(refusal)?.raft().cloned()
@@ -218,7 +218,7 @@ impl Consensus {
         std::cmp::max_by_key(self.supervisor.newest_seen(), self.history(), Branch::id)
     }
 
-    /// The recovery that gave up this node, unless a later one has overruled it.
+    /// The recovery that removed this node from the fleet, unless a later recovery has overruled it.
     pub(crate) fn given_up_by(&self) -> Option<History> {
         self.supervisor.given_up_by()
     }
@@ -245,7 +245,8 @@ impl Consensus {
         let (applied, (checksum, checksum_since)) = self.machine().read(|state| (state.applied_index(), state.checksum));
         // The state may still belong to the previous run of Raft.
         let is_current = in_history && self.machine().subscribe().borrow().history == Some(instance.history.id());
-        // A voter that was given up may have started without Raft, and its log still counts when the recovery is undone.
+        // A voter that a recovery removed may have started without Raft. Report its applied index then, because its log still
+        // counts if the recovery is undone.
         let without_raft = if self.given_up_by().is_some() && !self.is_damaged() { applied } else { 0 };
         peer::Progress {
             last_log: instance.log.last().map(history::log_id_message),
@@ -258,7 +259,7 @@ impl Consensus {
         }
     }
 
-    /// Whether the node's state is still that of a log that it has discarded.
+    /// Whether the node is still using the state from a log that it has discarded, while it rebuilds the state from the new one.
     pub(crate) fn is_rebuilding(&self) -> bool {
         let instance = self.instance();
         !instance.is_in_history() && instance.metrics().last_applied != self.machine().read(|state| state.last_applied)
@@ -399,7 +400,7 @@ impl Consensus {
         assert!(ended.is_err());
     }
 
-    /// Whether this node has never voted nor stored an entry. `false` if Raft has ended.
+    /// Whether this node has neither voted nor stored an entry yet. `false` if Raft has stopped.
     pub(crate) async fn is_pristine(&self) -> bool {
         let Ok(raft) = self.raft() else { return false };
         matches!(raft.is_initialized().await, Ok(false))
@@ -411,7 +412,7 @@ impl Consensus {
     /// [`NotDone::Stopped`].
     pub(crate) async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<bool, NotDone> {
         let members: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
-        // openraft answers once the entry is durable, which it never is on a stalled disk.
+        // The timeout is needed because openraft answers only once the entry is durable, which never happens on a stalled disk.
         let initialized = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft()?.initialize(members)).await;
         match initialized.map_err(|_| NotDone::TimedOut)? {
             Ok(()) => Ok(true),

@@ -1,8 +1,8 @@
-//! Why Raft does not run on a node, and what brings it back.
+//! Describes why Raft is not running on a node, and the remedy.
 
 use std::fmt;
 
-/// The last resort, as a sentence about a node that has been named.
+/// The last-resort remedy for when no node has a Raft log. It is appended to a message that has already named the node.
 pub(crate) const IF_NO_LOG_IS_LEFT: &str = "If no node has a log left, save its state (`causeway cluster backup FILE`), create the empty file `identity/rejoin` in its data directory, restart it, and restore that backup";
 
 /// What an operator has to do. None of these deletes a certificate or a usage record.
@@ -14,11 +14,11 @@ pub(super) enum Remedy {
     DiscardLog,
     /// The files are damaged or missing, and with them the votes that other nodes rely on.
     Rejoin,
-    /// The files are intact, but belong to the side of a split that stood down.
+    /// The files are intact, but this node has left Raft because a recovery removed it.
     EndSplit,
 }
 
-/// Displays as the end of a sentence that begins with the node's name.
+/// The reason why Raft is not running, and the remedy. Displays as the end of a sentence that begins with the node's name.
 #[derive(Debug, Clone)]
 pub(crate) struct Outage {
     pub(super) reason: String,

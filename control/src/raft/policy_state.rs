@@ -7,12 +7,12 @@ use causeway_rpc::wire::v1;
 
 /// The kind of the secrets that decrypt revisions.
 pub(crate) const KEY_KIND: &str = "policy";
-/// The current revision, and one to undo it with.
+/// The number of revisions kept: the current one, and the previous one for a rollback.
 const REVISIONS_KEPT: usize = 2;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct PolicyState {
-    /// The newest first.
+    /// The committed revisions, newest first.
     pub(crate) revisions: Vec<v1::PolicyRevision>,
     /// The parts of the one revision that is being uploaded.
     pub(crate) parts: Vec<v1::PolicyPart>,
@@ -34,7 +34,7 @@ impl PolicyState {
         self.parts.insert(self.parts.partition_point(|other| other.index < part.index), part);
     }
 
-    /// Returns false, and changes nothing, if a part is missing.
+    /// Makes the uploaded parts the current revision. Returns false, and changes nothing, if a part is missing.
     pub(super) fn commit(&mut self, commit: v1::CommitPolicy, secrets: &mut Vec<v1::Secret>) -> bool {
         let id = commit.revision_id;
         if !self.parts.iter().map(|part| (part.revision_id, part.index)).eq((0..commit.parts).map(|index| (id, index))) {

@@ -12,7 +12,7 @@ use super::Raft;
 use super::log::DiskLog;
 use super::types::{Entry, LogId, TypeConfig};
 
-/// A leader repeats a refused request much more often than this.
+/// How long a refused request counts as evidence. A leader retries such a request at much shorter intervals.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The leader whose request was last refused, and when.
@@ -25,12 +25,12 @@ impl Reversion {
         self.0.lock().filter(|(_, at)| at.elapsed() < REFUSAL_AGE_MAX).map(|(leader, _)| leader)
     }
 
-    /// Whether `request` leaves the committed entries intact. If not, openraft must not see it.
+    /// Whether `request` leaves the committed entries intact. If not, it must not be passed to openraft.
     pub(super) fn admits(&self, raft: &Raft, log: &DiskLog, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let (leader, metrics) = (request.vote.leader_id, raft.metrics());
         let committed = {
             let metrics = metrics.borrow_watched();
-            // A deposed leader may lack committed entries, and openraft refuses it.
+            // Skip the check for a deposed leader: it may lack committed entries, and openraft rejects it anyway.
             metrics.local_committed.filter(|_| leader.term >= metrics.current_term && leader >= metrics.vote.leader_id)
         };
         if !committed.is_some_and(|committed| leader >= committed.leader_id && contradicts(request, committed, log)) {
@@ -47,7 +47,8 @@ impl Reversion {
 
 fn contradicts(request: &AppendEntriesRequest<TypeConfig>, committed: LogId, log: &DiskLog) -> bool {
     let differs = |id: LogId, sent: Option<&Entry>| {
-        // A restored only voter can win a term a second time, so equal IDs do not imply equal entries.
+        // Compare the payloads too: a sole voter that was restored from a backup can win the same term again, so equal IDs do not
+        // imply equal entries.
         let is_other = |ours: Entry| ours.log_id != id || sent.is_some_and(|sent| sent.payload != ours.payload);
         id.index <= committed.index && (id > committed || log.entry(id.index).is_some_and(is_other))
     };

@@ -59,7 +59,7 @@ impl RaftService {
         let (peer, instance) = (self.peer_of(request)?, self.consensus.instance());
         let theirs = request.metadata().get_bin(HISTORY_METADATA).map(|value| History::decode(value.to_bytes().ok()?).ok());
         let is_ours = match theirs {
-            // Releases before 0.2.0 name no history.
+            // Releases before 0.2.0 send no history. Accept such a peer unless a recovery has removed it.
             None => !instance.history.has_lost(peer),
             Some(None) => {
                 return Err(self.gate.refused.count(CallRefused::Malformed, Status::invalid_argument("invalid history")));
@@ -79,7 +79,8 @@ impl RaftService {
         let vote = self.gate.check(peer, request.group_id, request.vote.as_ref(), request.sender.as_ref())?;
         let mut rpc = VoteRequest::new(vote, request.last_log_id.as_ref().map(log_id_from));
         if request.leadership_transfer {
-            // openraft overrides only the lease of the leader that is named. The message names none, so it means the current one.
+            // openraft ignores a leader's lease only if the request names that leader. The wire message names none, so use the
+            // current leader.
             let current = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
             rpc.leadership_transfer_from = Some(current);
         }

@@ -70,7 +70,7 @@ struct TempFile(PathBuf);
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        // Already gone once it was renamed.
+        // The error is ignored, because the file no longer exists if it was renamed into place.
         drop(fs::remove_file(&self.0));
     }
 }
@@ -155,7 +155,7 @@ impl SnapshotStore {
     /// Reads the current snapshot in `dir`, if there is one, without changing anything.
     pub(crate) fn check(dir: &Path) -> Result<(), SnapshotError> {
         match files(dir, SUFFIX).ok().and_then(|files| files.into_iter().max()).map(open_file) {
-            // A running node has replaced it meanwhile.
+            // A running node has replaced the snapshot since the directory was listed.
             Some(Err(SnapshotError::Io { source, .. })) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => opened.transpose().map(drop),
         }

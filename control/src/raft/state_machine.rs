@@ -34,7 +34,7 @@ pub(crate) struct Replicated {
     pub(crate) membership: StoredMembership,
     pub(crate) fleet: FleetState,
     pub(crate) table: Table,
-    /// A checksum of `fleet`, and the index since which it holds.
+    /// A checksum of `fleet`, and the log index since which that checksum has been valid.
     pub(crate) checksum: (u32, u64),
 }
 
@@ -48,7 +48,8 @@ impl From<SnapshotContent> for Replicated {
 
 impl Replicated {
     fn update_checksum(&mut self) {
-        // Nodes of release 0.2.0 compare checksums too, and do not know `given_up`. A policy is large, and its key stands for it.
+        // Leave out `given_up`, so that the checksum matches that of release 0.2.0, which does not have the field. Leave out
+        // policies because they are large: each is represented by its key among the secrets.
         let compared = v1::FleetSnapshot {
             given_up: Vec::new(),
             policies: Vec::new(),
@@ -94,13 +95,13 @@ pub(crate) struct FleetView {
     pub(crate) fenced: BTreeSet<NodeId>,
     /// Each owner's epoch and fence, as input for the leader's fence monitor.
     pub(crate) owners: BTreeMap<NodeId, Member>,
-    /// The index of the last entry that changed any of it, or a later one.
+    /// The index of the last entry that changed this view, or a later index.
     pub(crate) applied_index: u64,
     /// The node's history, once the recovery that began it is applied.
     pub(crate) history: Option<HistoryId>,
 }
 
-/// The state that the node works with. It outlives a restart of Raft. Clones share it.
+/// The replicated state that the node uses. It survives a restart of Raft within the process. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct StateMachine {
     inner: Arc<Inner>,
@@ -196,7 +197,8 @@ fn apply_command(state: &mut Replicated, command: &Command, events: &mut Vec<Tab
     let reply = fleet.apply(command, |node| table.owner(node).is_some_and(TableOwner::is_fenced));
     if let (Some(node), false) = (evicts, matches!(reply, Reply::Refused(_))) {
         table.apply(&presence::Command::Evict { node });
-        // Also if the table is unchanged: the view follows a node that a recovery gave up until it is evicted by name.
+        // Send the event even if the table is unchanged: the view keeps following a node that a recovery removed until that node
+        // is evicted explicitly.
         events.push(TableEvent::Evicted { node });
     }
     reply
@@ -217,16 +219,16 @@ fn apply_presence(table: &mut Table, command: &presence::Command, events: &mut V
     }
 }
 
-/// The state machine as one run of Raft drives it.
+/// The state machine of one Raft instance.
 ///
-/// A run starts from its snapshot and log. When Raft restarts within a process, the node keeps using the earlier state until the new run has
-/// caught up, so that peers, links and the DERP map do not vanish meanwhile.
+/// An instance starts from its snapshot and log. When Raft restarts within a process, the node keeps using the earlier state
+/// until the new instance has caught up, so that peers, mesh links and the DERP map do not vanish meanwhile.
 #[derive(Debug)]
 pub(crate) struct Replica {
     machine: StateMachine,
     snapshots: SnapshotStore,
     history: History,
-    /// The state being rebuilt, and the index from which it replaces the node's.
+    /// The state that is being rebuilt, and the log index that it must reach before it replaces the node's current state.
     rebuilding: Option<(Replicated, u64)>,
 }
 

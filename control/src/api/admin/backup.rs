@@ -1,4 +1,4 @@
-//! The sealed items of a backup, for the operator API.
+//! Exports and restores the encrypted items of a fleet backup, for the operator API.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::backup::{Exported, Item, Restoration};
@@ -10,25 +10,25 @@ use crate::fleet::error::AdminError;
 
 #[doc(hidden)]
 impl Admin {
-    /// The items of the fleet's state.
+    /// Exports the fleet's policy, tunnel settings and link tokens as encrypted backup items.
     #[must_use]
     pub fn export(&self) -> Exported {
         self.fleet.export()
     }
 
-    /// Seals a key file of this node.
+    /// Encrypts the contents of one of this node's key files as a backup item.
     #[must_use]
     pub fn seal_item(&self, kind: &str, value: &[u8]) -> Item {
         self.fleet.seal_item(kind, &self.fleet.own.record.name, value)
     }
 
-    /// The value of each item, or `None` if one cannot be unsealed.
+    /// Decrypts the items of a backup. Returns `None` if any of them cannot be decrypted.
     #[must_use]
     pub fn unseal_items(&self, Restoration { items, mesh_key }: &Restoration) -> Option<Vec<Zeroizing<Vec<u8>>>> {
         items.iter().map(|item| self.fleet.unseal_item(item, mesh_key)).collect()
     }
 
-    /// Commits items of the fleet's state.
+    /// Restores the fleet's state from backup items by committing them through Raft.
     ///
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
@@ -36,7 +36,7 @@ impl Admin {
         self.change(Change::Restore(restoration)).await
     }
 
-    /// Checks that the node `from` may have this node's key files replaced.
+    /// Checks that the node `from` is authorised to replace this node's key files with those of a backup.
     ///
     /// # Errors
     /// [`AdminError::Refused`].

@@ -1,5 +1,5 @@
-//! The node's access to the fleet's policy: the committed revisions, and a sealed copy of the enforced revision outside the
-//! log.
+//! Gives the node access to the fleet's policy: the revisions committed in Raft, and an encrypted copy of the enforced revision
+//! in a file outside the Raft log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub fn policy_file(data_dir: &Path) -> PathBuf {
     data_dir.join("policy")
 }
 
-/// Reads committed revisions, and keeps the copy.
+/// Reads the committed revisions of the policy, and maintains the on-disk copy of the enforced one.
 #[derive(Debug)]
 pub struct PolicyStore {
     fleet: Arc<Fleet>,
@@ -65,7 +65,7 @@ impl PolicyStore {
         self.fleet.policy_number()
     }
 
-    /// The content that `draft` stands for.
+    /// Resolves `draft` to the full policy content, filling in what it references from committed revisions.
     ///
     /// # Errors
     /// The draft is out of date, too large, or refers to an unknown file.
@@ -73,13 +73,13 @@ impl PolicyStore {
         self.fleet.resolve_policy(draft)
     }
 
-    /// Whether a first policy would raise the feature level.
+    /// Whether committing a policy would raise the fleet's feature level.
     #[must_use]
     pub fn raises_level(&self) -> bool {
         !self.fleet.may(Feature::Policy)
     }
 
-    /// The ID of the committed revision, if it is to replace `in_force`.
+    /// The ID of the committed revision, if it should replace `in_force`, the revision that the node currently enforces.
     ///
     /// A node that replays its log passes through old revisions. It therefore returns to an older revision, as it must after a
     /// recovery, only once it has caught up with a leader.
@@ -111,7 +111,7 @@ impl PolicyStore {
         drop(self.fleet.consensus.machine().subscribe().wait_for(|view| view.fleet.policy.number() != number).await);
     }
 
-    /// Reads the copy. Without one, the revision has the number 0. Blocks.
+    /// Reads the on-disk copy. Returns a revision with the number 0 if there is no copy. Blocks on the disk.
     ///
     /// # Errors
     /// Names the file and the cause.
@@ -130,13 +130,13 @@ impl PolicyStore {
         unseal().ok_or_else(|| format!("{} is damaged, or was sealed with another mesh key", file.display()))
     }
 
-    /// Whether the copy is that of `revision`, and sealed with the current mesh key.
+    /// Whether the on-disk copy holds `revision` and is sealed with the current mesh key.
     #[must_use]
     pub fn is_stored(&self, revision: &Revision) -> bool {
         revision.number == 0 || *self.stored.lock() == Some((revision.id, self.fleet.records.keyring().key_id()))
     }
 
-    /// Replaces the copy. Blocks.
+    /// Replaces the on-disk copy with `revision`. Blocks on the disk.
     ///
     /// # Errors
     /// Any I/O error. The old copy stays.

@@ -1,4 +1,4 @@
-//! Reads and changes the sealed records of one kind.
+//! Reads and changes the fleet's secrets of one kind, such as tx3 certificates. They are stored encrypted in the Raft state.
 
 use std::sync::Arc;
 

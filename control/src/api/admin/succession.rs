@@ -1,4 +1,4 @@
-//! The state of current and former members, which a joining server may replace.
+//! Reports the state of current and former members, so that a joining server can tell whether it may replace one of them.
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
@@ -19,7 +19,7 @@ pub enum MemberState {
     InMaintenance(String),
     /// It is down and fenced.
     Dead,
-    /// It has left, or was evicted or given up.
+    /// It has left or was evicted, either by an operator or by a recovery from lost quorum.
     Departed,
 }
 
@@ -48,7 +48,8 @@ impl Admin {
         }
     }
 
-    /// Whether the fleet refuses the node permanently. A voter that a recovery gave up can still undo that recovery.
+    /// Whether the fleet refuses the node permanently. This is false for a voter that only a recovery removed, because that voter
+    /// can still undo the recovery.
     #[must_use]
     pub fn is_evicted_by_name(&self, node: NodeId) -> bool {
         self.fleet.records.state().is_evicted_by_name(node)
@@ -60,7 +61,8 @@ impl Admin {
         Past::of(&self.fleet.records.state()).has_region_id(id)
     }
 
-    /// How to replace a server with which quorum was lost. `None` while a majority of the voters runs.
+    /// Instructions for replacing a server whose loss cost the fleet its quorum. `None` while a majority of the voters is
+    /// running.
     #[must_use]
     pub fn steps_to_replace_voters(&self) -> Option<String> {
         self.fleet.is_majority_down().then(|| self.fleet.steps_to_replace_voters())

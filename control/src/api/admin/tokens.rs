@@ -1,4 +1,4 @@
-//! Reads, changes and redeems join and link tokens.
+//! Reads, changes and redeems tokens: join tokens for new nodes, and link tokens for `causeway link`.
 
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};

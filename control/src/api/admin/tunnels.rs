@@ -26,14 +26,16 @@ impl Admin {
         Ok(())
     }
 
-    /// Sets the expiry of the invitation with this name and hash. Its record keeps its position, and so its relay key.
+    /// Sets the expiry of the invitation with this name and hash. The record keeps its position in the list of records, which
+    /// determines the relay key that the invitation pins.
     ///
     /// # Errors
     /// [`AdminError::Refused`] if it has been revoked; otherwise as for any change of the fleet.
     pub async fn set_expiry(&self, invitation: &Invitation) -> Result<(), AdminError> {
         let record = record_of(invitation);
         match self.change(Change::InvitationExpiry(record.clone())).await {
-            // A leader of release 0.3.0 knows only the unconditional change.
+            // A leader of release 0.3.0 rejects `InvitationExpiry` as unknown. Check for a revocation here instead, and then
+            // overwrite the record unconditionally.
             Err(AdminError::Invalid(_)) => {
                 if let Some(why) = objection_to_expiry(&self.fleet.records.state(), &record) {
                     return Err(AdminError::Refused(why));
@@ -46,7 +48,8 @@ impl Admin {
         Ok(())
     }
 
-    /// As [`Self::set_expiry`], without an operator. Changes nothing, and returns false, unless this node leads.
+    /// Like [`Self::set_expiry`], but for a change that the fleet makes itself, without an operator. Changes nothing and returns
+    /// false unless this node is the leader.
     ///
     /// # Errors
     /// Those of [`Self::set_expiry`].

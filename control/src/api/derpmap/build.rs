@@ -48,7 +48,7 @@ pub fn entry(record: &v1::NodeRecord) -> Option<Node> {
     record.relay.as_ref().map(|relay| new_node(record.name.clone(), region_id(record), relay))
 }
 
-/// The inverse of [`entry`]. The node's name, region and key stay.
+/// Updates a node's record from a DERP map entry: the inverse of [`entry`]. The node's name, region and DERP key are not changed.
 pub fn set_entry(record: &mut v1::NodeRecord, entry: &Node) {
     if let Some(relay) = &mut record.relay {
         *relay = v1::RelayEndpoint { derp_public_key: relay.derp_public_key.clone(), ..endpoint(entry) };
@@ -70,7 +70,7 @@ pub(crate) fn endpoint(entry: &Node) -> v1::RelayEndpoint {
     }
 }
 
-/// The entry by which clients know all nodes of a region, if it has a balancer.
+/// The DERP map entry of a region's load balancer, through which clients reach all its nodes. `None` if it has no balancer.
 #[must_use]
 pub fn balancer_entry(map: &DerpMap, region: RegionId) -> Option<&Node> {
     let name = balancer_name(region);
@@ -131,10 +131,11 @@ pub(crate) fn without_balancer(state: &MapState, nodes: &Nodes) -> Vec<RegionId>
     state.regions(nodes).into_keys().filter(lacks).collect()
 }
 
-/// How many nodes of each other region a region lists, in a map with this many `regions`.
+/// The number of nodes that a cross-listed region includes from each other region. `regions` is the number of regions in the map.
 fn per_region(fleet: &FleetState, regions: usize) -> usize {
     match fleet.derp_map.settings.as_ref().map_or(0, |settings| settings.cross_listed_per_region) {
-        // A substitute may be drained, so list a second one. Releases without maintenance leases list only one.
+        // With only one other region, list two of its nodes, because one may be drained. Releases without maintenance leases list
+        // only one, so wait until the fleet's feature level rules them out.
         0 if regions == 2 && fleet.level() >= Feature::Leases.level() => 2,
         0 => 1,
         set => set as usize,
@@ -172,8 +173,8 @@ pub(crate) fn new_node(name: String, region: RegionId, relay: &v1::RelayEndpoint
     }
 }
 
-/// The region scores. Once an operator has set anything they are always sent, because clients keep their old scores if
-/// the map has none.
+/// The region scores for the DERP map. Once an operator has stored any settings, the scores are always sent, even if empty,
+/// because clients keep their old scores if the map has none.
 fn home_params(state: &MapState) -> Option<HomeParams> {
     let settings = state.settings.as_ref()?;
     let scores = settings.regions.iter().filter_map(|region| Some((RegionId(region.id), region.score?))).collect();

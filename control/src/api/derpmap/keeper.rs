@@ -60,7 +60,8 @@ impl MapKeeper {
         let listed: BTreeSet<NodeId> = map.listed(nodes).iter().map(|record| NodeId(record.node_id)).collect();
         // Unlist nodes only while an available one remains: a map of unavailable nodes is better than an empty map.
         if listed.iter().any(|node| !away.contains(node)) {
-            // A client that meets the wrong certificate does not try the next entry.
+            // Skip the grace period if an available node's certificate pin conflicts with this node's: a client that gets the
+            // wrong certificate does not try the next entry.
             let is_superseded = |node: &NodeId| listed.difference(away).any(|other| pins_conflict(&nodes[node], &nodes[other]));
             let gone = self.away_since.iter().filter(|(node, since)| {
                 !map.unlisted.contains(node) && (over(since) || self.quarantine.holds(**node) || is_superseded(node))
@@ -82,7 +83,8 @@ fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>)
     let listed = map.listed(&fleet.nodes);
     let replaced = |node: &&NodeId| {
         let Some(record) = fleet.nodes.get(*node) else { return false };
-        // An unlisted node is relisted only if its region has no other node at all. Anything else would cause a needless edit.
+        // A node that refuses clients and is already unlisted is relisted only if its region lists no other relay at all.
+        // Relisting it in any other case would edit the map needlessly.
         let is_out = map.unlisted.contains(*node);
         listed.iter().any(|other| {
             let id = NodeId(other.node_id);

@@ -1,4 +1,5 @@
-//! Takes [broken](Service::Broken) nodes out of the DERP map. Unlike a dead node, such a node still answers STUN, so its clients stay.
+//! Takes [broken](Service::Broken) nodes out of the DERP map. Unlike a dead node, a broken one still answers STUN, so its clients
+//! would not move to another node by themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,8 +11,8 @@ use crate::fleet::verdict::Service;
 /// How long a node must be broken to leave the map, and usable to return, unless the grace period is shorter.
 const STABLE_TIME: Duration = Duration::from_secs(60);
 
-/// A fault that affects all nodes may be detected at the last one this much later than at the first, so no node is
-/// removed sooner.
+/// Minimum time for which a node must be broken before it is removed. A fault that affects all nodes can take this much longer to
+/// be detected at the last node than at the first.
 const DETECTION_SPREAD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ struct Case {
     /// Since when the evidence has contradicted the node's current quarantine state.
     contested_since: Option<Instant>,
     returned_at: Option<Instant>,
-    /// It broke again soon after its return, so it stays out for the whole grace period.
+    /// Whether the node broke again soon after it was relisted. It must then be usable for the whole grace period to return.
     has_relapsed: bool,
 }
 
@@ -32,7 +33,8 @@ impl Quarantine {
         self.0.get(&node).is_some_and(|case| case.is_held)
     }
 
-    /// Returns the nodes that must not be in the map. `services` are those of the fleet's relays, and `listed` are in the map now.
+    /// Returns the nodes that must not be in the map. `services` holds the service state of each relay, and `listed` the nodes
+    /// that are in the map now.
     pub(super) fn update(
         &mut self,
         services: &BTreeMap<NodeId, Service>,
@@ -44,7 +46,8 @@ impl Quarantine {
         self.0.retain(|node, _| services.contains_key(node));
         for (node, service) in services {
             let case = self.0.entry(*node).or_default();
-            // An earlier leader took it out, or it has come back broken.
+            // An unlisted node that fails counts as quarantined: either an earlier leader removed it, or it came back from an
+            // outage broken.
             case.is_held |= matches!(service, Service::Broken | Service::Doubtful) && !listed.contains(node);
             let is_contested =
                 if case.is_held { *service == Service::Usable } else { *service == Service::Broken && best == Service::Usable };
@@ -65,7 +68,7 @@ impl Quarantine {
                 };
             }
         }
-        // If the listed nodes were evicted, broken ones are better than an empty map.
+        // If no node is listed any more, for example after evictions, release the broken ones: they are better than an empty map.
         self.0.keys().copied().filter(|node| self.holds(*node) && !listed.is_empty()).collect()
     }
 }

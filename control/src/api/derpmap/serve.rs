@@ -36,7 +36,7 @@ pub(crate) struct MapFile {
 struct Kept {
     /// Index of the Raft log at which the map was made.
     applied_index: u64,
-    /// The history that the index belongs to.
+    /// The branch of the Raft log that the index belongs to. Each recovery from lost quorum starts a new branch.
     #[serde(default)]
     history: HistoryId,
     map: DerpMap,

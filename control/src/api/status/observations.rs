@@ -1,4 +1,5 @@
-//! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links and admission sources.
+//! Passes observations from the rest of the node into the health reports: its probe results, and the state of its mesh links and
+//! admission sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,26 +18,27 @@ use crate::fleet::now;
 use crate::fleet::verdict::{Reach, is_closed};
 use crate::raft::map_state::region_id;
 
-/// A node as the prober needs to know it.
+/// What the prober needs to know about a node in order to probe it.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ProbeTarget {
     pub node: NodeId,
     pub epoch: u64,
     pub region: RegionId,
-    /// How clients reach it. It has an entry even while it is not listed, so that its repair is noticed.
+    /// The DERP map entry through which clients reach the node. It is set even while the node is unlisted, so that probes notice
+    /// a repair.
     pub entry: Node,
-    /// Its earlier entries that still work.
+    /// DERP map entries that the node had before a configuration change, and that still work.
     pub previous_entries: Vec<Node>,
-    /// This node is directly connected with it.
+    /// Whether this node has a direct connection to the target.
     pub is_connected: bool,
-    /// Its health reports arrive, by any path.
+    /// Whether the target's health reports arrive, by any path.
     pub is_running: bool,
-    /// The mesh link with it works in both directions.
+    /// Whether the mesh link to the target works in both directions.
     pub is_linked: bool,
-    /// It is running, its release is known, and it claims to accept clients.
+    /// Whether the target is running, its release is known, and it reports that it accepts clients.
     pub is_open: bool,
-    /// A release before 0.2.0 would refuse a prober's login, or take it for a client's.
+    /// False for releases before 0.2.0, which would refuse a prober's login or mistake it for a client's.
     pub recognises_probers: bool,
 }
 
@@ -85,8 +87,10 @@ impl Status {
         *self.fleet.reports.own_probes.lock() = probes;
     }
 
-    /// Records whether `node` accepts logins although its reports do not arrive. That changes the remedy, but not the verdict:
-    /// the fleet can neither see that node's clients nor reach them.
+    /// Records whether `node` accepts logins although its reports do not arrive.
+    ///
+    /// That changes the suggested remedy, but the node still counts as down: the fleet can neither see its clients nor reach
+    /// them.
     #[doc(hidden)]
     pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
         let mut isolated = self.fleet.reports.isolated.lock();
@@ -97,7 +101,8 @@ impl Status {
         }
     }
 
-    /// The nodes that run although this one cannot reach them: the isolated ones, and those that only a link reaches.
+    /// The nodes that are running although this node cannot reach them over the mesh: those marked as isolated, and those that
+    /// only `causeway link` reaches.
     #[doc(hidden)]
     #[must_use]
     pub fn cut_off(&self) -> BTreeSet<NodeId> {
@@ -113,7 +118,8 @@ impl Status {
         self.fleet.reports.isolated.lock().clone()
     }
 
-    /// Reports this node's earlier entries that still work, and whether its machine has the address that other nodes dial.
+    /// Sets two fields of this node's health report: its former DERP map entries that still work, and whether its machine has the
+    /// address that other nodes dial.
     pub fn set_addresses(&self, previous_entries: &[Node], has_mesh_address: bool) {
         *self.fleet.reports.previous_entries.lock() = previous_entries.iter().map(endpoint).collect();
         *self.fleet.reports.has_mesh_address.lock() = has_mesh_address;
@@ -130,12 +136,13 @@ impl Status {
         if node == self.own() { *self.fleet.reports.host.lock() } else { self.fleet.report_of(node)?.condition.host }
     }
 
-    /// Updates the relay facts that this node reports for use by links.
+    /// Updates the facts that this node reports about its relay for `causeway link`.
     pub fn update_relay_facts(&self, update: impl FnOnce(&mut RelayFacts)) {
         update(&mut self.fleet.reports.relay.lock());
     }
 
-    /// What a node last reported for links, even if it is down. `None` if this process has no such report of it.
+    /// The relay facts that a node last reported for `causeway link`, even if it is now down. `None` if this process has received
+    /// none.
     #[must_use]
     pub fn relay_facts_of(&self, node: NodeId) -> Option<RelayFacts> {
         if node == self.own() { Some(self.fleet.reports.relay.lock().clone()) } else { self.fleet.reports.last_relay_facts(node) }
@@ -154,7 +161,7 @@ impl Status {
         self.fleet.reports.failing_probers.lock().has_new_failure()
     }
 
-    /// Sets the names of the relays that answer a link's probes, each with the age of that report.
+    /// Sets the names of the relays that answer the probes of `causeway link`, each with the age of that information.
     #[doc(hidden)]
     pub fn set_reached_by_links(&self, relays: BTreeMap<String, Duration>) {
         let reported = relays.into_iter().filter_map(|(name, age)| Some((name, now().checked_sub(age)?)));
@@ -172,12 +179,12 @@ impl Status {
         self.fleet.is_contradicted(self.own(), target)
     }
 
-    /// Sets the state of this node's worst admission source.
+    /// Sets the state of this node's admission sources for its health report. The source in the worst state decides.
     pub fn set_admission(&self, admission: Admission) {
         *self.fleet.reports.admission.lock() = admission;
     }
 
-    /// Sets the state of this node's best network.
+    /// Sets whether this node admits new clients, for its health report. The network in the best state decides.
     #[doc(hidden)]
     pub fn set_admits(&self, admits: Admits) {
         *self.fleet.reports.admits.lock() = admits;

@@ -13,13 +13,15 @@ use crate::base::log_target;
 use crate::fleet::verdict::Reach;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a peer must be lost before that is logged. It is longer than a redial.
+/// How long a peer must be unreachable before that is logged. It is long enough for a reconnect to succeed first.
 const PEER_DELAY: Duration = Duration::from_millis(1_500);
-/// How long quorum must be lost before that is logged. It is longer than an election.
+/// How long quorum must be lost before that is logged. It is long enough for an election to finish first.
 const QUORUM_DELAY: Duration = Duration::from_millis(4_500);
-/// The delay while a voter that the quorum needs is restarting. It is longer than a restart.
+/// How long quorum must be lost before that is logged, if a voter that it needs has shut down gracefully. It is long enough for a
+/// restart.
 const RESTART_DELAY: Duration = Duration::from_secs(15);
-/// The delay for a peer or quorum that this process has not seen yet, because the nodes of a fleet start at different times.
+/// How long a peer or quorum must be missing before that is logged, if this process has never seen it. The nodes of a fleet start
+/// at different times.
 const START_DELAY: Duration = Duration::from_secs(30);
 
 /// An absence, and how long it must last to be logged.
@@ -47,7 +49,7 @@ struct Outage {
     has_warned: bool,
 }
 
-/// Follows one peer, or the quorum.
+/// Tracks the outages of one peer, or of the quorum.
 #[derive(Debug, Default)]
 struct Tracker {
     has_been_present: bool,
@@ -55,7 +57,8 @@ struct Tracker {
 }
 
 impl Tracker {
-    /// A planned absence can still become a loss, as when a maintenance lease expires.
+    /// Records the current state, and returns the change to log, if any. A planned absence can still become a loss, for example
+    /// when a maintenance lease expires.
     fn observe(&mut self, absence: Option<Absence>, now: Instant) -> Option<Change> {
         let Some(absence) = absence else {
             self.has_been_present = true;
@@ -96,7 +99,8 @@ pub(crate) async fn log_outages(status: Status, cancel: CancellationToken) {
 }
 
 impl Status {
-    /// Whether the last heartbeat of `node` announced a graceful shutdown, and it has not come back behind a broken link.
+    /// Whether the last heartbeat of `node` announced a graceful shutdown. False if its reports show that it is running again
+    /// behind a broken mesh link.
     fn has_shut_down(&self, node: NodeId) -> bool {
         self.fleet.usability.of(node).is_stopping && !self.fleet.still_reports(node)
     }

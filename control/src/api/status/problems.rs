@@ -1,4 +1,5 @@
-//! The findings of `cluster status`. A problem makes the fleet unhealthy; a warning is about what works, but would not survive a loss.
+//! Builds the findings of `cluster status`. A problem makes the fleet unhealthy. A warning is about something that works now, but
+//! would not survive a failure.
 
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;

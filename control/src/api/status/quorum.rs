@@ -1,4 +1,4 @@
-//! The finding about a missing leader or quorum.
+//! Builds the `cluster status` finding that explains a missing Raft leader or quorum, and its remedy.
 
 use causeway_proto::checks::{Code, Finding};
 

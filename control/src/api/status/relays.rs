@@ -1,4 +1,5 @@
-//! How well each node can serve tunnels. Their streams need a direct connection to the target's node, and no quorum or admission.
+//! Assesses how well each node can serve tunnels. A tunnel stream needs a direct connection to the node of its target, but
+//! neither a Raft quorum nor an admission source.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ impl Status {
     pub fn relay_conditions(&self) -> BTreeMap<NodeId, Condition> {
         let mut relays = self.fleet.evidence();
         relays.retain(|relay| !relay.is_stun_only);
-        // A relay that can dial no other has a fault of its own, and is no evidence against them.
+        // A relay that can dial no other relay is itself at fault, so its failures do not count against the others.
         let is_witness = |from: &&Evidence| relays.iter().any(|to| self.can_dial(from, to));
         let witnesses: Vec<_> = relays.iter().filter(is_witness).collect();
         let condition = |relay: &Evidence| {
             let others = witnesses.iter().filter(|witness| witness.node != relay.node).count();
             let links = witnesses.iter().filter(|witness| self.can_dial(witness, relay)).count();
-            // A client that gets this node's report has connected to it, whatever the probes say.
+            // Ignore failed probes of this node: a client that receives this result has already connected to it.
             let fails_probes = relay.node != self.own() && judge(relay).listener == Service::Broken;
             Condition {
                 is_closed: fails_probes || is_closed(&relay.refusals, &relay.degradations),

@@ -31,7 +31,7 @@ pub const DNS_NAMES_MAX: usize = 16;
 const TARGETS_MAX: usize = 64;
 /// Maximum number of concurrent lookups per name.
 const LOOKUPS_AT_A_TIME: usize = 8;
-/// Timeout of one query to a DNS server. The constant below is the number of attempts.
+/// Timeout of one query to a DNS server. The query is tried `ATTEMPTS` times.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 2;
 const NAME_LEN_MAX: usize = 253;
@@ -329,7 +329,7 @@ async fn service(resolver: &TokioResolver, name: &str) -> Result<Answer<SocketAd
     if all.addresses.is_empty() { Err(failure) } else { Ok(all) }
 }
 
-/// All addresses of a host. One family is enough.
+/// Resolves the IPv4 and IPv6 addresses of a host. Succeeds if either lookup returns an address.
 async fn addresses_of(resolver: &TokioResolver, host: &str) -> Result<Answer<IpAddr>, Failure> {
     let (v4, v6) = tokio::join!(resolver.ipv4_lookup(host), resolver.ipv6_lookup(host));
     let mut all = Answer { addresses: BTreeSet::new(), ttl: Duration::MAX };

@@ -88,7 +88,7 @@ mod tests {
             fs::write(&path, bad).unwrap();
             assert_eq!(file.seeds(), ["127.0.0.1:1", "[::1]:22"], "{bad}");
         }
-        // As some editors save it.
+        // Some editors add a byte order mark and a CRLF.
         fs::write(&path, "\u{feff}[\"relay.example:7443\"]\r\n").unwrap();
         assert_eq!(file.seeds(), ["relay.example:7443"]);
     }

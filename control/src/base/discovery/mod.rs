@@ -1,4 +1,5 @@
-//! Who is there: seeds to find the fleet by, and the set of known nodes that everything else follows.
+//! Peer discovery: the seed addresses through which a node finds the fleet, and the set of known nodes that the rest of the
+//! control plane subscribes to.
 
 mod dns;
 mod file;
@@ -19,19 +20,19 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Seeds taken from one source at most.
+/// Maximum number of seeds taken from one source.
 pub const SEEDS_MAX: usize = 1024;
 
-/// Where a node looks for others until the fleet's own records tell it.
+/// The configured sources of seeds: mesh addresses at which a node looks for peers until it has the fleet's node records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seeds {
-    /// HOST:PORT of mesh ports.
+    /// Fixed mesh addresses, as HOST:PORT.
     pub static_list: Vec<String>,
     /// A file with a JSON list of HOST:PORT, read again when it changes.
     pub file: Option<PathBuf>,
-    /// Names that stand for mesh ports.
+    /// DNS names that resolve to mesh addresses.
     pub dns: Vec<DnsName>,
-    /// Where these are asked for; empty: as the system is configured.
+    /// The DNS servers to query for the names in `dns`. If empty, the system's resolvers are used.
     pub dns_servers: Vec<SocketAddr>,
 }
 
@@ -41,10 +42,10 @@ pub trait Discovery: Send {
     fn seeds(&mut self) -> Vec<String>;
 }
 
-/// A node that starts waits so long for DNS, and then goes on without.
+/// How long a starting node waits for the first DNS answers before it continues without them.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
 
-/// The sources that a configuration names. Waits for the first answers of DNS, but not for long.
+/// Creates the configured seed sources. Waits up to `FIRST_ANSWER` for the first DNS answers.
 pub async fn sources(
     seeds: &Seeds,
     metrics: &DiscoveryMetrics,
@@ -58,14 +59,14 @@ pub async fn sources(
     if !seeds.dns.is_empty() {
         let (names, servers) = (seeds.dns.clone(), seeds.dns_servers.clone());
         let mut dns = DnsSeeds::start(names, servers, Pace::default(), metrics.clone(), tracker, cancel.clone());
-        // Late answers are taken up in the rounds that follow.
+        // A timeout is harmless: later discovery rounds use the answers that arrive after it.
         drop(tokio::time::timeout(FIRST_ANSWER, dns.asked_once()).await);
         sources.push(Box::new(dns));
     }
     sources
 }
 
-/// HOST:PORT with a port that is not 0.
+/// Whether `text` has the form HOST:PORT, with a port other than 0.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     !host.is_empty() && host.len() <= 255 && port.parse::<u16>().is_ok_and(|port| port > 0)

@@ -1,4 +1,5 @@
-//! This node's certificates for the mesh port and the operator port, minted in memory from the fleet's authority.
+//! Issues this node's certificates for the mesh port and the operator port. They are signed by the fleet CA and exist only in
+//! memory.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,16 +9,16 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{FleetCa, NodeKey};
 
-/// Validity before the time of minting: a peer's clock may be behind.
+/// How far a certificate's validity is backdated, because a peer's clock may be behind.
 const BACKDATED: Duration = Duration::from_secs(48 * 3600);
-/// Validity after the time of minting.
+/// How long a certificate is valid after it is issued.
 const VALID_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A certificate older than this is minted anew at the next connection.
+/// A certificate older than this is reissued at the next connection.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// The one name in TLS between nodes: who the peer is follows from its key, so the name carries nothing.
+/// The TLS server name of every node. It carries no information, because a peer is identified by its key.
 pub(super) const MESH_SERVER_NAME: &str = "node.causeway.internal";
 
-/// A minted certificate and when.
+/// A certificate and the time at which it was issued.
 #[derive(Debug, Clone)]
 pub(super) struct MintedCertificate {
     pub(super) der: CertificateDer<'static>,
@@ -43,8 +44,10 @@ fn server_params(node: NodeId, now: SystemTime) -> CertificateParams {
     params
 }
 
-/// A certificate with a new P-256 key, for the operator port. gRPC's C core, which Python, C++ and Ruby use, does not accept
-/// the node's Ed25519 key in a handshake. The mesh accepts no other, so this certificate cannot stand in for the node there.
+/// Issues a certificate with a new P-256 key for the operator port.
+///
+/// gRPC's C core, which Python, C++ and Ruby use, does not accept the node's Ed25519 key in a handshake. The mesh accepts only
+/// Ed25519 keys, so this certificate cannot be used to impersonate the node there.
 pub(super) fn mint_for_operator_port(ca: &FleetCa, node: NodeId, now: SystemTime) -> (MintedCertificate, PrivateKeyDer<'static>) {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("AWS-LC generates P-256 keys");
     let certificate = server_params(node, now).signed_by(&key, ca.issuer()).expect("the fixed parameters are valid");
@@ -60,7 +63,7 @@ impl MintedCertificate {
         Self { der: certificate.der().clone(), minted_at: now }
     }
 
-    /// Whether it is time for a new one; also if the clock went back before the minting.
+    /// Whether the certificate must be reissued: it is older than `RENEW_AFTER`, or the clock has moved back to before its issue.
     pub(super) fn is_stale(&self, now: SystemTime) -> bool {
         now.duration_since(self.minted_at).map_or(true, |age| age > RENEW_AFTER)
     }

@@ -11,12 +11,12 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 use crate::base::log_target;
 
-/// Overrides the choice, to compare both libraries on one machine.
+/// The environment variable that overrides the choice of library, to compare both on one machine.
 const VARIABLE: &str = "CAUSEWAY_AES_GCM";
 
 static CHOSEN: LazyLock<Library> = LazyLock::new(|| Library::requested().unwrap_or_else(|| Cpu::detect().fastest_library()));
 
-/// The cryptography of connections that carry packets.
+/// The rustls crypto provider for connections that carry packets.
 #[must_use]
 pub fn tls_provider() -> CryptoProvider {
     CHOSEN.provider()

@@ -19,7 +19,7 @@ use crate::base::durable::write_durably;
 use crate::base::log_target;
 use crate::base::platform::on_disk;
 
-/// The current and next key, and four earlier ones.
+/// Maximum number of keys kept: the current and the next key, and four earlier ones.
 const KEYS_MAX: usize = 6;
 const PURPOSE: &str = "sealing keys";
 
@@ -27,7 +27,7 @@ const PURPOSE: &str = "sealing keys";
 pub(crate) struct Keyring {
     file: PathBuf,
     keys: RwLock<Keys>,
-    /// Taken before `keys` is changed or stored, so that its readers never wait for the disk.
+    /// Locked before `keys` is changed or stored. It is a separate lock so that readers of `keys` never wait for the disk.
     writing: Mutex<()>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Keyring {
 struct Keys {
     /// All keys. The first one encrypts new values.
     all: Vec<SealingKey>,
-    /// How many of them come from the mesh key files.
+    /// The number of keys at the start of `all` that come from the mesh key files.
     configured: usize,
     is_stored: bool,
 }
@@ -53,7 +53,7 @@ impl Keyring {
         keyring
     }
 
-    /// Also unseals what `earlier` sealed.
+    /// Adds the key derived from `earlier`, so that values sealed with it can still be decrypted.
     pub(crate) fn with_earlier(mut self, earlier: Option<MeshKey>) -> Self {
         let all = &mut self.keys.get_mut().all;
         let earlier =

@@ -72,7 +72,7 @@ pub(crate) fn signer(signed: &v1::SignedOrder, cas: &[&Bytes], now: SystemTime) 
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     let verified = certificate.verify_for_usage(algorithms, &anchors, issuers, now, KeyUsage::client_auth(), None, None);
     verified.map_err(|error| match error {
-        // webpki returns the second error if both CAs have the same name.
+        // webpki returns `InvalidSignatureForPublicKey` if the other CA has the same name as the fleet's.
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => SignatureError::OtherCa,
         webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. } => SignatureError::Expired,
         other => SignatureError::Certificate(other),

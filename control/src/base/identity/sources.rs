@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use crate::presence::OWNERS_MAX;
 
-/// The head start of the advertised address. It covers the TCP and TLS handshakes at an RTT of 400 ms.
+/// How long the advertised address is tried alone, before the fallback address is tried too. It covers the TCP and TLS handshakes
+/// at an RTT of 400 ms.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -34,7 +35,8 @@ impl Sources {
         self.recorded.notify_waiters();
     }
 
-    /// The address from which `node` connects, if it advertises another IP address of that family. It has moved, or is behind a NAT.
+    /// The address from which `node` connects, if it differs from the advertised IP address of the same family. The node has then
+    /// moved, or is behind a NAT.
     pub(crate) fn other_than(&self, node: NodeId, advertised: &str) -> Option<IpAddr> {
         let advertised = advertised.parse::<SocketAddr>().ok()?.ip();
         let source = *self.addresses.lock().get(&node)?;
@@ -71,14 +73,15 @@ impl Sources {
                 tokio::select! {
                     biased;
                     result = connect(source.to_string()) => return result.ok(),
-                    // The old address would stay silent until the dial times out.
+                    // Restart with the new address, because a dial to the old one would hang until it times out.
                     () = self.moved(node, addr, source) => {}
                 }
             }
         };
         match timeout(HEAD_START, &mut advertised).await {
             Ok(Ok(connected)) => Ok(connected),
-            // The error of a dead node must not wait for an address that does not answer.
+            // Limit the time for the fallback, so that an address that does not answer does not delay the error about a dead
+            // node.
             Ok(Err(error)) => timeout(HEAD_START, fallback).await.ok().flatten().ok_or(error),
             Err(_) => tokio::select! {
                 biased;

@@ -1,4 +1,5 @@
-//! The key that stands in for the mesh key on a standalone node that has none, so that what it seals outlives a restart.
+//! The key that replaces the mesh key on a standalone node that has none. It is stored on disk, so that values encrypted with it
+//! can be read after a restart.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Mutual TLS 1.3 between nodes: one port, its protocols told apart by ALPN, peers by the keys of their certificates.
+//! Mutual TLS 1.3 between nodes. All mesh protocols share one port and are selected by ALPN. A peer is identified by the public
+//! key in its certificate.
 
 mod verifier;
 
@@ -30,20 +31,20 @@ use crate::base::platform::{self, ByteStream};
 use crate::presence::OWNERS_MAX;
 use verifier::{MemberVerifier, NamingVerifier, SeenIssuer, issuer_of};
 
-/// A whole handshake, both ways, must be over by then.
+/// Time limit for a complete TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An established node-to-node connection.
 pub type MeshStream = TlsStream<TcpStream>;
 
-/// What is spoken on a node-to-node connection: the protocol's name in the TLS handshake.
+/// The ALPN name of the protocol on a node-to-node connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Alpn(pub &'static str);
 
 impl Alpn {
-    /// gRPC: watch, Raft, fleet, routing.
+    /// gRPC, which carries the watch, Raft, fleet and routing services.
     pub const GRPC: Self = Self("h2");
-    /// Packets.
+    /// The mesh link, which carries relayed packets.
     pub const LINK: Self = Self("causeway-link/1");
 
     /// The longest name that TLS can carry.
@@ -56,10 +57,10 @@ impl std::fmt::Display for Alpn {
     }
 }
 
-/// Why a node-to-node connection was not made, split by what the caller does next.
+/// Why a node-to-node connection could not be established. The variants distinguish the cases that callers handle differently.
 #[derive(Debug, thiserror::Error)]
 pub enum MeshTlsError {
-    /// The peer's certificate is from another mesh key, or it says ours is.
+    /// The peer's certificate is derived from a different mesh key, or the peer rejected this node's certificate for that reason.
     #[error(
         "wrong mesh key: the peer's key has fingerprint {theirs}, ours {ours}; overwrite neither key before `causeway status` has shown which one the fleet needs",
         theirs = theirs.as_deref().unwrap_or("unknown (it refused our certificate)")
@@ -67,30 +68,30 @@ pub enum MeshTlsError {
     WrongMeshKey {
         /// Fingerprint in the peer's issuer name; `None` if the peer refused us before we saw it.
         theirs: Option<String>,
-        /// Fingerprint of the mesh key we mint from.
+        /// Fingerprint of the mesh key from which this node's certificate is derived.
         ours: String,
     },
-    /// Somebody of the fleet answered, but not the node dialled.
+    /// A different node of the fleet answered than the one that was dialled.
     #[error("node {found} answered instead of node {expected}")]
     WrongNode {
-        /// Whom we dialled.
+        /// The node that was dialled.
         expected: NodeId,
-        /// Who answered.
+        /// The node that answered.
         found: NodeId,
     },
     /// The node was evicted from the fleet.
     #[error("node {0} is evicted from the fleet")]
     NotAllowed(NodeId),
-    /// One side does not speak the protocol that the other asked for.
+    /// One side does not support the protocol that the other requested.
     #[error("the peer does not support this protocol (ALPN)")]
     Protocol,
-    /// Not done within [`HANDSHAKE_TIMEOUT`].
+    /// The handshake did not finish within [`HANDSHAKE_TIMEOUT`].
     #[error("no TLS handshake within {} s", HANDSHAKE_TIMEOUT.as_secs())]
     Timeout,
     /// The peer's certificate is not valid at this time: one of the two clocks is far off.
     #[error("the peer's certificate is not valid at this time: this node's clock or the peer's is off by days")]
     CertificateTime,
-    /// The transport failed, or the peer broke TLS.
+    /// The transport failed, or the peer violated the TLS protocol.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -99,7 +100,7 @@ pub enum MeshTlsError {
 #[derive(Debug)]
 pub struct MeshTls {
     key: NodeKey,
-    /// `key`, parsed once: that takes a scalar multiplication.
+    /// The parsed form of `key`. It is cached because parsing takes a scalar multiplication.
     signer: Arc<dyn SigningKey>,
     provider: Arc<CryptoProvider>,
     in_force: ArcSwap<InForce>,
@@ -107,7 +108,7 @@ pub struct MeshTls {
     pub(crate) sources: Sources,
 }
 
-/// What follows from the mesh keys in force.
+/// The verifiers and certificates that are derived from the currently trusted mesh keys.
 #[derive(Debug)]
 struct InForce {
     trust: FleetTrust,
@@ -118,13 +119,13 @@ struct InForce {
     for_operator_port: Mutex<Option<(MintedCertificate, PrivateKeyDer<'static>)>>,
 }
 
-/// Whose connections stay open.
+/// The state that decides which peers' connections may stay open.
 #[derive(Debug, Default)]
 struct Members {
     evicted: BTreeSet<NodeId>,
-    /// By which of the mesh keys in force each node has proven itself: their fingerprints.
+    /// For each node, the fingerprints of the currently trusted mesh keys with which it has authenticated.
     proven: BTreeMap<NodeId, BTreeSet<String>>,
-    /// Who had proven itself by none but those that went when they changed last, and has not done it again.
+    /// The nodes that had authenticated only with mesh keys that the last key change removed, and have not authenticated since.
     outdated: BTreeSet<NodeId>,
 }
 
@@ -155,14 +156,15 @@ impl InForce {
 }
 
 impl MeshTls {
-    /// Prepares TLS under `trust` for the node of `key`.
+    /// Sets up TLS for the node that owns `key`, trusting the mesh keys in `trust`.
     ///
     /// # Panics
     /// Never: the derived authorities are valid roots.
     #[must_use]
     pub fn new(trust: FleetTrust, key: NodeKey) -> Self {
         let mut provider = super::cipher::tls_provider();
-        // As with clients: it costs less than AES-256, and matches the strength of the nodes' Ed25519 keys.
+        // Prefer AES-128, as for client connections: it costs less than AES-256, and matches the strength of the nodes' Ed25519
+        // keys.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
         let provider = Arc::new(provider);
         let in_force = ArcSwap::from_pointee(InForce::new(trust, &key, &provider));
@@ -171,7 +173,8 @@ impl MeshTls {
         Self { key, signer, provider, in_force, members: watch::Sender::default(), sources: Sources::default() }
     }
 
-    /// Takes other mesh keys from now on. Connections stay open, but those of nodes that have proven themselves by none of these.
+    /// Replaces the trusted mesh keys. Connections stay open, except those of nodes that have not authenticated with any of the
+    /// new keys.
     pub(crate) fn set_trust(&self, trust: FleetTrust) {
         let counts: BTreeSet<String> = trust.authorities().map(|ca| ca.fingerprint().to_owned()).collect();
         self.in_force.store(Arc::new(InForce::new(trust, &self.key, &self.provider)));
@@ -181,18 +184,19 @@ impl MeshTls {
         });
     }
 
-    /// Whether a node has proven itself by the mesh key of this authority, which counts here.
+    /// Whether `node` has authenticated with a certificate from `authority`, and that CA is still trusted here.
     pub(crate) fn has_shown(&self, node: NodeId, authority: &FleetCa) -> bool {
         self.members.borrow().proven.get(&node).is_some_and(|keys| keys.contains(authority.fingerprint()))
     }
 
-    /// Whether `node` takes a certificate of that authority from this one.
+    /// Tests whether `node` accepts a certificate from `authority`, by connecting to it with one.
     pub(crate) async fn is_taken_by(&self, node: NodeId, addr: &str, authority: &FleetCa) -> bool {
         let certificate = MintedCertificate::mint(authority, &self.key, SystemTime::now()).der;
         let dialled = async {
             let socket = platform::connect(addr).await?;
             let (mut stream, _) = self.shake(socket, Some(node), Alpn::GRPC, certificate).await?;
-            // Under TLS 1.3 a refusal comes after the handshake, where a server of gRPC speaks first otherwise.
+            // In TLS 1.3, a rejection of the client certificate arrives only after the handshake. A gRPC server that accepts it
+            // sends data first, so reading one byte distinguishes the two.
             Ok::<_, MeshTlsError>(stream.read_u8().await?)
         };
         matches!(within_deadline(dialled).await, Ok(Ok(_)))
@@ -209,7 +213,7 @@ impl MeshTls {
         self.in_force.load().trust.current.fingerprint().to_owned()
     }
 
-    /// The fleet CA's certificate: what operators check this node's operator port against. Public.
+    /// The fleet CA's certificate, against which operators verify this node's operator port. It is not secret.
     #[must_use]
     pub fn ca_certificate(&self) -> CertificateDer<'static> {
         self.in_force.load().trust.current.certificate().clone()
@@ -235,16 +239,17 @@ impl MeshTls {
         });
     }
 
-    /// Waits until `node` is evicted, or has only shown a mesh key that counts no more: what is open to it must close. Cancel safe.
+    /// Waits until the connections to `node` must close: it is evicted, or has authenticated only with mesh keys that are no
+    /// longer trusted. Cancel safe.
     ///
     /// # Panics
-    /// Never: the set lives as long as this.
+    /// Never: `self` owns the sender of the watched channel.
     pub async fn evicted(&self, node: NodeId) {
         let must_leave = |members: &Members| members.evicted.contains(&node) || members.outdated.contains(&node);
         self.members.subscribe().wait_for(must_leave).await.expect("its sender is borrowed here");
     }
 
-    /// Takes the server side of a handshake on an accepted socket, for one of the protocols `spoken` here.
+    /// Performs the server side of a TLS handshake on an accepted socket. `spoken` lists the protocols that this node supports.
     ///
     /// # Errors
     /// [`MeshTlsError`]; the socket is closed then.
@@ -252,7 +257,7 @@ impl MeshTls {
         self.answer(Self::begin(socket).await?, spoken).await
     }
 
-    /// Reads what whoever dialled an accepted socket wants to speak. Nothing is answered yet.
+    /// Reads the TLS `ClientHello`, which names the requested protocol, from an accepted socket. Sends no reply yet.
     ///
     /// # Errors
     /// [`MeshTlsError`]; the socket is closed then.
@@ -264,7 +269,7 @@ impl MeshTls {
         Ok(within_deadline(LazyConfigAcceptor::new(Acceptor::default(), socket)).await??)
     }
 
-    /// Takes the server side of a handshake that has begun, as [`Self::accept`].
+    /// Completes the server side of a handshake whose `ClientHello` has been read. Otherwise like [`Self::accept`].
     ///
     /// # Errors
     /// [`MeshTlsError`]; the socket is closed then.
@@ -280,11 +285,11 @@ impl MeshTls {
         Ok((stream, peer, alpn))
     }
 
-    /// Calls `connect`, which must authenticate `node`, with `addr`. If that is a name and fails, also tries the address from which
-    /// `node` last connected.
+    /// Calls `connect`, which must authenticate `node`, with `addr`. If `addr` is a host name and the attempt fails, also tries
+    /// the IP address from which `node` last connected.
     ///
     /// # Errors
-    /// That of `addr`.
+    /// The error of the attempt to connect to `addr`.
     #[doc(hidden)]
     pub async fn dial<T, F: Future<Output = Result<T, MeshTlsError>>>(
         &self,
@@ -312,7 +317,8 @@ impl MeshTls {
         Ok((TlsStream::Server(stream), peer, *alpn))
     }
 
-    /// Dials `addr` (HOST:PORT), without Nagle's delay, and takes the client side of the handshake. With `expected`, only that node will do.
+    /// Dials `addr` (HOST:PORT) with Nagle's algorithm off, and performs the client side of the handshake. If `expected` is set,
+    /// any other node is rejected.
     ///
     /// # Errors
     /// [`MeshTlsError`].
@@ -327,7 +333,7 @@ impl MeshTls {
         self.connect_over(socket, expected, alpn).await
     }
 
-    /// Takes the client side of a handshake on a connected socket. With `expected`, only that node will do.
+    /// Performs the client side of a handshake on a connected socket. If `expected` is set, any other node is rejected.
     ///
     /// # Errors
     /// [`MeshTlsError`]; the socket is closed then.
@@ -370,7 +376,7 @@ impl MeshTls {
         }
     }
 
-    /// Verifies that the peer holds the mesh key, but not that it is allowed.
+    /// Performs the client handshake. This verifies that the peer holds the mesh key, but does not check whether it is evicted.
     async fn handshake<S: ByteStream>(
         &self,
         socket: S,
@@ -387,12 +393,14 @@ impl MeshTls {
         Ok(stream)
     }
 
-    /// The node at `addr` and its reason, if it is the `expected` one and refuses our certificate. Under TLS 1.3 that arrives only after the
-    /// handshake, where gRPC loses it.
+    /// Connects to `addr` to learn whether the node there rejects this node's certificate, and returns its ID and reason if so.
+    ///
+    /// Returns `None` if the node is not the `expected` one. In TLS 1.3 the rejection arrives only after the handshake, where
+    /// gRPC discards it.
     pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<(NodeId, MeshTlsError)> {
         let socket = within_deadline(platform::connect(addr)).await.ok()?.ok()?;
         let certificate = self.in_force.load().certificate(&self.key);
-        // Nothing is sent, so the peer may be one that this node has evicted.
+        // No data is sent, so it is safe to skip the check of whether this node has evicted the peer.
         let mut stream = self.handshake(socket, Alpn::GRPC, certificate).await.ok()?;
         let peer = identity_of(stream.get_ref().1.peer_certificates()?.first()?)?;
         if expected.is_some_and(|expected| expected != peer.node_id) {
@@ -498,7 +506,7 @@ async fn within_deadline<T>(work: impl Future<Output = T>) -> Result<T, MeshTlsE
     tokio::time::timeout(HANDSHAKE_TIMEOUT, work).await.map_err(|_| MeshTlsError::Timeout)
 }
 
-/// The identity in a node certificate: its Ed25519 key, if the name in it agrees.
+/// The identity in a node certificate, derived from its Ed25519 key. `None` unless the certificate's URI names the same node ID.
 fn identity_of(certificate: &[u8]) -> Option<PeerIdentity> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let public_key: [u8; 32] = parsed.public_key().subject_public_key.data.as_ref().try_into().ok()?;

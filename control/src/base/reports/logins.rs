@@ -7,7 +7,8 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{Condition, FailedCheck};
 use causeway_rpc::wire::v1::Proof;
 
-/// A login counts for this long. While its only prober is cut off, nothing else shows that a firewall has closed the node's port.
+/// How long a client's login counts as evidence against a failing probe. It must expire: while a node's only prober is cut off,
+/// nothing else would show that a firewall has closed its port.
 const LOGIN_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// The probers that cannot log in at this node.
@@ -17,7 +18,7 @@ pub(crate) struct FailingProbers(BTreeMap<NodeId, Failure>);
 #[derive(Debug)]
 struct Failure {
     code: String,
-    /// The prober used to log in.
+    /// Whether the prober could log in before this failure.
     is_new: bool,
     /// A client's latest login since the prober first reported this code.
     login_at: Option<Instant>,

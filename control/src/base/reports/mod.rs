@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::presence::OWNERS_MAX;
 use logins::FailingProbers;
 
-/// A report counts for this long. It crosses the longest route in at most four seconds.
+/// How long a report stays valid. A report takes at most four seconds to cross the longest route.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(6);
 
 /// The outcome of the last exchange of reports with a node.
@@ -26,7 +26,7 @@ pub(crate) enum Contact {
     Answered {
         clock_offset_us: i64,
     },
-    /// It runs a release without reports.
+    /// The node runs an old release that does not support health reports.
     Legacy,
     Failed {
         error: DialError,
@@ -37,7 +37,8 @@ pub(crate) enum Contact {
 /// Why a call to a node failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DialError {
-    /// The fingerprint of its key; `None` if we trust its key, and it does not trust ours.
+    /// The mesh keys differ. Holds the fingerprint of the peer's key, or `None` if this node trusts the peer's key but the peer
+    /// rejects this node's.
     #[error("wrong mesh key: {}", .0.as_ref().map_or_else(|| "it refuses our certificate".to_owned(), |theirs| format!("it uses the key {theirs}")))]
     MeshKey(Option<String>),
     #[error("it has evicted this node")]
@@ -80,7 +81,7 @@ impl Known {
         }
     }
 
-    /// Whether the author can dial `node`. Every release sorts the list.
+    /// Whether the report's author can dial `node`. The binary search is valid because every release sorts the list.
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         self.condition.reaches.binary_search(&node.0).is_ok()
     }
@@ -96,7 +97,8 @@ pub(crate) struct Reports {
     /// The last report of each node in `contacts`, however old.
     last: Mutex<BTreeMap<NodeId, Arc<Known>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// For each node whose watch stream carries its reports: when the last one arrived, and its wall clock minus this node's.
+    /// For each node whose watch stream carries its reports: when the last report arrived, and that node's wall clock minus this
+    /// node's.
     pub(crate) streamed: Mutex<BTreeMap<NodeId, (Instant, i64)>>,
     /// This node's latest probes, for its next report.
     pub(crate) own_probes: Mutex<Vec<Probe>>,
@@ -109,7 +111,7 @@ pub(crate) struct Reports {
     pub(crate) has_mesh_address: Mutex<bool>,
     /// The nodes whose reports do not arrive, but that have accepted this node's login within the last few seconds.
     pub(crate) isolated: Mutex<BTreeSet<NodeId>>,
-    /// The names of the relays that answer a link, each with the time of that report.
+    /// The names of the relays that answer the probes of `causeway link`, each with the time at which that was reported.
     pub(crate) reached_by_links: Mutex<BTreeMap<String, Instant>>,
     pub(crate) host: Mutex<Option<Host>>,
     pub(crate) relay: Mutex<RelayFacts>,
@@ -141,7 +143,7 @@ impl Reports {
         })
     }
 
-    /// Expired reports stay a while, so that copies in transit cannot revive them.
+    /// Removes old reports. An expired report is kept for a while longer, so that a copy still in transit is not accepted as new.
     pub(crate) fn forget_old(&self, now: Instant) {
         self.reports.lock().retain(|_, old| now.saturating_duration_since(old.made_at) < 2 * REPORT_AGE_MAX);
     }
@@ -184,7 +186,8 @@ impl Reports {
         self.contacts.lock().get(&node).cloned()
     }
 
-    /// `None` forgets the node. A failure that follows a failure keeps the time of the first.
+    /// Records the outcome of a call to `node`, or forgets the node if `contact` is `None`. Consecutive failures keep the time of
+    /// the first one.
     pub(crate) fn set_contact(&self, node: NodeId, contact: Option<Contact>) {
         if contact.is_none() {
             self.last.lock().remove(&node);
@@ -200,7 +203,8 @@ impl Reports {
     }
 }
 
-/// Whether two nodes of one history have had different state at the same index. `None` if they have no index in common.
+/// Whether two nodes on the same branch of the Raft log had different state at the same index. `None` if their checksums cover no
+/// common index.
 pub(crate) fn have_diverged(one: &Progress, other: &Progress) -> Option<bool> {
     let common = one.checksum_since.max(other.checksum_since).max(1)..=one.applied_index.min(other.applied_index);
     (!common.is_empty()).then_some(one.checksum != other.checksum)

@@ -1,4 +1,4 @@
-//! Shortest routes over the links that work.
+//! Computes the shortest routes between nodes over the mesh links that work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,9 @@ use causeway_proto::packet::PATH_LEN_MAX;
 /// For each node, the nodes that it can dial.
 pub(crate) type Links = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
-/// For each node that is three or more links away, within the hop limit: the neighbours at which the shortest routes to it begin.
+/// For each node that is three or more hops away, within the hop limit: the neighbours at which the shortest routes to it begin.
 ///
-/// Nearer nodes need no entry, because watch streams say which neighbour reaches them.
+/// Nearer nodes need no entry, because each neighbour's watch stream lists the nodes that it reaches.
 pub(crate) fn distant_nodes(own: NodeId, links: &Links) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
     let dialled_by = |node: &NodeId| links.get(node).into_iter().flatten().copied();
     let mut ring: BTreeMap<NodeId, BTreeSet<NodeId>> =

@@ -1,4 +1,5 @@
-//! The records that a backup holds. They are unsealed here, because a backup seals each of its items as a whole.
+//! Exports and restores the records that a backup contains. They are exported decrypted, because a backup encrypts each of its
+//! items as a whole.
 
 use causeway_rpc::wire::v1::raft_command::Command;
 use prost::Message;
@@ -8,7 +9,8 @@ use super::store::RecordStore;
 use super::tokens::is_join_token;
 
 impl RecordStore {
-    /// Relay keys, invitations and the tunnel switch. Adds a sentence to `missing` for each key that is unreadable.
+    /// Exports the relay keys, the invitations, and the record that enables tunnels. Adds a message to `missing` for each key
+    /// that cannot be decrypted.
     pub(crate) fn export_tunnels(&self, missing: &mut Vec<String>) -> Vec<Record> {
         let state = self.state();
         let mut records = Vec::new();
@@ -23,22 +25,24 @@ impl RecordStore {
                 _ => {}
             }
         }
-        // Invitations that precede all keys must not seem to pin a key of the fleet that restores them.
+        // An invitation pins the last key before it. Move the first key to the front, so that earlier invitations do not pin a
+        // key of the fleet into which they are restored.
         if let Some(first_key) = records.iter().position(|record| record.kind == TX3) {
             records[..=first_key].rotate_right(1);
         }
-        // Last, because a fleet that enables tunnels without a key generates another.
+        // The record that enables tunnels goes last, because a fleet that enables tunnels before it has a key generates a new
+        // one.
         records.extend(record::of_kind(&state, TUNNEL_SETTING).cloned());
         records
     }
 
-    /// Join tokens are left out, because a restored one would regain its uses.
+    /// Exports the tokens of `causeway link`. Join tokens are left out, because a restored one would regain its uses.
     pub(crate) fn export_link_tokens(&self) -> Vec<Record> {
         let links = self.tokens().into_iter().filter(|token| !is_join_token(token));
         links.map(|token| record::new(TOKEN, &token.id, token.encode_to_vec().into())).collect()
     }
 
-    /// Returns `None` for a token that this fleet has, or has revoked.
+    /// The command that restores an exported record. Returns `None` for a token that this fleet already has, or has revoked.
     pub(crate) fn command_to_restore(&self, exported: Record) -> Option<Command> {
         if !record::is_sealed(&exported) {
             return Some(record::put(exported));

@@ -1,4 +1,4 @@
-//! The record store: tokens, invitations, the tunnel switch, relay certificates and policy keys.
+//! The record store: tokens, tunnel invitations, the setting that enables tunnels, relay certificates and policy keys.
 //!
 //! All are entries of one replicated list, which the schema calls secrets. The store reads the state that Raft has applied, and builds
 //! the commands that change it. Its callers authorise and commit those.

@@ -40,7 +40,8 @@ impl Past {
             || self.departed.iter().any(|old| old.region_id == id)
     }
 
-    /// The ID that a region had before, unless that has map settings, which were meant for other servers.
+    /// The ID that the region `code` had before. An ID that has map settings is not reused, because they were meant for other
+    /// servers.
     fn id_of(&self, code: &str) -> Option<u64> {
         let same = self.departed.iter().filter(|old| old.region_code.eq_ignore_ascii_case(code));
         same.map(|old| old.region_id).find(|id| !self.ids_with_settings.contains(id))
@@ -69,13 +70,15 @@ pub(super) fn assign(mut wanted: Use, taken: &[Use], avoided: &[u64], past: &Pas
     Ok(wanted)
 }
 
-/// `preferred` is 0 if the node has no preference. Other maps of a control server use the `avoided` IDs.
+/// Chooses the ID of a new region. `preferred` is 0 if the node has no preference. The `avoided` IDs are used by the control
+/// server's other DERP maps.
 fn free_region_id(preferred: u64, taken: &[Use], avoided: &[u64], past: &Past) -> Result<u64, AdminError> {
     let is_free = |id: u64| taken.iter().all(|other| other.region_id != id);
     if preferred != 0 && is_free(preferred) {
         return Ok(preferred);
     }
-    // The first region may have skipped the IDs of a map that no link has reported yet.
+    // Prefer IDs above the lowest one in use: the first region may have skipped the IDs of another DERP map that `causeway link`
+    // has not reported yet.
     let lowest = taken.iter().map(|other| other.region_id).min().unwrap_or_default();
     let best =
         REGION_IDS.filter(|id| is_free(*id)).min_by_key(|id| (avoided.contains(id), past.has_region_id(*id), *id < lowest));

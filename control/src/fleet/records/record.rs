@@ -6,7 +6,7 @@ use causeway_rpc::wire::v1::raft_command::Command;
 
 use crate::raft::fleet_state::FleetState;
 
-/// A value that is identified by kind and name. The field `sealed` holds it, also for the kinds that are not sealed.
+/// A value that is identified by kind and name. The value is in the field `sealed`, even for the kinds that are not encrypted.
 pub(crate) type Record = v1::Secret;
 
 /// The kind of the certificates that the fleet's tx3 relays share.
@@ -17,18 +17,19 @@ pub(super) const TUNNEL_SETTING: &str = "tunnels";
 
 pub(super) const TOKENS_MAX: usize = 256;
 const INVITATIONS_MAX: usize = 1000;
-/// Maximum number of records of any other kind.
+/// Maximum number of records of each kind other than tokens and invitations.
 const OF_KIND_MAX: usize = 16;
-/// Longest kind or name.
+/// Maximum length of a record's kind or name, in bytes.
 const NAME_LEN_MAX: usize = 64;
-/// Longest value, sealed.
+/// Maximum length of a record's value after encryption, in bytes.
 const SEALED_LEN_MAX: usize = 16 * 1024;
 
 pub(super) fn new(kind: &str, name: &str, value: Bytes) -> Record {
     Record { kind: kind.to_owned(), name: name.to_owned(), sealed: value }
 }
 
-/// Tunnel records hold only hashes and are not sealed, so they outlive the random mesh key of a standalone node.
+/// Whether the record's value is encrypted. Tunnel records hold only hashes and are not, so they stay readable without the mesh
+/// key that a standalone node generated.
 pub(super) fn is_sealed(record: &Record) -> bool {
     record.kind != TUNNEL_SETTING && record.kind != INVITATION
 }

@@ -1,4 +1,4 @@
-//! The applied records, and this node's keys for sealing them.
+//! Gives access to the records that Raft has applied on this node, and encrypts and decrypts their values.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) struct RecordStore {
     keyring: Keyring,
 }
 
-/// Binds a sealed value to its record.
+/// The associated data for encrypting a value, which binds the value to its record.
 fn purpose(kind: &str, name: &str) -> String {
     format!("{kind}/{name}")
 }
@@ -54,20 +54,21 @@ impl RecordStore {
         Some(value)
     }
 
-    /// `record` under the current mesh key, if an earlier one sealed it.
+    /// Re-encrypts `record` with the current mesh key. Returns `None` unless an earlier key sealed it.
     pub(crate) fn reseal(&self, record: &Record, next_key: Option<&SealingKey>) -> Option<Record> {
         if !record::is_sealed(record) {
             return None;
         }
         let (value, is_current) = self.keyring.unseal(&purpose(&record.kind, &record.name), &record.sealed)?;
-        // An earlier leader may have been further along in the rotation than this one.
+        // Leave a record that is already sealed with the next key: an earlier leader may have been further along in the rotation
+        // than this one.
         if is_current || next_key.is_some_and(|key| is_sealed_with(record, key)) {
             return None;
         }
         Some(self.seal(&record.kind, &record.name, &value))
     }
 
-    /// Whether a record that this node can read still needs another mesh key than `key`.
+    /// Whether any record that this node can decrypt is still sealed with a mesh key other than `key`.
     pub(crate) fn needs_resealing(&self, key: &MeshKey) -> bool {
         let key = SealingKey::derive(key);
         let state = self.state();
@@ -77,7 +78,7 @@ impl RecordStore {
             .any(|record| record::is_sealed(record) && self.unseal(record).is_some() && !is_sealed_with(record, &key))
     }
 
-    /// A problem for each certificate that this node cannot read. The node reports an unreadable policy itself.
+    /// Describes each tx3 certificate that this node cannot decrypt. An unreadable policy is reported elsewhere.
     pub(crate) fn unreadable(&self) -> Vec<String> {
         let state = self.state();
         let unreadable = record::of_kind(&state, TX3).filter(|record| self.unseal(record).is_none());

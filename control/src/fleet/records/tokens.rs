@@ -1,4 +1,5 @@
-//! Join and link tokens. A record holds the hash and the uses of each, sealed.
+//! Stores join tokens (for new nodes) and link tokens (for `causeway link`). Each token's record holds its hash and its uses,
+//! encrypted.
 //!
 //! A revoked token leaves a record without a hash, so that a backup cannot restore it. The record is dropped when the list is full.
 
@@ -17,7 +18,7 @@ use super::record::{self, Record, TOKEN, TOKENS_MAX};
 use super::store::RecordStore;
 use crate::fleet::error::AdminError;
 
-/// The number of uses that fit in one record.
+/// Maximum number of uses of a join token: as many as fit in one record.
 pub(crate) const USES_MAX: u32 = 32;
 /// How long a use reserves its name and region ID for a node that has not joined yet.
 const RESERVATION: Duration = Duration::from_secs(600);
@@ -33,7 +34,7 @@ pub(crate) const fn has_expired(token: &Token, now_us: u64) -> bool {
     token.expires_at_us != 0 && token.expires_at_us <= now_us
 }
 
-/// A link token names its network.
+/// Whether this is a join token. Only the tokens of `causeway link` name a network.
 pub(super) const fn is_join_token(token: &Token) -> bool {
     token.network.is_empty()
 }
@@ -88,7 +89,7 @@ impl RecordStore {
         }
         for other in self.token_uses() {
             let has_joined = state.nodes.values().chain(state.evicted.values()).any(|record| record.name == other.node);
-            // A machine that retries gets the same name and region.
+            // Ignore reservations by the same host, so that a machine that retries gets the same name and region.
             if !has_joined && other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
                 taken.push(other);
             }
@@ -130,13 +131,13 @@ impl RecordStore {
             if state.nodes.len() != 1 {
                 return Err(AdminError::Refused(CLOSED.to_owned()));
             }
-            // A standalone node forms its fleet closed, and a join token opens it.
+            // A standalone node forms its fleet with joining closed. Creating a join token opens it.
             commands.push(Command::GrowFleet(v1::GrowFleet::default()));
         }
         Ok(commands)
     }
 
-    /// The command is valid only while [`Self::token_records`] stay as they are.
+    /// The command that records a use of a token. It is valid only while [`Self::token_records`] is unchanged.
     pub(crate) fn command_to_redeem(&self, redemption: &Redemption, now_us: u64) -> Result<Command, AdminError> {
         let (mut token, place) = self.plan_redemption(redemption, now_us)?;
         token.uses.push(place);

@@ -1,6 +1,6 @@
 //! The tunnel settings: whether tunnels are enabled, and the invitations.
 //!
-//! Nodes from feature level 4 keep these records without interpreting them.
+//! They are stored as secrets, so a node of any release with feature level 4 replicates them even if it cannot interpret them.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,8 @@ pub struct Invited {
 }
 
 impl Invited {
-    /// An expiry follows the hash. Release 0.2.0 ignores such a record, so it never accepts an expired invitation.
+    /// Decodes a record: the hash, optionally followed by an expiry. Release 0.2.0 ignores a record that has an expiry, so a node
+    /// of that release never accepts an expired invitation.
     fn decode(record: &[u8], relay_digest: &str) -> Option<Self> {
         let (hash, expiry) = record.split_first_chunk()?;
         let expires_at_us = if expiry.is_empty() { None } else { Some(u64::from_be_bytes(expiry.try_into().ok()?)) };
@@ -44,8 +45,8 @@ impl Invited {
 }
 
 impl TunnelSettings {
-    /// Records keep the order of their creation, so an invitation pins the last key before it. One from a standalone node precedes
-    /// all keys, and pins the first.
+    /// Reads the settings from the records, which are in order of creation. An invitation pins the last relay key before it. One
+    /// created on a standalone node precedes all keys, and pins the first.
     fn of(state: &FleetState) -> Self {
         let mut settings = Self::default();
         let mut key = record::of_kind(state, TX3).next().map_or("", |record| &record.name);
@@ -93,7 +94,8 @@ pub(crate) fn record_of(invitation: &Invitation) -> Record {
     record::new(INVITATION, &invitation.name, invitation.secret_hash.iter().copied().chain(expiry).collect())
 }
 
-/// Why `new` would change more than an expiry: it must not bring back a revoked invitation.
+/// The reason to refuse `new` as a change of expiry: no invitation with its name and hash is stored, so writing it would restore
+/// a revoked one.
 pub(crate) fn objection_to_expiry(state: &FleetState, new: &Record) -> Option<String> {
     let hash = |record: &Record| Some(Invited::decode(&record.sealed, "")?.hash);
     if record::find(state, INVITATION, &new.name).is_some_and(|stored| hash(stored) == hash(new)) {

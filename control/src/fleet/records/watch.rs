@@ -36,7 +36,8 @@ impl RecordWatch {
         }
     }
 
-    /// Waits for a limited time until a committed change `is_applied` here. It stays committed if this node lags for longer.
+    /// Waits up to `APPLY_TIMEOUT` until `is_applied` holds on this node. A timeout is not an error, because the change is
+    /// already committed.
     pub(crate) async fn wait_until(mut self, is_applied: &(dyn Fn(&FleetState) -> bool + Sync)) {
         let applied = async {
             loop {

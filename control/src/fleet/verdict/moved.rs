@@ -1,4 +1,4 @@
-//! A node whose address has changed gets one finding, with the step that fixes it.
+//! Merges the findings about a node whose address has changed into one, which names the step that fixes it.
 
 use std::net::IpAddr;
 
@@ -20,8 +20,10 @@ pub fn readdress_step(host_name: &str, new: &str) -> String {
     )
 }
 
-/// Lets a node's report of a lost address replace the findings that follow from it. The report takes their severity, so it
-/// changes no verdict. `is_named_by_link`: the finding about its mesh link has both addresses already.
+/// If a node reports that its address has changed, replaces the findings that result from that with the report.
+///
+/// The report takes their worst severity, so the verdict does not change. `is_named_by_link` means that the finding about the
+/// node's mesh link already names both addresses.
 pub(super) fn explain(findings: &mut Vec<Finding>, probed: &Probed, is_named_by_link: bool, is_alone: bool) {
     let Some(mut report) = findings.extract_if(.., |finding| finding.code == Code::AddressChanged).last() else { return };
     let follows = |finding: &mut Finding| match finding.code {
@@ -30,7 +32,8 @@ pub(super) fn explain(findings: &mut Vec<Finding>, probed: &Probed, is_named_by_
         _ => !probed.is_verified && probed.findings.contains(finding),
     };
     let worst = findings.extract_if(.., follows).map(|finding| finding.severity).min();
-    // A NAT in front of the node may have the address now. The only node's last probe may be older than its report.
+    // Drop the report if the probes still pass, because a NAT in front of the node may now have the address. In a fleet of one,
+    // keep it: the last probe may be older than the report.
     if is_named_by_link || (worst.is_none() && probed.is_verified && !is_alone) {
         return;
     }

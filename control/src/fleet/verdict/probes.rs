@@ -27,11 +27,13 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    /// `epoch` is that of the target's current process. `None` if the probe says nothing about it.
+    /// Converts a probe result. `epoch` is that of the target's current process. Returns `None` if the probe says nothing about
+    /// that process.
     pub(crate) fn new(by: NodeId, by_name: &str, probe: &Probe, epoch: u64) -> Option<Self> {
         let is_current = probe.epoch >= epoch.max(1);
         let (mut passed, mut failed): (BTreeSet<Proof>, _) = (probe.passed().collect(), probe.failed.clone());
-        // 0.2.0 reports only a code, and does not probe a new process before its next round.
+        // A prober of release 0.2.0 reports only an error code instead of individual checks, and does not probe a restarted node
+        // until its next round. Translate its result.
         if passed.is_empty() && failed.is_empty() {
             if !is_current {
                 return None;
@@ -74,7 +76,7 @@ pub(super) struct Probed {
 type Failures<'a> = Vec<(&'a Observation, &'a FailedCheck)>;
 
 pub(super) fn judge(evidence: &Evidence) -> Probed {
-    // A node's probe of itself bypasses the firewalls in front of its host, so its success counts only if no other is possible.
+    // A node's probe of itself bypasses the firewalls in front of its host, so its success counts only in a fleet of one.
     let outside = || evidence.probes.iter().filter(|seen| seen.by != evidence.node || evidence.is_alone);
     let proofs: BTreeSet<Proof> = outside().filter(|seen| seen.is_current).flat_map(|seen| &seen.passed).copied().collect();
     let used_to_pass = outside().any(|seen| !seen.is_current && seen.passed.contains(&Proof::Port));
@@ -82,14 +84,15 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     let is_verified = if evidence.is_stun_only {
         proofs.contains(&Proof::StunIpv4) || proofs.contains(&Proof::StunIpv6)
     } else {
-        // A probe logs in despite an unknown CA. Only a client can show that clients trust it.
+        // A prober logs in even if it does not know the certificate's CA. In that case, only a real client can show that clients
+        // trust it.
         let is_trusted = |seen: &Observation| seen.failed.iter().all(|check| check.proof() != Proof::TrustedCa);
         evidence.works_for_clients
             || outside()
                 .any(|seen| seen.is_contradicted || (seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login)))
     };
 
-    // Each essential check needs the one before it, so they are judged as one.
+    // Group all essential checks under `Proof::Relay`, because each of them depends on the one before it.
     let mut by_proof: BTreeMap<Proof, Failures<'_>> = BTreeMap::new();
     for (seen, check) in evidence.probes.iter().flat_map(|seen| seen.failed.iter().map(move |check| (seen, check))) {
         by_proof.entry(if check.proof().is_essential() { Proof::Relay } else { check.proof() }).or_default().push((seen, check));
@@ -105,9 +108,10 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
         let Some(severity) = severity(evidence, proof, &failures, passes_at_another) else { continue };
         findings.extend(finding(evidence, severity, &failures, is_verified || evidence.has_clients));
         if severity == Severity::Failure && (proof.is_essential() || proof == Proof::TrustedCa) {
-            // Clients may trust a new CA that the nodes do not know, so that never changes the map.
+            // Only essential checks count here. An untrusted CA never changes the DERP map, because clients may trust a new CA
+            // that the nodes do not know.
             let probers = failures.iter().filter(|(_, check)| check.passed_before && proof.is_essential()).count();
-            // A fleet of two has no other second witness.
+            // The loss of the node's clients counts as a witness, because a fleet of two has no second prober.
             let witnesses = probers + usize::from(evidence.has_lost_clients);
             service = service.min(if witnesses >= WITNESSES_MIN { Service::Broken } else { Service::Doubtful });
         }
@@ -125,8 +129,10 @@ fn sole_witness<'a>(evidence: &Evidence, failures: &Failures<'a>) -> Option<&'a 
     witnesses.all(|(seen, _)| seen.by == first.by).then_some(*first)
 }
 
-/// Whether the path between the servers explains these failures. It cannot cause a wrong answer, such as an expired certificate,
-/// which connected clients would not notice. A fleet of one has only the path to its own public address, which needs hairpinning.
+/// Whether a fault on the network path between the servers explains these failures.
+///
+/// Such a fault cannot cause a wrong answer such as an expired certificate, which connected clients would not notice. In a fleet
+/// of one, the only path is that to the node's own public address, which needs NAT hairpinning.
 fn is_between_servers(evidence: &Evidence, failures: &Failures<'_>) -> bool {
     let is_explained = |seen: &Observation, check: &FailedCheck| {
         let is_own = seen.by == evidence.node;
@@ -156,12 +162,14 @@ fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_a
     if passes_at_another || (is_only_own && (evidence.has_clients || !evidence.is_alone)) {
         return None;
     }
-    // Clients may trust other CAs than the nodes do, or be the only ones that a firewall admits.
+    // A check that never passed needs several probers to agree: clients may trust other CAs than the nodes do, or a firewall may
+    // admit only clients.
     let has_witnesses = of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
-    // These answers come from a node of the fleet, so the probe took the clients' path.
+    // These errors are answers from a node of the fleet, so the probe took the same path as clients do, and one prober is enough.
     let is_self_evident =
         failures.iter().any(|(_, check)| matches!(Code::named(&check.code), Some(Code::UpgradeDropped | Code::WrongNode)));
-    // A node may have moved behind a NAT that hides it from itself, but that does not affect DNS.
+    // The check passed before the node's address changed. The node's own probe counts only for DNS, because it may have moved
+    // behind a NAT that keeps it from reaching itself.
     let broke_by_moving = failures
         .iter()
         .any(|(seen, check)| check.passed_before_move && (seen.by != evidence.node || check.proof() == Proof::Dns));

@@ -145,7 +145,8 @@ impl Feed {
         let change = self.queue.recv().await.ok_or(FeedEnded::Lagged)?;
         match change {
             Change::OwnerLost(node) => {
-                // Redundant for a mirror. It shows a reader that a client which is still connected has lost one of its nodes.
+                // A consumer that mirrors the claims does not need these `Released` items. They show that a client which is still
+                // connected elsewhere has lost one of its nodes.
                 let is_lost = move |claim: &Candidate| claim.node == node && !is_valid(claim);
                 self.listing = Box::new(self.list(Change::Released, is_lost, |claims| claims.iter().any(is_valid)));
             }

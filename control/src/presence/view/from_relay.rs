@@ -46,7 +46,7 @@ impl PresenceView {
         });
     }
 
-    /// The live peers that can forward packets to `node` if the direct link is down. Sorted by node id.
+    /// The live peers that can forward packets to `node` if the direct mesh link is down. Sorted by node id.
     #[must_use]
     pub fn transits(&self, node: NodeId) -> Vec<NodeId> {
         let near = self.heard_by(node);

@@ -1,4 +1,4 @@
-//! The claims that Stale frames have hidden.
+//! The claims that routing ignores because their owner has reported them as stale, with a Stale frame on the mesh link.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};

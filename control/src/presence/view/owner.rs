@@ -35,7 +35,7 @@ pub(super) struct Owner {
     /// The stream is live, but a heartbeat is overdue.
     pub(super) late: bool,
     pub(super) hears: Arc<[NodeId]>,
-    /// The neighbours at which routes to it begin, if it is three or more links away.
+    /// The neighbours at which routes to this owner begin, if it is three or more hops away.
     pub(super) first_hops: Arc<[NodeId]>,
     pub(super) last_heard: Option<Instant>,
     pub(super) counts: PerSpace<ClaimCounts>,
@@ -45,7 +45,8 @@ pub(super) struct Owner {
     pub(super) retired: bool,
     /// The validity that was last published, or `None` before the first time.
     pub(super) published_valid: Option<bool>,
-    /// How often its validity has changed, and that count when a sweep last collected its keys.
+    /// The number of times that the owner's validity has changed. `swept_changes` is that number at the time when a sweep last
+    /// collected its keys.
     pub(super) validity_changes: u64,
     pub(super) swept_changes: u64,
 }

@@ -15,10 +15,11 @@ use causeway_proto::key_hash::KeyHash;
 use causeway_proto::presence::ClaimKey;
 use causeway_proto::time::whole_ms;
 
-/// How long an entry is used. A claim that has not arrived by then is not in transit.
+/// How long a return route is used. A claim that is in transit arrives within this time.
 pub const RETURN_ROUTE_TTL: Duration = Duration::from_secs(10);
 
-/// The size of the cache. A colliding key overwrites the entry; most are needed only for milliseconds.
+/// The number of entries in the cache. A colliding key overwrites an entry, which is acceptable because most are needed only for
+/// milliseconds.
 const SLOTS: usize = 4_096;
 
 /// One entry, written without a lock. If the stores of two writers interleave, the entry matches no key.

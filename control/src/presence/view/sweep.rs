@@ -128,7 +128,7 @@ fn pending_work(writer: &mut Writer) -> Vec<SlotWork> {
     writer.owners.iter_mut().map(take).collect()
 }
 
-/// A slot that was added after the sweep began has no work.
+/// The work for the slot of `claim`. A slot that was added after the sweep began has none.
 fn work_for(work: &[SlotWork], claim: &Claim) -> SlotWork {
     work.get(usize::from(claim.owner)).copied().unwrap_or(SlotWork::NONE)
 }

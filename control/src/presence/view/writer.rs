@@ -22,7 +22,8 @@ const SLOTS_MAX: usize = 2 * OWNERS_MAX;
 pub(super) struct Writer {
     pub(super) owners: Vec<Owner>,
     pub(super) slots: BTreeMap<NodeId, usize>,
-    /// Retired slots that have been swept. The oldest is reused first, long after any reader saw a claim of its previous owner.
+    /// Retired slots that have been swept. The oldest is reused first, so that a slot is reused long after any reader saw a claim
+    /// of its previous owner.
     pub(super) free: VecDeque<usize>,
     pub(super) keys: PerSpace<KeyCounts>,
     pub(super) subscribers: Subscribers,

@@ -30,15 +30,16 @@ use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// How long an append waits for others to share its sync. A value near zero would cause one sync per append.
 const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(150);
-/// Disk and memory are freed in whole chunks.
+/// Maximum size of a chunk (one file of the log). Disk space and memory are freed in whole chunks.
 const CHUNK_SIZE_MAX: usize = 4 << 20;
-/// Entries and commit markers per chunk. The open chunk's entries stay in memory, even once purged, and each chunk is an open file.
+/// Maximum number of entries and commit markers per chunk. The open chunk's entries stay in memory even once purged, and each
+/// chunk needs an open file.
 const CHUNK_RECORDS_MAX: usize = 32_768;
-/// Entries kept in memory for followers.
+/// The size of the in-memory cache of entries, from which followers are served.
 const LOG_CACHE_BYTES: usize = 8 << 20;
 /// Size of the buffer for reading a chunk at startup.
 const READ_BUFFER_BYTES: usize = 1 << 20;
-/// Bytes of entries per read for replication; one entry is always returned.
+/// Maximum number of bytes of entries per read for replication. A read always returns at least one entry.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// No valid payload is longer than this, so a greater length indicates damage.
 const PAYLOAD_BYTES_MAX: u32 = 64 << 20;
@@ -67,13 +68,13 @@ pub enum LogError {
 /// The size and end of the log at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// Bytes that the log's files had when the process started, and of the entries appended since then.
+    /// The size of the log's files when the log was opened, plus the bytes of the entries appended since then.
     pub(crate) bytes: u64,
     /// The last index. It covers all the entries that `bytes` counts.
     pub(crate) index: u64,
 }
 
-/// A group's log. Clones share it. The default is a closed one.
+/// The on-disk log of a Raft group. Clones share the same log. The default value is a closed log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskLog {
     /// `None` once it is closed.
@@ -164,7 +165,7 @@ impl DiskLog {
             if let Some(simulator) = platform::simulator() {
                 simulator.before_empty_sync();
             }
-            // The next write reports a failure.
+            // An error can be ignored here, because the next write reports it.
             drop(self.submit(|log| log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Nobody)))));
         }
     }
@@ -185,7 +186,7 @@ impl DiskLog {
         let mut log = self.log.write();
         let log = log.as_mut().ok_or_else(closed)?;
         let done = work(log).map_err(|error| first_failure(log, error))?;
-        // The writer thread must not race with simulated time.
+        // In a simulation, wait for the writer thread, so that it does not race with simulated time.
         if platform::simulator().is_some() {
             log.wait_worker_idle()?;
         }
@@ -373,7 +374,7 @@ struct Flushed(PendingSync, Waiter);
 
 enum Waiter {
     Nobody,
-    /// A vote, or an entry that Raft has not asked for.
+    /// A caller that awaits the sync itself: for a vote, or for entries that are appended while Raft is not running.
     Alone(oneshot::Sender<Result<(), io::Error>>),
     Entries(IOFlushed<TypeConfig>),
 }

@@ -1,4 +1,4 @@
-//! The syncs of the log that have not finished.
+//! Tracks the pending disk syncs of the Raft log, to detect a stalled disk and to apply backpressure to appends.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,15 +9,17 @@ use tokio::time::Instant;
 /// The disk has stalled if a sync takes this long.
 const STALL_TIME: Duration = Duration::from_secs(8);
 
-/// `raft-log` blocks the calling thread, and with it the control plane, once its writer has 1,024 requests queued. Each append also
-/// causes a request for the commit marker.
+/// Maximum number of pending syncs.
+///
+/// `raft-log` blocks the calling thread, and with it the control plane, once its writer has 1,024 requests queued. Each append
+/// also causes a request for the commit marker.
 const PENDING_MAX: usize = 256;
 
 /// When each pending sync was requested. They finish in that order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Syncs(watch::Sender<VecDeque<Instant>>);
 
-/// Counts as pending until it is dropped.
+/// A guard that counts as one pending sync until it is dropped.
 pub(super) struct PendingSync(Syncs);
 
 impl Syncs {

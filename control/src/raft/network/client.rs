@@ -59,8 +59,8 @@ pub(crate) struct Network {
     history: MetadataValue<Binary>,
     /// How long a peer may take to answer any request, apart from the transfer of its entries.
     ///
-    /// openraft's own limits are too short for a distant peer, above all on a new connection, which takes three round trips. It
-    /// accepts replies after them.
+    /// openraft's own timeouts are too short for a distant peer, especially on a new connection, which takes three round trips.
+    /// openraft still accepts a reply that arrives after them.
     reply_timeout: Duration,
     tracker: TaskTracker,
     cancel: CancellationToken,
@@ -81,7 +81,7 @@ impl Network {
     pub(crate) fn in_history(&self, history: &History, settings: &Config) -> Self {
         Self {
             history: MetadataValue::from_bytes(&history.encode_to_vec()),
-            // The leader's lease, which a later reply could not renew.
+            // This is the duration of the leader's lease. A later reply could not renew it.
             reply_timeout: Duration::from_millis(settings.election_timeout_max),
             ..self.clone()
         }
@@ -155,7 +155,8 @@ impl Connection {
         RPCError::Timeout(Timeout { action, id: self.network.own.0, target: self.target.0, timeout })
     }
 
-    /// Reuses a stream, because opening and closing one costs more than the heartbeat. A timeout drops it with this future.
+    /// Sends a heartbeat. The stream is reused, because opening and closing one costs more than the heartbeat itself. On a
+    /// timeout, the stream is dropped together with this future.
     async fn heartbeat(&mut self, request: v1::RaftAppendRequest) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let closed = || NetworkError::from_string("the peer has closed the heartbeat stream");
         let mut stream = match self.heartbeats.get_mut().take().filter(|stream| !stream.requests.is_closed()) {
@@ -239,7 +240,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
     {
         Box::pin(async move {
             if self.channel_use == ChannelUse::RaftHeartbeat {
-                // openraft sends no further heartbeat to this peer until the call has ended.
+                // A timeout is required, because openraft sends no further heartbeat to this peer until the call has ended.
                 let timeout = self.network.reply_timeout;
                 let replies = futures::stream::unfold((self, input), move |(this, mut input)| async move {
                     let request = append_request(&input.next().await?, &this.network.sender);
@@ -260,7 +261,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             spawn(&self.network.tracker, async move {
                 token.run_until_cancelled(pump).await;
             });
-            // The pump must end with the replies: an orphan would hold openraft's request stream.
+            // Cancel the pump task when the reply stream is dropped. Otherwise it would keep holding openraft's request stream.
             let guard = cancel.drop_guard();
             let call = client.append(self.network.request(ReceiverStream::new(transport)));
             let replies = tokio::time::timeout(self.network.reply_timeout, call)

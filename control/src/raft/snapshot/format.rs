@@ -1,7 +1,7 @@
 //! The snapshot file format, in which every block has a checksum.
 //!
 //! ```text
-//! "CWSNAP01"; from feature level 2 on "CWSNAP02", which release 0.1.0 refuses by name: it would lose what it does not know
+//! "CWSNAP01"; from feature level 2 on "CWSNAP02", so that release 0.1.0 rejects the file instead of losing newer fields
 //! block: header (RaftSnapshotHeader)      block: length u32, CRC-32C of length and bytes u32, bytes
 //! block: fleet (FleetSnapshot)
 //! blocks: presence table

@@ -56,7 +56,7 @@ impl Tls13AeadAlgorithm for Algorithm {
     }
 }
 
-/// The key of one direction. rustls counts its records, and replaces it in time.
+/// The key for one direction of a connection. rustls counts the records, and updates the key before its usage limit.
 struct TrafficKey {
     key: LessSafeKey,
     iv: Iv,

@@ -26,7 +26,8 @@ pub(super) struct MemberVerifier {
     pub(super) inner: NamingVerifier<dyn ClientCertVerifier>,
 }
 
-/// Verifies as the inner verifier does, and remembers the issuer of a refused certificate, so that a wrong mesh key is named.
+/// Delegates to the inner verifier, and records the issuer of a rejected certificate so that the error can name the wrong mesh
+/// key.
 #[derive(Debug)]
 pub(super) struct NamingVerifier<V: ?Sized> {
     pub(super) issuer: SeenIssuer,
