@@ -29,7 +29,7 @@ use crate::base::level::TooNew;
 use crate::base::peers::PeerChannels;
 use crate::base::refusals::CallsRefused;
 use crate::base::task::spawn;
-use crate::fleet::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, is_of, raft_storage};
+use crate::fleet::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, belongs_to_node, raft_storage};
 use crate::fleet::directory::Directory;
 use crate::fleet::error::{Fatal, StartError};
 use crate::fleet::records::record::TX3;
@@ -45,9 +45,9 @@ use crate::watch::{Follower, WatchMetrics, WatchService};
 /// # Errors
 /// The errors that the node's start would return.
 pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
-    // `is_of` returns whether this node has used the directory before, and fails if another node has. There is nothing more to
+    // `belongs_to_node` returns whether this node has used the directory before, and fails if another node has. There is nothing more to
     // check in an unused directory, or if a pending rejoin will discard the fleet's state.
-    if is_of(path, name)? && fleet::rejoin::requested(path)?.is_none() {
+    if belongs_to_node(path, name)? && fleet::rejoin::requested(path)?.is_none() {
         refuse_evicted(path)?;
         let key = path.join(NODE_KEY_FILE);
         if key.exists() {

@@ -290,7 +290,7 @@ fn has_owner(path: &Path, name: &str) -> Result<bool, DataDirError> {
 ///
 /// # Errors
 /// As [`DataDir::open`].
-pub(crate) fn is_of(path: &Path, name: &str) -> Result<bool, DataDirError> {
+pub(crate) fn belongs_to_node(path: &Path, name: &str) -> Result<bool, DataDirError> {
     let has_owner = has_owner(path, name)?;
     if has_owner {
         version(path, UPGRADES.len() + 1)?;
