@@ -1,6 +1,9 @@
 //! The fuzz targets of the CLI (`proto/fuzz/README.md`). None of them opens a file.
 
-use causeway_proto::derpmap::DerpMap;
+use std::net::Ipv6Addr;
+
+use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::id::RegionId;
 use causeway_proto::testing::fuzz::Target;
 use clap::Parser;
 
@@ -11,8 +14,10 @@ use crate::install::config::{Config, key};
 use crate::install::machine::apply;
 use crate::install::machine::spec::NodeWanted;
 use crate::install::setup::change::comments;
+use crate::install::setup::ipv6::stable_address;
 use crate::install::{derper, guard, local};
 use crate::operate::{backup, policy};
+use crate::publish::map::Entry;
 use crate::publish::{headscale, tailscale};
 
 pub const TARGETS: &[(&str, Target)] = &[
@@ -20,8 +25,10 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("backup_file", |data| drop(backup::Backup::parse(&String::from_utf8_lossy(data)))),
     ("config_comments", |data| config_comments(&String::from_utf8_lossy(data))),
     ("derper_command", |data| drop(derper::Flags::parse(&[String::from_utf8_lossy(data).into_owned()]))),
+    ("entry_name", |data| entry_name(&String::from_utf8_lossy(data))),
     ("headscale_config", |data| headscale_config(&String::from_utf8_lossy(data))),
     ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),
+    ("ipv6_addresses", |data| ipv6_addresses(&String::from_utf8_lossy(data))),
     ("policy_file", |data| policy_file(&String::from_utf8_lossy(data))),
     ("short_key", |data| drop(ShortKey::parse(&String::from_utf8_lossy(data)).map(|key| key.search()))),
     ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
@@ -34,6 +41,11 @@ fn config_comments(text: &str) {
     let mut new = old.clone();
     new.set(key::NAME, "new");
     assert_eq!(comments::keep(&old, new).get(key::NAME).as_deref(), Some("new"));
+}
+
+fn entry_name(name: &str) {
+    let node = Node { name: name.to_owned(), region_id: RegionId(902), ..Node::default() };
+    assert_eq!(Entry::parse(&node).render(), node);
 }
 
 fn headscale_config(text: &str) {
@@ -54,6 +66,11 @@ fn installer_node(json: &str) {
     if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
         assert!(config.parse::<toml::Table>().is_ok(), "{config}");
     }
+}
+
+fn ipv6_addresses(listed: &str) {
+    let source = Ipv6Addr::new(0x2001, 0xdb8, 0, 1, 0, 0, 0, 1);
+    assert!(stable_address(source, listed).is_none_or(|address| address.segments()[..4] == source.segments()[..4]));
 }
 
 fn policy_file(file: &str) {

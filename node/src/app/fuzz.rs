@@ -1,6 +1,8 @@
 //! The fuzz targets of the node, its control plane and the client (`proto/fuzz/README.md`).
 
-// Included by path, because this module is private to the client crate, and that crate is built without coverage instrumentation.
+// Included by path, because these modules are private to their crates, which are built without coverage instrumentation.
+#[path = "../../../proto/dial/src/shortcut/pairs.rs"]
+mod pairs;
 #[path = "../../client/src/probe/bridge/route.rs"]
 mod route;
 
@@ -16,6 +18,7 @@ use crate::server::{admission, http};
 pub const TARGETS: &[(&str, Target)] = &[
     ("burst_scan", forward::burst_tail::fuzz::burst_scan),
     ("config", super::settings::fuzz::config),
+    ("connect_to", connect_to),
     ("entries_file", super::entries::file::fuzz),
     ("history_file", causeway_control::testing::fuzz_history_file),
     ("http_target", http::request::fuzz),
@@ -27,6 +30,11 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("urls", urls),
     ("user_agent", operator::server::fuzz),
 ];
+
+fn connect_to(data: &[u8]) {
+    let places = pairs::parse(&String::from_utf8_lossy(data)).unwrap_or_default();
+    assert!(places.iter().flatten().all(|(host, port)| !host.is_empty() && *port != 0));
+}
 
 fn presence_log(data: &[u8]) {
     drop(Table::from_blocks(data.split(|byte| *byte == 0xfe)));

@@ -10,7 +10,7 @@ pub(crate) mod embedded_relay;
 mod hairpin;
 pub(crate) mod init;
 pub(crate) mod installation;
-mod ipv6;
+pub(crate) mod ipv6;
 pub(crate) mod join;
 mod link_token;
 pub(crate) mod options;

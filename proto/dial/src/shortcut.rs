@@ -3,7 +3,11 @@
 //!
 //! Only the address that is dialled changes. The URL and the name in the certificate stay, and the public address is the fallback.
 
+mod pairs;
+
 use std::sync::LazyLock;
+
+use pairs::Place;
 
 /// The environment variable with the overrides: comma-separated `HOST:PORT=HOST:PORT` pairs of a public address and the address
 /// to try first.
@@ -11,9 +15,6 @@ pub const VARIABLE: &str = "CAUSEWAY_CONNECT_TO";
 
 static SHORTCUTS: LazyLock<Result<Vec<[Place; 2]>, String>> =
     LazyLock::new(|| parse(&std::env::var(VARIABLE).unwrap_or_default()));
-
-/// A host and a port.
-type Place = (String, u16);
 
 /// Where to connect first for this public address.
 #[must_use]
@@ -32,19 +33,8 @@ pub fn check() -> Result<(), String> {
 }
 
 fn parse(text: &str) -> Result<Vec<[Place; 2]>, String> {
-    let place = |text: &str| {
-        let (host, port) = text.trim().rsplit_once(':')?;
-        let host = host.trim_matches(['[', ']']);
-        let is_valid = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c));
-        Some((host.to_owned(), port.parse().ok().filter(|port| is_valid && *port != 0)?))
-    };
-    let pair = |part: &str| {
-        let places = part.split_once('=').and_then(|(public, direct)| Some([place(public)?, place(direct)?]));
-        places.ok_or_else(|| {
-            format!("{VARIABLE}: invalid part {part:?}: expected a pair such as vpn.example.com:443=headscale:443")
-        })
-    };
-    text.split(',').filter(|part| !part.trim().is_empty()).map(pair).collect()
+    pairs::parse(text)
+        .map_err(|part| format!("{VARIABLE}: invalid part {part:?}: expected a pair such as vpn.example.com:443=headscale:443"))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ async fn own_address() -> Option<Ipv6Addr> {
 }
 
 /// Returns `source` if it is a stable address, or else another stable address in its /64.
-fn stable_address(source: Ipv6Addr, listed: &str) -> Option<Ipv6Addr> {
+pub(crate) fn stable_address(source: Ipv6Addr, listed: &str) -> Option<Ipv6Addr> {
     let stable = listed.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let address = Ipv6Addr::from_bits(u128::from_str_radix(fields.first()?, 16).ok()?);
