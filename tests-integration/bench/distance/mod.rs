@@ -50,12 +50,12 @@ pub(crate) fn run(
         for (relay, runs) in relays.iter().zip(&measured) {
             report::print_runs(relay.name(), runs);
         }
-        if let [first, .., last] = &measured[..] {
-            rows.push(report::table_row(case.name, first, last));
+        if let [first, between @ .., last] = &measured[..] {
+            rows.push(report::table_row(case.name, first, between, last));
         }
     }
-    if let [first, .., last] = &relays[..] {
-        println!("\nMedians of {rounds} runs\n\n{}\n{}", report::table_header(first.name(), last.name()), rows.join("\n"));
+    if let [first, between @ .., last] = &relays.iter().map(Relay::name).collect::<Vec<_>>()[..] {
+        println!("\nMedians of {rounds} runs\n\n{}\n{}", report::table_header(first, between, last), rows.join("\n"));
     }
     Ok(())
 }

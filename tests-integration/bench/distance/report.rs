@@ -1,4 +1,4 @@
-//! Prints the runs of each case, and the table that compares two relays.
+//! Prints the runs of each case, and the table that compares the first relay with the last.
 
 use super::site::Figures;
 use crate::statistics::median;
@@ -30,14 +30,22 @@ pub(super) fn print_runs(relay: &str, runs: &[Figures]) {
     }
 }
 
-pub(super) fn table_header(first: &str, last: &str) -> String {
-    format!("| Case | {last}, Mbit/s | {first}, Mbit/s | Ratio | {last}, ping | {first}, ping | CPU |\n|{}", " --- |".repeat(7))
+/// `between` names the other relays, of which the table shows only the rate.
+pub(super) fn table_header(first: &str, between: &[&str], last: &str) -> String {
+    let mut columns = vec!["Case".to_owned(), format!("{last}, Mbit/s"), format!("{first}, Mbit/s"), "Ratio".to_owned()];
+    columns.extend([format!("{last}, ping"), format!("{first}, ping")]);
+    columns.extend(between.iter().map(|relay| format!("{relay}, Mbit/s")));
+    columns.push("CPU".to_owned());
+    format!("| {} |\n|{}", columns.join(" | "), " --- |".repeat(columns.len()))
 }
 
-pub(super) fn table_row(case: &str, first: &[Figures], last: &[Figures]) -> String {
+pub(super) fn table_row(case: &str, first: &[Figures], between: &[Vec<Figures>], last: &[Figures]) -> String {
     let mbit = [last, first].map(|runs| median_of(runs, |run| run.mbit));
     let ping = [last, first].map(|runs| median_of(runs, |run| run.loaded_ms));
     let cpu = median_of(first, |run| run.cpu_share).max(median_of(last, |run| run.cpu_share)) * 100.0;
-    let ratio = mbit[1] / mbit[0];
-    format!("| {case} | {:.1} | {:.1} | {ratio:.2} | {:.0} | {:.0} | {cpu:.0} % |", mbit[0], mbit[1], ping[0], ping[1])
+    let mut cells = vec![case.to_owned(), format!("{:.1}", mbit[0]), format!("{:.1}", mbit[1])];
+    cells.extend([format!("{:.2}", mbit[1] / mbit[0]), format!("{:.0}", ping[0]), format!("{:.0}", ping[1])]);
+    cells.extend(between.iter().map(|runs| format!("{:.1}", median_of(runs, |run| run.mbit))));
+    cells.push(format!("{cpu:.0} %"));
+    format!("| {} |", cells.join(" | "))
 }
