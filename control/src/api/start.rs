@@ -29,7 +29,7 @@ use crate::base::level::TooNew;
 use crate::base::peers::PeerChannels;
 use crate::base::refusals::CallsRefused;
 use crate::base::task::spawn;
-use crate::fleet::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, belongs_to_node, raft_storage};
+use crate::fleet::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, belongs_to_node, is_marked_evicted, raft_storage};
 use crate::fleet::directory::Directory;
 use crate::fleet::error::{Fatal, StartError};
 use crate::fleet::records::record::TX3;

@@ -91,8 +91,7 @@ mod tests {
         for (has_lost, round_trip_ms, expected) in
             [(false, 50, false), (true, 400, false), (true, 60, true), (true, 150, true), (true, 400, false), (true, 150, false)]
         {
-            let info =
-                TcpInfo { round_trip: Duration::from_millis(round_trip_ms), min_rtt: Duration::from_millis(50), has_lost };
+            let info = TcpInfo { round_trip: Duration::from_millis(round_trip_ms), min_rtt: Duration::from_millis(50), has_lost };
             uses_bbr = wants_bbr(&info, uses_bbr);
             assert_eq!(uses_bbr, expected, "{info:?}");
         }
