@@ -26,6 +26,7 @@ use crate::presence::CLAIMS_PER_OWNER_MAX;
 /// Interval between HTTP/2 pings on an open connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a ping may stay unanswered. Together with the ping interval, a dead peer is detected 10 s after its last message.
+/// An idle `Fleet` connection is not pinged.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The HTTP/2 flow control window of a stream. The default would limit a transcontinental stream to a few MB/s.
 pub(crate) const STREAM_WINDOW: u32 = 8 << 20;

@@ -1,5 +1,8 @@
 //! The failure detector of the Raft leader, which receives a heartbeat from every node.
 //!
+//! To *fence* a silent node is to record in Raft that its claims (the client keys connected to it) are invalid. The node is not
+//! stopped.
+//!
 //! Performs no I/O. Proposals may be lost, so they are retried.
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use super::plan::{Plan, Writing};
 use crate::base::failure::Failure;
 
 /// Writes the configuration and its secrets to `out`, and returns the configuration's path. Overwrites nothing, and leaves
-/// nothing behind if it fails.
+/// no files behind if it fails.
 pub(crate) fn install(imported: &Imported, out: &Path, causewayd: PathBuf) -> Result<PathBuf, Failure> {
     let config = out.join("causewayd.toml");
     if config.exists() {

@@ -44,7 +44,7 @@ catalogue! {
         "the node has another mesh key than the fleet, and refuses clients",
         "after a missed rotation, keep a copy of its key, put the fleet's key into `mesh_key_file`, and reload; if the other servers were reinstalled, stop their nodes instead";
     NodeUnreachable, "node_unreachable", Failure,
-        "a node is down or cannot be dialled; its vote moves and it leaves the DERP map",
+        "a node is down or cannot be dialled; its vote moves, and it leaves the DERP map unless that is a failover map",
         "start it, or check its firewall and `advertise.mesh`; evict it if it is gone permanently";
     LinkDown, "link_down", Failure,
         "a node is unreachable from some others; packets take another route if there is one",

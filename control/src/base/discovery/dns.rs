@@ -31,9 +31,9 @@ pub const DNS_NAMES_MAX: usize = 16;
 const TARGETS_MAX: usize = 64;
 /// Maximum number of concurrent lookups per name.
 const LOOKUPS_AT_A_TIME: usize = 8;
-/// Timeout of one query to a DNS server. The query is tried `ATTEMPTS` times.
+/// Timeout of one query to a DNS server. A failed query is retried `RETRIES` times.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const ATTEMPTS: usize = 2;
+const RETRIES: usize = 2;
 const NAME_LEN_MAX: usize = 253;
 
 /// The intervals at which names are resolved again.
@@ -283,7 +283,7 @@ fn resolver(servers: &[SocketAddr]) -> Result<TokioResolver, NetError> {
         builder
     };
     let options = builder.options_mut();
-    (options.timeout, options.attempts, options.cache_size) = (ANSWER_TIMEOUT, ATTEMPTS, 0);
+    (options.timeout, options.attempts, options.cache_size) = (ANSWER_TIMEOUT, RETRIES, 0);
     builder.build()
 }
 

@@ -7,8 +7,8 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{Condition, FailedCheck};
 use causeway_rpc::wire::v1::Proof;
 
-/// How long a client's login counts as evidence against a failing probe. It must expire: while a node's only prober is cut off,
-/// nothing else would show that a firewall has closed its port.
+/// How long a client's login counts as evidence against a failing probe. Without a limit, one old login would keep
+/// contradicting the probe after a firewall has closed the port to clients too.
 const LOGIN_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// The probers that cannot log in at this node.

@@ -15,7 +15,8 @@ use super::addresses::udp_socket_to;
 use super::{Check, Status, Step, bridge_gateways};
 use crate::dial::is_private;
 
-/// The prefix of a check's STUN transaction ID. It lets a node distinguish checks from clients that reach it through a proxy.
+/// The prefix of a check's STUN transaction ID. A node always tells a check the source address that it sees, even a Docker
+/// bridge's gateway, which it hides from real clients.
 pub const STUN_PREFIX: [u8; 4] = *b"cway";
 
 const ATTEMPTS: usize = 3;

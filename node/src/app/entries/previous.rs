@@ -36,7 +36,8 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether the obstacle also keeps `causeway link` from connecting. Unlike clients, it does not verify this certificate.
+    /// Whether the obstacle also keeps `causeway link` from connecting. A certificate problem does not, because the link does
+    /// not verify the entry's certificate.
     const fn stops_links(&self) -> bool {
         !matches!(self, Self::NoCertificate | Self::ProxyAdded)
     }
@@ -126,6 +127,7 @@ impl Previous {
     }
 
     /// The health finding about this entry. If a `causeway link` exists, its own findings explain how to deliver the new map.
+    /// `confirmed` has the old ports from a change by `init` or `join`, which stay open without a report from that link.
     pub(super) fn finding(
         &self,
         current: &Served,

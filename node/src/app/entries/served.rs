@@ -27,12 +27,12 @@ pub(super) struct Served {
     /// For how many hours this entry has been outdated without `causeway link` reporting that clients hold it.
     pub(super) idle_hours: u8,
     pub(super) stage: Stage,
-    /// Set only for the current entry. Release 0.4.0 ignores this field.
+    /// The port at which clients bypass the reverse proxy. Set only for the current entry. Release 0.4.0 ignores this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) own_port: Option<OwnPort>,
 }
 
-/// How likely it is that an entry has reached clients by other means than `causeway link`.
+/// Whether clients may have received an entry. One that was undone before they did is retired early.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
@@ -40,6 +40,7 @@ pub(super) enum Stage {
     New,
     /// The node returned to an earlier entry while this one was new, and no client has used it since.
     Undone,
+    /// It has been current for longer, `causeway link` has reported it, or a client has dialled it.
     Established,
 }
 
@@ -101,8 +102,9 @@ impl Served {
 
     /// Where the DERP connections of this previous entry arrive now.
     pub(super) fn derp_listener(&self, current: &Self) -> Option<SocketAddr> {
-        let has_same_front = self.entry.derp_port == current.entry.derp_port && (self.is_forwarded() || current.is_forwarded());
-        if has_same_front || self.is_proxied() {
+        let is_same_forwarded_port =
+            self.entry.derp_port == current.entry.derp_port && (self.is_forwarded() || current.is_forwarded());
+        if is_same_forwarded_port || self.is_proxied() {
             current.derp
         } else if current.is_forwarded() {
             self.derp

@@ -20,7 +20,7 @@ const LIST_LEN_MAX: usize = 256;
 /// Longest node name.
 const NAME_LEN_MAX: usize = 63;
 
-/// Collects problems. An invalid field gets a harmless value, so that the remaining fields are still checked.
+/// Collects problems. Checking continues after an invalid field, so the values are usable only if no problem was found.
 #[derive(Debug)]
 pub struct Check {
     /// The node's data directory, the default location of its files.

@@ -52,8 +52,9 @@ impl RouterMetrics {
         }
     }
 
-    pub(super) fn stale_noticed(&self, told: bool) {
-        if told {
+    /// Counts a notice that tells a packet's first node that the destination client is no longer connected here.
+    pub(super) fn count_stale_notice(&self, was_sent: bool) {
+        if was_sent {
             self.stale_sent.inc()
         } else {
             self.stale_lost.inc()

@@ -281,7 +281,7 @@ impl Router {
     fn tell_origin(&self, packet: &ClientPacket, route: &Route) {
         let stale = Stale { key: PresenceKey(*packet.dst.as_bytes()), target: route.target, rank_used: route.rank_used };
         let told = self.parts.links.tell_stale(route.origin, stale);
-        self.metrics.stale_noticed(told);
+        self.metrics.count_stale_notice(told);
     }
 
     fn drop_packet(&self, reason: DropReason, packet: &ClientPacket) -> DropReason {

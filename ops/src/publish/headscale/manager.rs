@@ -243,6 +243,7 @@ impl Manager {
         Ok(())
     }
 
+    /// Writes `map` to the file that Headscale reads when it starts.
     fn write_copy(&self, map: &Map) -> anyhow::Result<()> {
         if map.regions.is_empty() {
             return Ok(());

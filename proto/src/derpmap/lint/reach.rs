@@ -18,12 +18,16 @@ pub(super) fn check(node: &Node, path: &str, findings: &mut Findings) {
     let addresses = fixed.into_iter().filter_map(|(field, address)| Some((field, address??)));
     for (field, address) in addresses.chain(name.map(|address| ("HostName", address))) {
         let Some(who) = who_reaches(address) else { continue };
-        let advice = "use an address that all clients can reach, or leave it empty to use DNS";
+        let advice = if field == "HostName" {
+            "use a DNS name or an address that all clients can reach"
+        } else {
+            "use an address that all clients can reach, or leave it empty to use DNS"
+        };
         findings.add(level, format!("{path}.{field}"), format!("`{address}` is reachable only from {who}"), advice);
     }
 }
 
-/// Describes from where a non-public address is reachable. Returns `None` for a public address.
+/// Describes from where a local or private address is reachable. Returns `None` for any other address.
 fn who_reaches(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         address if address.is_loopback() => Some("the relay's own machine"),

@@ -107,7 +107,7 @@ impl Absence {
         }
     }
 
-    pub(super) fn count_rescue(&mut self, now: Instant) {
+    pub(super) fn count_start_attempt(&mut self, now: Instant) {
         self.rescues += 1;
         self.next_rescue = now + RESCUE_INTERVAL;
     }
@@ -157,7 +157,7 @@ mod tests {
         for attempt in 0..RESCUES_MAX {
             let now = now + RESCUE_INTERVAL * attempt;
             assert_eq!(absence.respond(true, true, now), Response::Start);
-            absence.count_rescue(now);
+            absence.count_start_attempt(now);
             assert_eq!(absence.respond(true, true, now), Response::Report);
         }
         assert_eq!(absence.respond(true, true, now + RESCUE_INTERVAL * RESCUES_MAX), Response::Report);

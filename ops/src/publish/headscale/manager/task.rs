@@ -91,6 +91,7 @@ impl Manager {
 
     /// Observes Headscale. Returns `None` if there is nothing to decide now, and fails if Headscale must not be restarted.
     async fn look(&mut self) -> anyhow::Result<Option<Seen>> {
+        // Keep the last good map in the file that Headscale reads, in case somebody else restarts it.
         self.write_copy(&self.state.copied)?;
         let config = self.settings.load_config()?;
         let Some(run) = self.server.run(&config).await else { return self.handle_absence(&config).await.map(|()| None) };
@@ -156,7 +157,7 @@ impl Manager {
         }
         // If no process runs, the next one reads the restored copy, whether the manager or the operator starts it.
         self.state.is_uncertain = current.is_some();
-        self.absence.count_rescue(Instant::now());
+        self.absence.count_start_attempt(Instant::now());
         self.restart(config).await
     }
 
@@ -164,7 +165,7 @@ impl Manager {
         match self.absence.respond(self.state.is_restarting, self.status.problem.is_some(), Instant::now()) {
             Response::Start => {
                 let restarted = self.restart(config).await;
-                self.absence.count_rescue(Instant::now());
+                self.absence.count_start_attempt(Instant::now());
                 restarted.context("Headscale is down")
             }
             Response::Report => bail!(self.server.absence(config).await),
