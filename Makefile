@@ -29,7 +29,7 @@ demo: ## Brings up three regions of two nodes, sends packets across them, cuts a
 	exec "$(TARGET_DIR)/debug/causeway" demo
 
 .PHONY: test
-test: ## Tests every feature, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those; both include slow ones)
+test: ## Runs the main suite, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those; both include slow ones)
 	@CAUSEWAY_IN='$(IN)' CAUSEWAY_SUITE=$(if $(ONLY)$(IN),both,main) $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
 
 .PHONY: slow-test
