@@ -375,7 +375,7 @@ async fn connect_socket(path: PathBuf) -> std::io::Result<tokio::net::UnixStream
 }
 
 #[cfg(not(unix))]
-fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<TcpStream>> {
+fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<tokio::net::TcpStream>> {
     std::future::ready(Err(std::io::Error::other("nodes run only on Linux: connect to one with --endpoint")))
 }
 
