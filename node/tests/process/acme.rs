@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 
 use causeway_client::Trust;
+use causeway_test_support::own_loopback;
 use tokio::net::TcpStream;
 
 use crate::harness::{Home, Node, until_served, write_secret};
@@ -14,7 +15,7 @@ const RENEWALS: &str = "causeway_ingress_certificate_renewals_total";
 
 /// A node whose certificate comes from `pebble`, which finds it on the ports that it asks on.
 fn home(pebble: &Pebble, settings: &str) -> Home {
-    let home = Home::new();
+    let (home, ip) = (Home::new(), own_loopback());
     let text = fs::read_to_string(&home.config).unwrap();
     let section = format!(
         "[tls.acme]\ndirectory = '{}'\nca_file = '{}'\ncontact = 'ops@example.org'\n{settings}\n",
@@ -24,8 +25,8 @@ fn home(pebble: &Pebble, settings: &str) -> Home {
     let text = text
         .replace("host_name = 'localhost'", &format!("host_name = '{DOMAIN}'"))
         .replace("[tls]\nself_signed = true\n", &section)
-        .replace("[derp]\nlisten = '127.0.0.1:0'", &format!("[derp]\nlisten = '{}'", pebble.tls.addr()))
-        .replace("plain_http_listen = '127.0.0.1:0'", &format!("plain_http_listen = '{}'", pebble.http.addr()));
+        .replace(&format!("[derp]\nlisten = '{ip}:0'"), &format!("[derp]\nlisten = '{}'", pebble.tls.addr()))
+        .replace(&format!("plain_http_listen = '{ip}:0'"), &format!("plain_http_listen = '{}'", pebble.http.addr()));
     fs::write(&home.config, text).unwrap();
     home
 }
@@ -136,7 +137,7 @@ async fn a_lost_account_is_replaced_and_a_contact_is_changed() {
     node.stop().await;
 
     // Other domains: another certificate, under the same account, whose contact is told to the directory.
-    pebble.dns.set_addresses("other.test.", 0, &[std::net::Ipv4Addr::LOCALHOST.into()]).await;
+    pebble.dns.set_addresses("other.test.", 0, &[own_loopback().into()]).await;
     let both = format!("tls.acme.domains=['{DOMAIN}', 'other.test']");
     let changed = ["--set", &both, "--set", "tls.acme.contact=new@example.org"];
     let node = home.start(&changed).await;
@@ -271,7 +272,7 @@ async fn a_pinned_entry_is_published_until_issuance_and_each_certificate_outlast
     let first = served(&node, &issued, 1).await;
     node.kill().await;
 
-    pebble.dns.set_addresses("other.test.", 0, &[std::net::Ipv4Addr::LOCALHOST.into()]).await;
+    pebble.dns.set_addresses("other.test.", 0, &[own_loopback().into()]).await;
     for orders in [1, 0] {
         let node = home.start(&["--set", "advertise.host_name=other.test"]).await;
         assert_eq!(served(&node, &issued, orders).await[0], first[0]);

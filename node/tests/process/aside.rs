@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::stun::message::binding_request;
+use causeway_test_support::own_loopback;
 use rcgen::{CertificateParams, KeyPair};
 use time::OffsetDateTime;
 use tokio::net::{TcpStream, UdpSocket};
@@ -55,7 +56,7 @@ async fn a_node_whose_certificate_expires_steps_aside_until_it_has_a_good_one() 
     let text = fs::read_to_string(&home.config).unwrap().replace("[tls]\nself_signed = true\n", &files);
     fs::write(&home.config, text).unwrap();
     write_pair(home.dir.path(), BRIEF);
-    let node = home.start(&["--set", "turbo.listen=127.0.0.1:0"]).await;
+    let node = home.start(&["--set", &format!("turbo.listen={}:0", own_loopback())]).await;
     let (mut one, a) = client(&node, false).await;
     let (other, b) = client(&node, false).await;
     assert!(answers_stun(&node).await);
@@ -99,8 +100,9 @@ async fn a_full_node_refuses_until_there_is_room_again() {
 #[tokio::test]
 async fn what_the_map_tells_clients_and_nobody_serves_is_told() {
     let home = Home::new();
+    let other_family = format!("the DERP map lists 2001:db8::7, but derp.listen is {}:", own_loopback());
     for (set, told) in [
-        (&["advertise.ipv6='2001:db8::7'"][..], "the DERP map lists 2001:db8::7, but derp.listen is 127.0.0.1:"),
+        (&["advertise.ipv6='2001:db8::7'"][..], other_family.as_str()),
         (&["advertise.ipv6='::1'"], "::1 is omitted from the DERP map because nothing listens on it"),
         (&["advertise.ipv4='203.0.113.7'"], "can only reach through a proxy that hides their addresses"),
         (&["advertise.ipv4='203.0.113.7'", "stun.listen='0.0.0.0:0'"], "all STUN requests come from 127.0.0.1"),
@@ -111,7 +113,7 @@ async fn what_the_map_tells_clients_and_nobody_serves_is_told() {
         for _ in 0..10 {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             for transaction in [[3; 12], [4; 12]] {
-                socket.send_to(&binding_request(&transaction), ("127.0.0.1", port)).await.unwrap();
+                socket.send_to(&binding_request(&transaction), (own_loopback(), port)).await.unwrap();
             }
         }
         until_warned(&node, &["node `a-1`: ", told]).await;

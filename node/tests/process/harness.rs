@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use causeway_node::Ready;
+use causeway_test_support::own_loopback;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -29,15 +30,16 @@ pub(crate) struct Home {
 pub(crate) const MESH_KEY: &str = "5a5b5c5d5e5f505152535455565758595a5b5c5d5e5f50515253545556575859";
 
 impl Home {
-    /// A standalone node on loopback, all ports from 0.
+    /// A standalone node with all ports from 0. Its loopback address is this test's own, because on 127.0.0.1 it can be given the
+    /// port of another test's stopped server, whose clients still retry.
     pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().display();
+        let (path, ip) = (dir.path().display(), own_loopback());
         let text = format!(
             "name = 'a-1'\ndata_dir = '{path}/data'\nmesh_key_file = '{path}/mesh.key'\nstandalone = true\n\
-             [region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = 'localhost'\nipv4 = '127.0.0.1'\n[tls]\nself_signed = true\n\
-             [derp]\nlisten = '127.0.0.1:0'\nplain_http_listen = '127.0.0.1:0'\n[stun]\nlisten = '127.0.0.1:0'\n\
-             [mesh]\nlisten = '127.0.0.1:0'\n[metrics]\nlisten = '127.0.0.1:0'\n[raft]\nprofile = 'lan'\n"
+             [region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = 'localhost'\nipv4 = '{ip}'\n[tls]\nself_signed = true\n\
+             [derp]\nlisten = '{ip}:0'\nplain_http_listen = '{ip}:0'\n[stun]\nlisten = '{ip}:0'\n\
+             [mesh]\nlisten = '{ip}:0'\n[metrics]\nlisten = '{ip}:0'\n[raft]\nprofile = 'lan'\n"
         );
         let config = dir.path().join("node.toml");
         fs::write(&config, text).unwrap();

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_test_support::own_loopback;
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -122,6 +123,10 @@ async fn synced_watch(client: &mut OperatorClient<Channel>) -> Result<Streaming<
     Ok(watch)
 }
 
+async fn start_with_operator_port(home: &Home) -> Node {
+    home.start(&["--set", "standalone=false", "--set", &format!("operator.listen={}:0", own_loopback())]).await
+}
+
 /// A fleet of one node, with an operator port and an operator CA.
 struct Fleet {
     node: Node,
@@ -134,7 +139,7 @@ struct Fleet {
 impl Fleet {
     async fn start() -> Self {
         let home = Home::new();
-        let node = home.start(&["--set", "standalone=false", "--set", "operator.listen=127.0.0.1:0"]).await;
+        let node = start_with_operator_port(&home).await;
         let (mut local, ca) = (over_socket(&node).await, OperatorCa::new());
         let form = v1::InitClusterRequest { operator_ca_der: ca.der.to_vec().into(), ..Default::default() };
         local.init_cluster(form).await.unwrap();
@@ -147,7 +152,7 @@ impl Fleet {
 #[tokio::test]
 async fn roles_decide_on_the_tls_port_and_strangers_get_nothing() {
     let home = Home::new();
-    let node = home.start(&["--set", "standalone=false", "--set", "operator.listen=127.0.0.1:0"]).await;
+    let node = start_with_operator_port(&home).await;
     let mut local = over_socket(&node).await;
     let status = local.get_node_status(v1::GetNodeStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.node.unwrap().name, "a-1");

@@ -1,7 +1,7 @@
 //! Pebble, the ACME directory that Let's Encrypt makes for tests, where Go is installed to build it.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{Child, Command};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use causeway_client::Trust;
 use causeway_control::testing::DnsServer;
-use causeway_test_support::fixture;
+use causeway_test_support::{fixture, own_loopback};
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
@@ -48,7 +48,7 @@ impl Port {
     pub(crate) fn reserve() -> Self {
         let held = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         held.set_reuse_address(true).unwrap();
-        held.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
+        held.bind(&SocketAddr::from((own_loopback(), 0)).into()).unwrap();
         Self { addr: held.local_addr().unwrap().as_socket().unwrap(), _held: held }
     }
 
@@ -72,8 +72,8 @@ impl Pebble {
     /// `None`, with a message, where the program cannot be had.
     pub(crate) async fn start(external_account_required: bool) -> Option<Self> {
         let program = fixture("pebble")?;
-        let dns = DnsServer::start((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
-        dns.set_addresses(&format!("{DOMAIN}."), 0, &[Ipv4Addr::LOCALHOST.into()]).await;
+        let dns = DnsServer::start((own_loopback(), 0).into()).await.unwrap();
+        dns.set_addresses(&format!("{DOMAIN}."), 0, &[own_loopback().into()]).await;
         let [directory, management, http, tls] = std::array::from_fn(|_| Port::reserve());
         let dir = tempfile::tempdir().unwrap();
         write_certificate(dir.path());
@@ -159,7 +159,7 @@ impl Pebble {
     pub(crate) async fn issued(&self) -> Trust {
         let trust = Trust::ca_file(self.ca_file()).unwrap();
         let tcp = TcpStream::connect(self.management.addr()).await.unwrap();
-        let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
+        let name = ServerName::from(std::net::IpAddr::from(own_loopback()));
         let mut stream = TlsConnector::from(trust.client_config()).connect(name, tcp).await.unwrap();
         stream.write_all(b"GET /roots/0 HTTP/1.0\r\n\r\n").await.unwrap();
         let mut answer = String::new();
@@ -188,7 +188,7 @@ impl instant_acme::HttpClient for Https {
         Box::pin(async move {
             let authority = request.uri().authority().unwrap().to_string();
             let tcp = TcpStream::connect(&authority).await.unwrap();
-            let tls = connector.connect(ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST)), tcp).await.unwrap();
+            let tls = connector.connect(ServerName::from(std::net::IpAddr::from(own_loopback())), tcp).await.unwrap();
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.unwrap();
             TaskTracker::new().spawn(connection);
             let (mut head, body) = request.into_parts();
@@ -208,7 +208,7 @@ fn write_certificate(dir: &Path) {
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let leaf = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &ca).unwrap();
+    let leaf = CertificateParams::new([own_loopback().to_string()]).unwrap().signed_by(&key, &ca).unwrap();
     for (name, text) in [("ca.pem", ca.pem()), ("cert.pem", leaf.pem()), ("key.pem", key.serialize_pem())] {
         fs::write(dir.join(name), text).unwrap();
     }
