@@ -16,7 +16,7 @@ use tokio::time::{interval, timeout, timeout_at};
 use crate::statistics::{median, percentile};
 
 const PORT: u16 = 5_001;
-/// Slow start is over, or has met its first loss.
+/// CUBIC's slow start is over, or has met its first loss. BBR's startup can last longer.
 const SKIPPED: Duration = Duration::from_secs(3);
 const PING_PERIOD: Duration = Duration::from_millis(50);
 const IDLE_PINGS: usize = 5;

@@ -73,6 +73,7 @@ pub(super) const TABLE: &[Case] = &[
     Case { name: "50 ms", ..PLAIN },
     Case { name: "50 ms, behind a proxy", condition: Some(Condition::Proxy), ..PLAIN },
     Case { name: "50 ms, BBR inside", congestion: ["bbr", "cubic"], ..PLAIN },
+    Case { name: "50 ms, BBR inside, 60 s", congestion: ["bbr", "cubic"], seconds: 60, ..PLAIN },
     Case { name: "10 ms, BBR", round_trip_ms: [10; 2], congestion: ["bbr"; 2], seconds: 6, ..PLAIN },
     Case { name: "50 ms, 1 % loss, BBR", loss_ppm: 10_000, congestion: ["bbr"; 2], ..PLAIN },
     Case { name: "50 ms, 1 % loss", loss_ppm: 10_000, seconds: 60, ..PLAIN },

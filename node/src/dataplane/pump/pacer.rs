@@ -30,11 +30,11 @@ const AT_ONCE: f64 = 5.0;
 /// client overflows its queue.
 const HEADROOM: f64 = 1.1;
 
-/// The queue drains within the time in which this many packets arrive on average. The faster a transfer is, the less it is
-/// therefore delayed. A sender that has a fixed amount of data in flight, as with BBR, loses throughput in proportion to any delay.
-const DELAY_PACKETS: f64 = 8.0;
+/// The queue drains within `FAST_DELAY` seconds if packets arrive at `FAST_RATE`, which is about 100 Mbit/s.
+const FAST_DELAY: f64 = 0.003_2;
+const FAST_RATE: f64 = 10_000.0;
 
-/// Below this RTT in seconds, the sender's buffer does not limit a transfer, so [`DELAY_PACKETS`] grows in inverse proportion.
+/// Below this RTT in seconds, the sender's buffer does not limit a transfer, so the delay may grow in inverse proportion.
 const RTT_FAR: f64 = 0.050;
 
 /// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
@@ -79,8 +79,8 @@ impl Pacer {
         self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
         self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
         let for_burst = (self.burst / (round_trip / 2.0).clamp(SPREAD_MIN, SPREAD_MAX)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
-        let delay_packets = DELAY_PACKETS * (RTT_FAR / round_trip).max(1.0);
-        let rate = for_burst.max(self.arrival_rate * HEADROOM.max(waiting / delay_packets));
+        let drain_time = drain_time(self.arrival_rate, round_trip).min(memory / 2.0);
+        let rate = for_burst.max(self.arrival_rate * HEADROOM).max(waiting / drain_time);
         self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL));
         self.free
     }
@@ -90,6 +90,15 @@ impl Pacer {
         self.free -= packets;
         self.counted -= packets;
     }
+}
+
+/// The time in seconds within which the queue drains.
+///
+/// It falls with the cube of the arrival rate, because senders with opposite needs are less than a factor of two apart. At 50 ms,
+/// CUBIC reaches about 70 Mbit/s only if its bursts are spread over about 10 ms. BBR reaches about 115 Mbit/s with a fixed amount of
+/// data in flight, and so loses throughput in proportion to any delay.
+fn drain_time(arrival_rate: f64, round_trip: f64) -> f64 {
+    FAST_DELAY * (FAST_RATE / arrival_rate).powi(3) * (RTT_FAR / round_trip).max(1.0)
 }
 
 #[cfg(test)]
@@ -131,36 +140,38 @@ mod tests {
         let ms = [0, 1, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
         assert_eq!(ms, [0, 3, 3, 4, 8, 8]);
         assert_eq!(takes(1_000, 0), 0);
-        assert_eq!(takes(200, 50), 13);
+        assert_eq!(takes(200, 50), 16);
         assert_eq!(takes(5, 50), 0, "five packets are sent at once");
     }
 
     #[test]
     fn the_faster_a_transfer_is_the_less_its_bursts_are_delayed() {
-        // How long the last burst is held, in milliseconds, if a burst of 40 packets arrives every `period` milliseconds.
-        let held_ms = |period: u64| {
-            let polls = polls(|ms| if ms % period == 0 { 40 } else { 0 }, 50, 1);
-            polls.iter().rev().take(period as usize).filter(|poll| poll.waiting > 0).count()
+        // How long the last burst is held, in milliseconds, if a burst of `packets` arrives every 10 ms.
+        let held_ms = |packets| {
+            let polls = polls(|ms| if ms % 10 == 0 { packets } else { 0 }, 50, 1);
+            polls.iter().rev().take(10).filter(|poll| poll.waiting > 0).count()
         };
-        let [slow, medium, fast] = [100, 10, 4].map(held_ms);
-        assert!(slow > medium && medium > fast && fast == 0, "{slow}, {medium} and {fast} ms");
+        assert!(held_ms(70) >= 8, "a CUBIC sender at 70 Mbit/s: {} ms", held_ms(70));
+        assert!(held_ms(120) <= 3, "a BBR sender at 120 Mbit/s: {} ms", held_ms(120));
+        assert_eq!(held_ms(240), 0);
     }
 
     #[test]
-    fn a_window_that_is_sent_again_after_a_loss_is_not_held_back() {
+    fn a_window_that_is_sent_again_after_a_loss_is_held_for_at_most_3_ms() {
         // A BBR sender at 110 Mbit/s: 2,400 packets at 30 a millisecond, and then a pause until the loss is repaired.
         let polls = polls(|ms| if ms % 200 < 80 { 30 } else { 0 }, 50, 1);
-        assert_eq!(polls[1_000..].iter().map(|poll| poll.waiting).max(), Some(0));
+        let longest_queue = polls[1_000..].iter().map(|poll| poll.waiting).max();
+        assert!(longest_queue <= Some(3 * 30), "{longest_queue:?}");
     }
 
     #[test]
     fn a_fast_transfer_is_still_paced_at_a_short_rtt() {
         let largest_write = |round_trip_ms| {
-            let polls = polls(|ms| if ms % 4 == 0 { 40 } else { 0 }, round_trip_ms, 1);
+            let polls = polls(|ms| if ms % 4 == 0 { 60 } else { 0 }, round_trip_ms, 1);
             polls[1_000..].iter().map(|poll| poll.sent).max()
         };
-        assert!(largest_write(6) < Some(16), "{:?}", largest_write(6));
-        assert_eq!(largest_write(50), Some(40));
+        assert!(largest_write(6) < Some(24), "{:?}", largest_write(6));
+        assert_eq!(largest_write(50), Some(60));
     }
 
     #[test]
