@@ -337,7 +337,7 @@ async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall) -> Answ
     if wanted == own {
         return parts.drain.ask(own, call).await;
     }
-    let name = parts.nodes.borrow().get(wanted).map_or_else(|| wanted.to_string(), |node| format!("`{}`", node.record.name));
+    let name = parts.nodes().get(wanted).map_or_else(|| wanted.to_string(), |node| format!("`{}`", node.record.name));
     forward(&parts.peers, wanted, &name, call).await
 }
 
@@ -365,7 +365,7 @@ async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> 
     }
     let call = v1::DrainCall { options: Some(v1::MaintenanceOptions { action: Some(action) }), ..Default::default() };
     let mut own = parts.drain.ask(parts.status.own(), call.clone()).await?;
-    let others: Vec<NodeId> = parts.nodes.borrow().others().map(|node| node.id()).collect();
+    let others: Vec<NodeId> = parts.nodes().others().map(|node| node.id()).collect();
     let ask = |node: NodeId| forward(&parts.peers, node, "", call.clone());
     let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|other| other.details?.rollout);
     let details = own.details.get_or_insert_default();

@@ -11,7 +11,7 @@ use crate::admin::prober::Probes;
 pub(super) async fn check_not_isolated(parts: &OperatorParts, node: &str) -> Result<(), AdminError> {
     let is_connected = |id: NodeId| id == parts.status.own() || parts.view.hears(id);
     let Some(id) = parts.admin.find(node).ok().filter(|id| !is_connected(*id)) else { return Ok(()) };
-    let (nodes, availabilities) = (parts.nodes.borrow().clone(), parts.status.availabilities());
+    let (nodes, availabilities) = (parts.nodes(), parts.status.availabilities());
     let address = nodes.get(id).map(|entry| &entry.record.mesh_addr);
     if nodes.iter().any(|other| is_connected(other.id()) && Some(&other.record.mesh_addr) == address) {
         // The node's successor is running on the same server.

@@ -159,13 +159,13 @@ impl OperatorService {
     }
 
     fn own_record(&self) -> Option<v1::NodeRecord> {
-        let nodes = self.parts.nodes.borrow();
+        let nodes = self.parts.nodes();
         nodes.get(nodes.own()).map(|node| node.record.clone())
     }
 
     /// How this node sees each other one.
     fn peers(&self) -> Vec<v1::PeerStatus> {
-        let nodes = Arc::clone(&self.parts.nodes.borrow());
+        let nodes = self.parts.nodes();
         let owners = self.parts.view.owners();
         let links = self.parts.mesh.status();
         let now = Instant::now();
@@ -322,9 +322,9 @@ impl Operator for OperatorService {
         let key = claim_key("key", request.space, &request.key)?;
         let entry = if request.consistent {
             let claims = self.parts.admin.consistent_claims(key).await?;
-            presence::committed_entry(key, &claims, &self.parts.nodes.borrow())
+            presence::committed_entry(key, &claims, &self.parts.nodes())
         } else {
-            presence::entry(key, &self.parts.view.claims(&key), &self.parts.nodes.borrow())
+            presence::entry(key, &self.parts.view.claims(&key), &self.parts.nodes())
         };
         if entry.claims.is_empty() {
             return Err(Status::not_found("no node in the fleet claims this key"));
@@ -354,7 +354,7 @@ impl Operator for OperatorService {
 
     async fn count_presence(&self, request: Request<v1::CountPresenceRequest>) -> Result<Response<v1::PresenceCount>, Status> {
         let space = key_space(request.get_ref().space)?;
-        Ok(Response::new(presence::counted(space, &self.parts.view.count(space), &self.parts.nodes.borrow())))
+        Ok(Response::new(presence::counted(space, &self.parts.view.count(space), &self.parts.nodes())))
     }
 
     async fn get_derp_map(&self, _: Request<v1::GetDerpMapRequest>) -> Result<Response<v1::DerpMapDocument>, Status> {
@@ -454,9 +454,15 @@ fn forwarded_caller<T>(status: &ControlStatus, request: &Request<T>, who: &str) 
 }
 
 impl OperatorParts {
+    /// A snapshot of the node set. Handlers must not hold a `borrow()` of it: the control plane reads it too, and a second read
+    /// lock deadlocks if a writer is waiting.
+    fn nodes(&self) -> Arc<NodeSet> {
+        Arc::clone(&self.nodes.borrow())
+    }
+
     /// The name of the node that a request gives by name or ID, or of this node if it gives none.
     fn name_of(&self, given: &str) -> String {
-        let nodes = self.nodes.borrow();
+        let nodes = self.nodes();
         let node = if given.is_empty() { nodes.get(nodes.own()) } else { nodes.find(given) };
         node.map_or(given, |node| &node.record.name).to_owned()
     }

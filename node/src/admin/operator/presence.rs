@@ -107,7 +107,7 @@ pub(super) fn list(
 ) -> impl Stream<Item = Result<v1::PresenceEntry, Status>> + use<> {
     let (node, region) = (request.node_id, request.region_id);
     let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
-    let (parts, nodes) = (Arc::clone(parts), Arc::clone(&parts.nodes.borrow()));
+    let (parts, nodes) = (Arc::clone(parts), parts.nodes());
     let wanted = |claim: &Candidate| {
         let in_region = || nodes.region_of(claim.node).is_some_and(|of| of.0 == region);
         (node == 0 || claim.node.0 == node) && (region == 0 || in_region())

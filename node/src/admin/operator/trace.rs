@@ -28,7 +28,7 @@ pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> 
     let routing = RoutingService::new(parts.router.clone(), parts.peers.clone());
     let Explanation { mut hops, unanswered } = routing.explain_path(origin, question).await?;
     for hop in &mut hops {
-        hop.why = with_node_name(std::mem::take(&mut hop.why), &parts.nodes.borrow());
+        hop.why = with_node_name(std::mem::take(&mut hop.why), &parts.nodes());
     }
     if let (Some(last), Some(networks)) =
         (hops.last_mut().filter(|hop| hop.action == "deliver"), parts.handles.get::<NetworksService>())

@@ -50,7 +50,7 @@ impl TunnelsService {
     }
 
     async fn active(&self) -> ActiveTunnels {
-        let (nodes, mut active) = (Arc::clone(&self.0.nodes.borrow()), ActiveTunnels::default());
+        let (nodes, mut active) = (self.0.nodes(), ActiveTunnels::default());
         let lists = join_all(nodes.iter().map(|node| self.active_at(node.id()))).await;
         for (name, list) in nodes.iter().map(|node| &node.record.name).zip(lists) {
             match list {
