@@ -111,10 +111,10 @@ impl Fleet {
     /// # Errors
     /// [`AdminError`], naming the node that cannot vote and why.
     pub(super) async fn set_voters(&self, wanted: &BTreeSet<NodeId>) -> Result<(), AdminError> {
-        let _alone = self.membership.changing_voters.lock().await;
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         loop {
-            // The lock prevents an eviction between the check and the change.
+            let alone = self.membership.changing_voters.lock().await;
+            // This lock prevents an eviction between the check and the change.
             let evicting = self.changes.lock().await;
             let Some(why) = self.cannot_vote(wanted, &self.observe_members())? else {
                 return match self.consensus.change_voters(wanted).await {
@@ -127,7 +127,8 @@ impl Fleet {
                     Err(error) => Err(AdminError::Unavailable(error.to_string())),
                 };
             };
-            drop(evicting);
+            // A new node catches up only after `reconcile_members` has added it as a learner, so wait without the locks.
+            drop((evicting, alone));
             if Instant::now() >= deadline {
                 return Err(AdminError::NotApplied(why));
             }

@@ -39,7 +39,7 @@ impl Consensus {
     /// As [`Self::add_learner`], or [`NotDone::NotYet`] if the new voters do not answer.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
         self.await_entry_of_term().await?;
-        self.await_majority_of(voters).await?;
+        self.await_answers_of(voters).await?;
         let voters = voters.iter().map(|voter| voter.0).collect();
         self.change_members(openraft::ChangeMembers::ReplaceAllVoters(voters)).await
     }
@@ -53,20 +53,22 @@ impl Consensus {
         applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
     }
 
-    /// Waits until a majority of `voters` has answered a new heartbeat. A change of voters cannot be undone once it has begun, and nothing is
-    /// committed without the new voters from then on.
-    async fn await_majority_of(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
+    /// Waits until a majority of `voters`, including every node that gains a vote, has answered a new heartbeat. A change of
+    /// voters cannot be undone once it has begun, and nothing is committed without the new voters from then on.
+    async fn await_answers_of(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
         let (raft, began) = (self.raft()?, TypeConfig::now());
+        let promoted = voters - &self.group().voters;
         raft.trigger().heartbeat().await.map_err(|error| NotDone::Stopped(error.to_string()))?;
         let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
             // Only a leader has heartbeats. If this node no longer leads, the change itself fails.
             metrics.heartbeat.as_ref().is_none_or(|sent| {
-                let has_answered = |voter: NodeId| sent.get(&voter.0).copied().flatten().is_some_and(|at| *at >= began);
-                Tally::of(voters.iter().copied(), |voter| voter.0 == metrics.id || has_answered(voter)).is_majority()
+                let has_answered =
+                    |voter: NodeId| voter.0 == metrics.id || sent.get(&voter.0).copied().flatten().is_some_and(|at| *at >= began);
+                promoted.iter().copied().all(has_answered) && Tally::of(voters.iter().copied(), has_answered).is_majority()
             })
         };
         let answered = raft.wait(Some(NEW_VOTERS_TIMEOUT)).metrics(is_decided, "the new voters answer").await;
-        let silent = "a majority of the new voters does not answer the leader; nothing was changed";
+        let silent = "not all of the new voters answer the leader; nothing was changed";
         answered.map(drop).map_err(|error| wait_failed(&error, NotDone::NotYet(silent.to_owned())))
     }
 

@@ -218,6 +218,43 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_new_node_receives_the_log_while_a_change_of_voters_waits_for_it() {
+    let mut fleet = TestFleet::new();
+    let nodes = fleet.start_all(&[("a1", 1)]).await;
+    nodes[0].handles.admin.form_fleet(init(1)).await.unwrap();
+    let change = v1::InitClusterRequest { voters: vec!["b1".to_owned()], change_voters: true, ..Default::default() };
+    let retry = async || {
+        let mut has_waited = false;
+        while let Err(error) = nodes[0].handles.admin.form_fleet(change.clone()).await {
+            // Without the log, the node would soon report a fault.
+            assert!(!has_waited || !error.to_string().contains("is unavailable"), "{error}");
+            has_waited |= matches!(error, AdminError::NotApplied(_));
+            tokio::task::yield_now().await;
+        }
+    };
+    // With two callers, a change is waiting at every moment.
+    let (new, (), ()) =
+        tokio::time::timeout(PATIENCE, async { tokio::join!(fleet.start("b1", 2), retry(), retry()) }).await.unwrap();
+    eventually_vote(&new, &[&new]).await;
+    nodes.into_iter().chain([new]).for_each(|node| drop(node.kill()));
+}
+
+/// The leader's view of a node is a few seconds old, so it asks again before it gives a vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_that_has_just_died_gets_no_vote() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
+    all_healthy(&nodes).await;
+    let all = nodes.iter().map(TestNode::id).collect();
+    drop(nodes.remove(2).kill());
+    let changed = nodes[0].handles.status.fleet.consensus.change_voters(&all).await;
+    assert!(matches!(changed, Err(crate::raft::NotDone::NotYet(_))), "{changed:?}");
+    assert_eq!(voters(&nodes[0]), [nodes[0].id()]);
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn of_two_evictions_at_once_that_together_cost_the_majority_one_is_refused() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
