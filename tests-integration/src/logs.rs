@@ -1,4 +1,4 @@
-//! Checks that a node's log has no ERROR or WARN line that the test did not declare, and no secret.
+//! Checks a node's log: it has the lines that a test waits for, no ERROR or WARN line that the test did not declare, and no secret.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use data_encoding::{BASE64, HEXLOWER};
 
+use crate::cluster::{DEADLINE, wait_for};
 use crate::files::files_below;
 
 /// The length in bytes of all our keys.
@@ -41,6 +42,21 @@ impl Expected {
     pub fn after_freeze(self) -> Self {
         self.line("the correction of the local clock has changed")
     }
+}
+
+/// Waits until at least `count` lines of a log file contain all of `words`, and returns them. A node writes its log from a
+/// separate thread, so a line can appear after the reply that it describes.
+///
+/// # Errors
+/// The file cannot be read, or the lines do not appear; the error shows the log.
+pub async fn wait_logged(file: &Path, words: &[&str], count: usize) -> anyhow::Result<Vec<String>> {
+    let what = format!("{count} lines with {words:?} in {}", file.display());
+    let found = wait_for(&what, DEADLINE, async || {
+        let log = std::fs::read_to_string(file)?;
+        let lines: Vec<_> = log.lines().filter(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned).collect();
+        Ok((lines.len() >= count).then_some(lines))
+    });
+    found.await.with_context(|| std::fs::read_to_string(file).unwrap_or_default())
 }
 
 /// The lines of a log file that were not expected, and are at WARN or above or about a panic.

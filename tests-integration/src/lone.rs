@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster::wait_for;
+use crate::logs::wait_logged;
 use crate::programs::Programs;
 
 /// A node on a busy machine may take this long to serve, and to exit.
@@ -83,6 +84,14 @@ impl LoneNode {
     #[must_use]
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Waits until at least `count` lines of the log contain all of `words`, and returns them.
+    ///
+    /// # Errors
+    /// As [`wait_logged`].
+    pub async fn logged(&self, words: &[&str], count: usize) -> anyhow::Result<Vec<String>> {
+        wait_logged(&self.log, words, count).await
     }
 
     /// Runs `causeway` against its operator socket.

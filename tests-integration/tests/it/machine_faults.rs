@@ -174,7 +174,7 @@ async fn restart_on_faulty_disks(dir: &Path) -> anyhow::Result<()> {
         drop(LoneNode::start(&config, &[], dir).await?);
         node = LoneNode::start(&config, &[], dir).await?;
         node.connect(&NodePrivate::generate()).await?;
-        ensure!(node.log().lines().any(|line| line.contains("starting without Raft") && line.contains(cause)), "{}", node.log());
+        node.logged(&["starting without Raft", cause], 1).await?;
         if is_full {
             ensure!(node.ready.epoch == epoch + 2, "an epoch was used twice");
             std::fs::remove_file(data.join("filler"))?;

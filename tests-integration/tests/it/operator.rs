@@ -11,7 +11,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE};
-use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::logs::{Expected, wait_logged};
 
 fn list(value: &serde_json::Value) -> &Vec<serde_json::Value> {
     value.as_array().unwrap_or_else(|| panic!("a list: {value}"))
@@ -118,9 +118,8 @@ async fn a_voter_reloads_the_configuration_of_another_node() -> anyhow::Result<(
     std::fs::write(&file, format!("{good}\n[admission]\nrecheck_seconds = 1234\n"))?;
     let reloaded = cluster.causeway_json("a-1", &["node", "reload", "a-2"]).await?;
     assert_eq!((&reloaded["name"], &reloaded["changed"]), (&"a-2".into(), &serde_json::json!(["admission.recheck_seconds"])));
-    let log = std::fs::read_to_string(&cluster.node("a-2").log)?;
     let through = format!("through node {}", cluster.node("a-1").node_id);
-    assert!(log.lines().any(|line| line.contains("audit") && line.contains(&through) && line.contains("done")), "{log}");
+    wait_logged(&cluster.node("a-2").log, &["audit", &through, "done"], 1).await?;
 
     std::fs::write(&file, format!("{good}\n[otlp]\nsample_ratio = 0.5\n"))?;
     let refused = cluster.causeway("a-1", &["node", "reload", "a-2"]).await?;

@@ -30,8 +30,7 @@ async fn interop_a_stock_client_takes_the_pinned_certificate_and_refuses_another
     let pin = entry["CertName"].as_str().context("CertName")?.to_owned();
     ensure!(pin.strip_prefix("sha256-raw:").is_some_and(|hex| hex.len() == 64), "{map}");
     // What an operator would paste is told at start.
-    let log = node.log();
-    let told = log.lines().find(|line| line.contains("clients need its pin")).context("the pin is not told")?;
+    let told = node.logged(&["clients need its pin"], 1).await?.remove(0);
     ensure!(told.contains("HostName") && told.contains("CertName") && told.matches(&pin).count() == 2, "{told}");
 
     let stock_client = async |pin: &str| -> anyhow::Result<std::process::Output> {
@@ -119,7 +118,7 @@ async fn the_pin_is_published_while_the_proxy_passes_tls_through() -> anyhow::Re
     node.stop().await?;
     proxy.lead_to(&[ports::spare(ip)?]);
     let node = LoneNode::start(&dir.path().join("out/causewayd.toml"), &sets, dir.path()).await?;
-    ensure!(node.log().matches("clients need its pin").count() == 2 && next_pin(&node, "").await? == pin);
+    ensure!(node.logged(&["clients need its pin"], 2).await?.len() == 2 && next_pin(&node, "").await? == pin);
 
     proxy.lead_to(&[other]);
     ensure!(next_pin(&node, &pin).await?.is_empty());

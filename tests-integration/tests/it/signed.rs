@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use causeway_rpc::wire::v1::{GetClusterStatusRequest, GetDerpMapSettingsRequest};
 use causeway_tests_integration::cluster::Cluster;
-use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::logs::{Expected, wait_logged};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -119,18 +119,17 @@ async fn an_operator_changes_the_fleet_through_any_node_and_nobody_else_does() -
     alice.does("a-3", &["node", "evict", "a-2", "--even-if-alive"]).await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
 
-    let logs = |node: &str, who: &str, what: &str| -> anyhow::Result<()> {
-        let log = std::fs::read_to_string(&cluster.node(node).log)?;
-        let is_told = |line: &str| line.contains("audit") && line.contains(who) && line.contains(what) && line.contains("done");
-        ensure!(log.lines().any(is_told), "{who} and {what} are not in:\n{log}");
-        Ok(())
-    };
-    logs("a-3", "alice", "evict_node")?;
-    logs("a-3", "change_access", "signed_changes=true")?;
-    logs("a-3", "set_derp_map_settings", "grace_seconds=77")?;
-    logs("a-1", "alice", "evict node `a-2`")?;
-    logs("a-1", "alice", &format!("through node {}", cluster.node("a-3").node_id))?;
-    logs("a-1", "with certificate", "set_derp_map_settings")?;
+    let through = format!("through node {}", cluster.node("a-3").node_id);
+    for (node, who, what) in [
+        ("a-3", "alice", "evict_node"),
+        ("a-3", "change_access", "signed_changes=true"),
+        ("a-3", "set_derp_map_settings", "grace_seconds=77"),
+        ("a-1", "alice", "evict node `a-2`"),
+        ("a-1", "alice", through.as_str()),
+        ("a-1", "with certificate", "set_derp_map_settings"),
+    ] {
+        wait_logged(&cluster.node(node).log, &["audit", who, what, "done"], 1).await?;
+    }
     cluster.finish(&["a-1", "a-3"], &Expected::default().line("evicted")).await
 }
 

@@ -82,7 +82,7 @@ async fn the_documented_file_runs_one_node_that_every_command_understands() -> a
     let said = String::from_utf8_lossy(&init.stderr).into_owned();
     ensure!(init.status.code() == Some(2) && said.contains("causeway token join"), "{said}");
 
-    let audit = node.log().lines().filter(|line| line.contains("audit")).map(str::to_owned).collect::<Vec<_>>();
+    let audit = node.logged(&["audit"], 1).await?;
     let uid = rustix::process::getuid().as_raw();
     ensure!(audit.len() == 1 && audit[0].contains("init_cluster") && audit[0].contains(&format!("uid {uid}")), "{audit:?}");
     ensure!(audit[0].contains("failed: ") && audit[0].contains("join_policy"), "{audit:?}");
@@ -221,7 +221,7 @@ async fn a_standalone_node_grows_into_a_fleet_with_its_keys_and_its_clients() ->
     from.sender().send(&bob.public(), b"across").await?;
     assert_eq!(packet(&mut to).await?, (alice.public(), b"across".to_vec()));
 
-    let audit = first.log().lines().filter(|line| line.contains("audit")).map(str::to_owned).collect::<Vec<_>>();
+    let audit = first.logged(&["audit"], 1).await?;
     ensure!(audit.len() == 1 && audit[0].contains("init_cluster") && audit[0].contains("done"), "{audit:?}");
     drop((from, to));
     second.stop().await?;

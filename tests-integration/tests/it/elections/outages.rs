@@ -2,20 +2,17 @@
 
 use anyhow::ensure;
 use causeway_tests_integration::client::TestClient;
-use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
-use causeway_tests_integration::logs::{Expected, OUTAGES};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE};
+use causeway_tests_integration::logs::{Expected, OUTAGES, wait_logged};
 use causeway_tests_integration::proxy::MeshProxies;
 
-fn lines(cluster: &Cluster, node: &str, words: &[&str]) -> anyhow::Result<Vec<String>> {
-    let log = std::fs::read_to_string(&cluster.node(node).log)?;
-    Ok(log.lines().filter(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned).collect())
+fn lines(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<String>> {
+    Ok(std::fs::read_to_string(&cluster.node(node).log)?.lines().map(str::to_owned).collect())
 }
 
 /// Waits until `count` lines have all of `words`, and fails if there are more.
 async fn wait_lines(cluster: &Cluster, node: &str, words: &[&str], count: usize) -> anyhow::Result<()> {
-    let what = format!("{node} to log {words:?}");
-    let found = wait_for(&what, DEADLINE, async || Ok(Some(lines(cluster, node, words)?).filter(|found| found.len() >= count)));
-    let found = found.await?;
+    let found = wait_logged(&cluster.node(node).log, words, count).await?;
     ensure!(found.len() == count, "{found:#?}");
     Ok(())
 }
@@ -25,12 +22,12 @@ async fn a_lost_peer_and_a_lost_quorum_are_logged_when_they_begin_and_when_they_
     // The leader survives, because it is the one that retries proposals.
     let (cluster, [leader, others @ ..]) = super::start().await?;
     for round in 1..=2 {
-        let before = lines(&cluster, leader, &[])?.len();
+        let before = lines(&cluster, leader)?.len();
         for other in others {
             cluster.kill(other).await?;
         }
         wait_lines(&cluster, leader, &[" WARN ", "quorum", others[0], others[1]], round).await?;
-        let outage = lines(&cluster, leader, &[])?.split_off(before);
+        let outage = lines(&cluster, leader)?.split_off(before);
         let mut texts: Vec<&str> = outage.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
         texts.sort_unstable();
         // A connection to a dying process may fail twice. A line in a retry loop has appeared five times by now.

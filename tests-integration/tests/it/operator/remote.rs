@@ -8,7 +8,7 @@ use causeway_client::{Endpoint, token};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{Answer, GetMap, Request, request};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE};
-use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::logs::{Expected, wait_logged};
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -171,7 +171,7 @@ async fn the_audit_names_who_exports_a_backup() -> anyhow::Result<()> {
         let export = super::list(&events).iter().rfind(|event| event["code"] == "export_backup");
         ensure!(export.and_then(|event| event["operator"].as_str()).is_some_and(|operator| operator.contains(who)), "{events}");
     }
-    let log = std::fs::read_to_string(&cluster.node("a-1").log)?;
-    assert_eq!(log.lines().filter(|line| line.contains("audit") && line.contains("export_backup")).count(), 2, "{log}");
+    let audit = wait_logged(&cluster.node("a-1").log, &["audit", "export_backup"], 2).await?;
+    assert_eq!(audit.len(), 2, "{audit:?}");
     cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -1,5 +1,7 @@
 //! Who can use tunnels, and what an address leads to.
 
+use causeway_tests_integration::logs::wait_logged;
+
 use super::*;
 
 /// A fleet that admits no DERP client.
@@ -109,7 +111,7 @@ async fn a_closed_node_warns_of_its_open_tx3_listener() -> anyhow::Result<()> {
             .then_some(()))
     })
     .await?;
-    ensure!(std::fs::read_to_string(&cluster.node("a-1").log)?.contains(WARNING), "the log has no warning");
+    wait_logged(&cluster.node("a-1").log, &[WARNING], 1).await?;
     cluster.finish(&["a-1"], &Expected::default().line(WARNING)).await
 }
 
