@@ -153,10 +153,10 @@ causeway derpmap sync --tailscale --dry-run"
         "rollout" => {
             r"
 # Show the upgrade order
-causeway rollout --to 0.6.0 --dry-run
+causeway rollout --to 0.7.0 --dry-run
 
 # Upgrade each node over SSH
-causeway rollout --to 0.6.0 -- ssh root@{node} 'apt-get install -y causeway'"
+causeway rollout --to 0.7.0 -- ssh root@{node} 'apt-get install -y causeway'"
         }
         "raft status" => "causeway raft status",
         "raft recover" => {
