@@ -1,6 +1,6 @@
 //! A DERP server on a route of an axum application: `cargo run -p causeway-node --example embed_axum -- 127.0.0.1:3340`.
 //!
-//! It serves plain HTTP and admits every client. A public server also needs TLS and `[admission]`.
+//! It serves plain HTTP and admits every client. A public server needs TLS, and the sources of `[admission]` instead.
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ async fn derp(
 async fn main() -> anyhow::Result<()> {
     let listener = TcpListener::bind(std::env::args().nth(1).context("usage: embed_axum ADDRESS:PORT")?).await?;
     let address = listener.local_addr()?;
-    let node = Node::start_with(Config::standalone("localhost").external_listener(address)).await?;
+    let node = Node::start_with(Config::standalone("localhost").set("admission.open", true).external_listener(address)).await?;
     let app = Router::new().route("/", get("my application\n")).route("/derp", any(derp)).with_state(node.derp_handler());
 
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

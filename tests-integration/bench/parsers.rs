@@ -14,7 +14,7 @@ use crate::statistics::median;
 type Case = (&'static str, &'static str, usize, [&'static str; 3]);
 
 const CHECK: &str = "causeway derpmap check input";
-const NODE: &str = "name = 'a'\nstandalone = true\ndata_dir = 'data'\ntls.self_signed = true\nadvertise.host_name = 'a.test'\n\
+const NODE: &str = "name = 'a'\nadmission.open = true\nstandalone = true\ndata_dir = 'data'\ntls.self_signed = true\nadvertise.host_name = 'a.test'\n\
     region = { id = 901, code = 'a' }\n";
 const REGION: &str = r#""@":{"RegionID":@,"RegionCode":"r@","Nodes":[{"Name":"n@","RegionID":@,"HostName":"r@.example.test"}]},"#;
 const RESOURCE: &str = r#"{"address":"a.b@","mode":"managed","type":"a","name":"b@","change":{"actions":["create"]}},"#;

@@ -67,14 +67,18 @@ pub fn main() -> ExitCode {
             Err(error) => fail(EXIT_FAILED, &error),
         };
     }
+    let choices = config.check_choices(&cli.config, &file);
     if cli.check {
-        return match preflight::run(&cli.config, &config) {
+        return match preflight::run(&cli.config, &config).and_then(|doubts| choices.map(|()| doubts)) {
             Ok(doubts) => {
                 warn(format, &[doubts, file.without_effect()].concat());
                 ExitCode::from(EXIT_OK)
             }
             Err(error) => fail(EXIT_USAGE, &error),
         };
+    }
+    if let (true, Err(error)) = (file.standalone, choices) {
+        return fail(EXIT_USAGE, &error);
     }
     let effective = file.to_line().unwrap_or_default();
     let source = Source { path: cli.config, sets: cli.sets, file };

@@ -13,6 +13,7 @@ use crate::admin::operator::{NetworksService, Reloaded};
 use crate::admin::policy::{Enforced, Enforcer, Rules};
 use crate::base::config::Files;
 use crate::base::telemetry::logs::LogFilter;
+use crate::server::admission::Admission as _;
 use crate::server::certificates::ServerCertificate;
 use metrics::ConfigMetrics;
 
@@ -89,6 +90,7 @@ impl Reloader {
 
     /// Passes the configuration, with the current rules, to the protocols and the usage records.
     pub(super) fn apply_rules(&mut self) {
+        self.record_what_stays_open();
         let Rules { admission, limits } = self.rules.borrow_and_update().rules.clone();
         self.networks.usage.reload(&limits);
         self.networks.registry.set_sender_backlog_ms(limits.sender_backlog_ms);
@@ -101,5 +103,16 @@ impl Reloader {
                  default_network = false), or limit each key with limits.key_rate_bits_per_second"
             );
         }
+    }
+
+    /// Stores what is still open since an earlier release. A policy that refuses strangers ends that permanently, so that removing
+    /// the policy does not admit them again.
+    fn record_what_stays_open(&mut self) {
+        if self.config.ran_open.admission && self.policy.enforced().sets_admission && !self.policy.admission.admits_strangers() {
+            self.config.ran_open.admission = false;
+            self.config.admission.networks.is_default_closed = true;
+            self.policy.set_local(self.config.local(&self.source.file));
+        }
+        self.config.ran_open.store(&self.config.node.data_dir);
     }
 }

@@ -1,6 +1,7 @@
 //! The node's configuration: one TOML file with `--set` overrides, validated as a whole before any port is bound. This module
 //! combines all sections, and has the checks that involve several of them.
 
+mod choices;
 mod environment;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -17,7 +18,7 @@ use causeway_control::{mesh_key_file, policy_file};
 use causeway_proto::key::MeshKey;
 
 use crate::admin::{operator, policy, prober};
-use crate::base::config::{Check, ConfigError, Files, Listening, Section, section};
+use crate::base::config::{Check, ConfigError, Files, Listening, RanOpen, Section, section};
 use crate::base::{lifecycle, telemetry};
 use crate::dataplane::{derp_mesh, limits, mesh};
 use crate::ingress;
@@ -47,6 +48,8 @@ macro_rules! sections {
             pub node: Node,
             /// The addresses of all listeners.
             pub listeners: Vec<Listening>,
+            /// What stays open since an earlier release.
+            pub ran_open: RanOpen,
             $(#[doc = concat!("`[", stringify!($name), "]`")] pub $name: <$section as Section>::Settings,)*
         }
 
@@ -56,6 +59,7 @@ macro_rules! sections {
                     node: self.node(check),
                     $($name: check.section(stringify!($name), &self.$name),)*
                     listeners: std::mem::take(&mut check.listeners),
+                    ran_open: check.ran_open,
                 }
             }
 
@@ -141,6 +145,7 @@ impl FileConfig {
             host_name: self.advertise.host_name.clone(),
             standalone: self.standalone,
             has_mesh_key: !self.mesh_key_path(files).is_empty(),
+            ran_open: self.ran_open(files),
             tolerated: (has_run && !self.admission.networks.is_empty() || self.has_policy(files)).then(Vec::new),
             ..Check::new(files)
         }
@@ -235,7 +240,10 @@ impl Config {
         policy::Local {
             name: self.node.name.clone(),
             region: self.region.code.clone(),
-            section: file.admission.clone(),
+            section: admission::config::AdmissionSection {
+                open: file.admission.open || self.ran_open.admission,
+                ..file.admission.clone()
+            },
             rules: policy::Rules { admission: self.admission.clone(), limits: self.limits.clone() },
         }
     }

@@ -63,7 +63,8 @@ pub(super) struct Loaded {
 impl Config {
     /// A single node that clients reach at `host_name`, a DNS name or IP address.
     ///
-    /// It is named `embedded`, is in region 900, and admits every client. STUN, the metrics listener and the prober are off.
+    /// It is named `embedded`, and is in region 900. STUN, the metrics listener and the prober are off. It starts only once you
+    /// [set](Self::set) who may use it: the sources of `[admission]`, or `admission.open` to admit everybody.
     #[must_use]
     pub fn standalone(host_name: &str) -> Self {
         Self::from_toml(STANDALONE).set("advertise.host_name", host_name)
@@ -141,6 +142,9 @@ impl Config {
                 .clone_into(&mut file.data_dir);
         }
         let mut config = validated::Config::validate(&path, &file)?;
+        if file.standalone {
+            config.check_choices(&path, &file)?;
+        }
         config.derp.server_key = self.server_key.or(config.derp.server_key);
         Ok(Loaded { config, source: Source { path, sets, file }, temporary_dir })
     }

@@ -36,7 +36,7 @@ impl Home {
         let dir = tempfile::tempdir().unwrap();
         let (path, ip) = (dir.path().display(), own_loopback());
         let text = format!(
-            "name = 'a-1'\ndata_dir = '{path}/data'\nmesh_key_file = '{path}/mesh.key'\nstandalone = true\n\
+            "name = 'a-1'\nadmission.open = true\ndata_dir = '{path}/data'\nmesh_key_file = '{path}/mesh.key'\nstandalone = true\n\
              [region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = 'localhost'\nipv4 = '{ip}'\n[tls]\nself_signed = true\n\
              [derp]\nlisten = '{ip}:0'\nplain_http_listen = '{ip}:0'\n[stun]\nlisten = '{ip}:0'\n\
              [mesh]\nlisten = '{ip}:0'\n[metrics]\nlisten = '{ip}:0'\n[raft]\nprofile = 'lan'\n"

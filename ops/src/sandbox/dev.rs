@@ -82,12 +82,15 @@ fn is_derp_only() -> bool {
     std::env::var_os(DERP_ONLY_VARIABLE).is_some_and(|value| value == "1")
 }
 
+fn mentions(set: &[String], prefix: &str) -> bool {
+    set.iter().any(|setting| setting.trim_start().starts_with(prefix))
+}
+
 /// The settings that enable tx3, Turbo Tunnel and quicpipe on a node at `bind`, except where `set` configures them.
 ///
 /// These listeners admit everybody, so they are opened only on loopback and without `[admission]`.
 pub(crate) fn protocol_settings(bind: IpAddr, set: &[String]) -> Vec<String> {
-    let mentions = |prefix: &str| set.iter().any(|setting| setting.trim_start().starts_with(prefix));
-    if is_derp_only() || !bind.is_loopback() || mentions("admission") {
+    if is_derp_only() || !bind.is_loopback() || mentions(set, "admission") {
         return Vec::new();
     }
     let sections: [(&str, &[&str]); 3] = [
@@ -96,11 +99,11 @@ pub(crate) fn protocol_settings(bind: IpAddr, set: &[String]) -> Vec<String> {
         ("quicpipe", &["allow_anonymous=true", "allow_private=true"]),
     ];
     let listen = format!("listen=\"{}\"", SocketAddr::new(bind, 0));
-    let settings = sections.into_iter().filter(|(section, _)| !mentions(section)).flat_map(|(section, fields)| {
+    let settings = sections.into_iter().filter(|(section, _)| !mentions(set, section)).flat_map(|(section, fields)| {
         [listen.as_str()].into_iter().chain(fields.iter().copied()).map(move |field| format!("{section}.{field}"))
     });
     let on_derp_port =
-        [("tx3", "tx3.on_derp_port"), ("turbo", "turbo.dialect")].into_iter().filter(|(_, unless)| !mentions(unless));
+        [("tx3", "tx3.on_derp_port"), ("turbo", "turbo.dialect")].into_iter().filter(|(_, unless)| !mentions(set, unless));
     settings.chain(on_derp_port.map(|(section, _)| format!("{section}.on_derp_port=true"))).collect()
 }
 
@@ -141,6 +144,14 @@ pub(crate) fn node_specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
                 doors: BTreeMap::new(),
             };
             spec.complete()?;
+            if !spec.listens_on_loopback() && !mentions(&args.set, "admission") {
+                return Err(Failure::Usage(format!(
+                    "{} would listen beyond loopback, so say who may use it: set the sources of [admission] with --set, or admit \
+                     everybody with `--set admission.open=true`",
+                    spec.name
+                ))
+                .into());
+            }
             specs.push(spec);
         }
     }

@@ -21,7 +21,7 @@ async fn nodes_find_each_other_by_the_records_of_a_service_and_by_nothing_else()
         let own = dir.path().join(name);
         std::fs::create_dir(&own)?;
         let text = format!(
-            "name = '{name}'\ndata_dir = '{0}/data'\nmesh_key_file = '{1}'\n[region]\nid = {region}\ncode = '{2}'\n\
+            "name = '{name}'\nadmission.open = true\ndata_dir = '{0}/data'\nmesh_key_file = '{1}'\n[region]\nid = {region}\ncode = '{2}'\n\
              [advertise]\nhost_name = '127.0.0.1'\nipv4 = '127.0.0.1'\n[tls]\nself_signed = true\n[raft]\nprofile = 'lan'\n\
              [derp]\nlisten = '127.0.0.1:0'\n[stun]\nlisten = ''\n[metrics]\nlisten = ''\n[mesh]\nlisten = '127.0.0.1:0'\n\
              [discovery]\ndns = ['_mesh._tcp.test.']\ndns_servers = ['{3}']\n",

@@ -27,6 +27,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+fn open_config() -> Config {
+    Config::standalone("localhost").set("admission.open", true)
+}
+
 fn client(address: SocketAddr, key: &NodePrivate) -> ClientBuilder {
     ClientBuilder::new(key.clone()).endpoint(Endpoint::at(address, "localhost").plain())
 }
@@ -116,15 +120,17 @@ async fn the_axum_example_relays_beside_its_own_routes() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_streams_are_admitted_limited_counted_and_drained() -> anyhow::Result<()> {
-    let invalid = Node::start_with(Config::standalone("localhost").set("region.id", 0)).await.unwrap_err();
+    let invalid = Node::start_with(open_config().set("region.id", 0)).await.unwrap_err();
     assert!(invalid.to_string().starts_with("region.id: "), "{invalid}");
+    let undecided = Node::start_with(Config::standalone("localhost")).await.unwrap_err();
+    assert!(undecided.to_string().contains("admission.open = true"), "{undecided}");
 
     let (dir, denied, server_key) = (tempfile::tempdir()?, NodePrivate::generate(), NodePrivate::generate());
     let deny_file = dir.path().join("denied");
     std::fs::write(&deny_file, denied.public().to_text())?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let config = Config::standalone("localhost")
+    let config = open_config()
         .external_listener(address)
         .server_key(server_key.clone())
         .set("metrics.listen", "127.0.0.1:0")
@@ -169,7 +175,7 @@ async fn accepted_streams_are_admitted_limited_counted_and_drained() -> anyhow::
 async fn the_handler_upgrades_to_derp_or_to_a_websocket() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let node = Node::start_with(Config::standalone("localhost").external_listener(address)).await?;
+    let node = Node::start_with(open_config().external_listener(address)).await?;
     let derp = node.derp_handler();
     let _server = serve_each(listener, move |socket, remote| with_hyper(derp.clone(), socket, remote));
     let answer = async |headers: &str| {
@@ -205,7 +211,7 @@ async fn upstream_clients_work_behind_the_programs_tls() -> anyhow::Result<()> {
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
     let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certified.cert.der().clone()], key)?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let config = Config::standalone("localhost").set("advertise.ipv4", "127.0.0.1").set("advertise.ipv6", "none");
+    let config = open_config().set("advertise.ipv4", "127.0.0.1").set("advertise.ipv6", "none");
     let node = Node::start_with(config.external_listener(listener.local_addr()?)).await?;
     let (derp, tls) = (node.derp_handler(), TlsAcceptor::from(Arc::new(tls)));
     let _server = serve_each(listener, move |socket, remote| {

@@ -34,7 +34,7 @@ impl Machine {
         std::fs::create_dir(&dir)?;
         let path = dir.display();
         let config = format!(
-            "name = '{name}'\ndata_dir = '{path}/data'\n[enrolment]\nnonce_file = '{path}/nonce'\n[region]\nid = {region}\ncode = 'r{region}'\n\
+            "name = '{name}'\nadmission.open = true\ndata_dir = '{path}/data'\n[enrolment]\nnonce_file = '{path}/nonce'\n[region]\nid = {region}\ncode = 'r{region}'\n\
              [advertise]\nhost_name = 'localhost'\nipv4 = '127.0.0.1'\n[tls]\nself_signed = true\n[derp]\nlisten = '127.0.0.1:0'\n\
              plain_http_listen = ''\n[stun]\nlisten = '127.0.0.1:0'\n[mesh]\nlisten = '127.0.0.1:0'\n[metrics]\nlisten = '127.0.0.1:0'\n\
              [raft]\nprofile = 'lan'\n[discovery]\nfile = '{}'\n",

@@ -33,7 +33,7 @@ const PREPARE: &str = "umask 077; truncate -s 8G bad-huge; mknod bad-device c 1 
 const CONFINE: &str = "mount --bind . . && cd \"$PWD\" && mount -o remount,bind,ro / && mount -t tmpfs none /run && ip link set lo up \
     && exec prlimit --data=100000000 --core=0 \"$@\"";
 
-const NODE: &str = "name = 'a'\nstandalone = true\ndata_dir = 'data'\ntls.self_signed = true\nadvertise.host_name = 'a.test'\n\
+const NODE: &str = "name = 'a'\nadmission.open = true\nstandalone = true\ndata_dir = 'data'\ntls.self_signed = true\nadvertise.host_name = 'a.test'\n\
     region = { id = 901, code = 'a' }\n";
 
 /// Options that are made for such input, that name a socket or a directory, or that wait until their file is valid.

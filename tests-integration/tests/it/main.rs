@@ -5,6 +5,7 @@
 mod allow_list;
 mod bad_bytes;
 mod boundaries;
+mod choices;
 mod clones;
 mod console;
 mod demo;

@@ -26,7 +26,7 @@ impl Server {
         let ip = own_loopback();
         let derp = ports::spare(ip)?;
         let config = format!(
-            "name = 'a-1'\ndata_dir = '{}/data'\nstandalone = true\n[region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = '{ip}'\n\
+            "name = 'a-1'\nadmission.open = true\ndata_dir = '{}/data'\nstandalone = true\n[region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = '{ip}'\n\
              ipv4 = '{ip}'\nipv6 = 'none'\n[tls]\nself_signed = true\n[derp]\nlisten = '{derp}'\n[stun]\nlisten = '{derp}'\n\
              [mesh]\nlisten = ''\n[metrics]\nlisten = ''\n",
             dir.path().display()

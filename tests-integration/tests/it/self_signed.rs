@@ -17,7 +17,7 @@ async fn interop_a_stock_client_takes_the_pinned_certificate_and_refuses_another
     let dir = tempfile::tempdir()?;
     let Some(program) = fixture("derp-go") else { return Ok(()) };
     let text = format!(
-        "name = 'a-1'\ndata_dir = '{}/data'\nstandalone = true\n[region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = '127.0.0.1'\n\
+        "name = 'a-1'\nadmission.open = true\ndata_dir = '{}/data'\nstandalone = true\n[region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = '127.0.0.1'\n\
          ipv4 = '127.0.0.1'\n[tls]\nself_signed = true\n[derp]\nlisten = '127.0.0.1:0'\n[stun]\nlisten = ''\n\
          [mesh]\nlisten = ''\n[metrics]\nlisten = ''\n",
         dir.path().display()

@@ -16,12 +16,13 @@ use causeway_tests_integration::programs::{Programs, repository};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// What a test machine lacks of the documented one: its ports, paths and certificate.
+/// What a test machine lacks of the documented one: its ports, paths, certificate and Headscale.
 fn here(dir: &Path) -> Vec<String> {
     let at = |name: &str| dir.join(name).display().to_string();
     ["derp.listen", "stun.listen", "metrics.listen", "derp.plain_http_listen"]
         .map(|field| format!("{field}=127.0.0.1:0"))
         .into_iter()
+        .chain(["admission.sources=[]", "admission.verify_url=", "admission.open=true"].map(str::to_owned))
         .chain([format!("data_dir={}", at("data")), format!("derp.server_key_file={}", at("data/derp-server.key"))])
         .chain([format!("tls.cert_file={}", at("relay.test.crt")), format!("tls.key_file={}", at("relay.test.key"))])
         .collect()

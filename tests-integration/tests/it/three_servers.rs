@@ -16,6 +16,8 @@ use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::netns::{self, Host, Network};
 use causeway_tests_integration::programs::{Programs, repository};
 
+/// The page's admission source, which the site does not have.
+const HEADSCALE: &str = "sources = [\"verify_url\"]\nverify_url = \"https://hs.example.com/verify\"";
 const SERVERS: [&str; 3] = ["fra", "nyc", "sin"];
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -188,7 +190,7 @@ async fn the_page_leads_from_three_fresh_servers_to_a_fleet_that_stock_clients_u
     let prompts = [&SERVERS[..], &["all"]].concat();
     for block in blocks(&fs::read_to_string(repository().join("docs/operations/discovery.md"))?, &prompts)? {
         match block {
-            Block::File(path, text) => fs::write(site.path("fra", path), text)?,
+            Block::File(path, text) => fs::write(site.path("fra", path), text.replace(HEADSCALE, "open = true"))?,
             Block::Command { host, command, shown } if host == "all" => {
                 for server in SERVERS {
                     otherwise.extend(site.follow(server, &command, &shown).await?);

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::programs::{Programs, RELEASED_DIR_VARIABLE};
@@ -56,6 +57,15 @@ impl Fleet {
         let cluster = Cluster::start_by(old.clone(), Some(&stand_in), &arguments).await?;
         let traffic = Traffic::start(&cluster, &NODES).await?;
         Ok(Self { cluster, traffic, old, new: Programs::get()?, restarts: Vec::new(), edition: 0, _stand_in: dir })
+    }
+
+    /// Admits only the clients that are talking, by a policy of the earlier release.
+    async fn close(&self) -> anyhow::Result<()> {
+        let (keys, file) =
+            (NODES.map(|node| self.traffic.key(node).to_text()).join("\n"), self.cluster.dir().join("policy.toml"));
+        std::fs::write(self.cluster.dir().join("keys"), keys)?;
+        std::fs::write(&file, "[admission]\nsources = ['allow_file']\nallow_file = 'keys'\n")?;
+        self.json(&self.old, NODES[0], &["policy", "apply", file.to_str().context("path")?]).await.map(drop)
     }
 
     async fn status(&self, node: &str) -> anyhow::Result<Value> {
@@ -183,9 +193,12 @@ fn released() -> anyhow::Result<Programs> {
     Programs::released().with_context(|| format!("{RELEASED_DIR_VARIABLE} is not set: run `make upgrade-test`"))
 }
 
-async fn upgrade(order: Order) -> anyhow::Result<()> {
+async fn upgrade(order: Order, is_open: bool) -> anyhow::Result<()> {
     let old = released()?;
     let mut fleet = Fleet::start(old.clone()).await?;
+    if !is_open {
+        fleet.close().await?;
+    }
     let new = fleet.new.clone();
     let mut left = NODES.to_vec();
     let mut went_back = false;
@@ -207,20 +220,23 @@ async fn upgrade(order: Order) -> anyhow::Result<()> {
         }
     }
     let Fleet { cluster, traffic, restarts, .. } = fleet;
+    for node in NODES {
+        ensure!(TestClient::connect(&cluster, node).await.is_ok() == is_open, "{node} treats strangers differently now");
+    }
     traffic.finish(&restarts).await?;
     cluster.finish(&NODES, &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds earlier releases: make upgrade-test"]
-async fn a_fleet_is_upgraded_node_by_node_whoever_leads_first() -> anyhow::Result<()> {
-    upgrade(Order::LeaderFirst).await
+async fn an_open_fleet_is_upgraded_node_by_node_with_the_leader_first() -> anyhow::Result<()> {
+    upgrade(Order::LeaderFirst, true).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds earlier releases: make upgrade-test"]
-async fn a_fleet_is_upgraded_node_by_node_whoever_leads_last() -> anyhow::Result<()> {
-    upgrade(Order::LeaderLast).await
+async fn a_closed_fleet_is_upgraded_node_by_node_with_the_leader_last() -> anyhow::Result<()> {
+    upgrade(Order::LeaderLast, false).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

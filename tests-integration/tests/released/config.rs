@@ -21,7 +21,7 @@ fn values_survive_validation_and_reloads() -> anyhow::Result<()> {
     let (path, data) = (dir.path().join("node.toml"), dir.path().display());
     let text = format!(
         "name = 'a'\nstandalone = true\ndata_dir = '{data}'\ntls.self_signed = true\nadvertise.host_name = 'localhost'\n\
-         region = {{ id = 901, code = 'a' }}"
+         region = {{ id = 901, code = 'a' }}\nadmission.default_network = false"
     );
     std::fs::write(&path, text)?;
     let mut file: FileConfig = load(&path, &[])?;

@@ -115,8 +115,14 @@ impl Enforced {
 
     /// If the node admits no client because it lacks its policy, returns the reason.
     fn closed_because(&self) -> Option<&str> {
-        let is_waiting = self.local.section.require_policy && !self.sets_admission;
-        self.lost.as_deref().or(is_waiting.then_some("`admission.require_policy` is set, and it has no policy with [admission]"))
+        let own = &self.local.section;
+        let waiting = if own.require_policy {
+            Some("`admission.require_policy` is set, and it has no policy with [admission]")
+        } else {
+            (own.is_undecided() && own.networks.is_empty())
+                .then_some("its configuration has no admission source; to admit everybody instead, set `admission.open = true`")
+        };
+        self.lost.as_deref().or(waiting.filter(|_| !self.sets_admission))
     }
 
     /// Whether an operator has edited rules that the policy overrides, and may believe that the edit applies.

@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// Starts a node on loopback. Also returns the UDP address of its test protocol.
 async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tasks: &Tasks) -> (Node, SocketAddr) {
     let text = format!(
-        "name = '{name}'\ndata_dir = '{data}'\nmesh_key_file = '{key}'\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
+        "name = '{name}'\nadmission.open = true\ndata_dir = '{data}'\nmesh_key_file = '{key}'\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
          advertise = {{ host_name = 'localhost', ipv4 = '127.0.0.1' }}\ndiscovery.static = {seeds:?}\nraft.profile = 'lan'\n\
          derp.listen = '127.0.0.1:0'\nstun.listen = ''\nmesh.listen = '127.0.0.1:0'\nmetrics.listen = ''\n",
         data = dir.join(name).display(),

@@ -41,6 +41,7 @@ impl Source {
     pub fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
         let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { self.read_file()? };
         let config = Config::validate(&self.path, &file)?;
+        config.check_choices(&self.path, &file)?;
         let changed = changed_fields(&self.file, &file);
         let problems: Vec<Problem> = restart_keys(&self.file, &file)
             .iter()
@@ -57,7 +58,7 @@ impl Source {
     }
 
     /// Reads the file, and refuses an empty one. A failed command can leave an empty file, which the environment and `--set`
-    /// may complete to a valid, open configuration.
+    /// may complete to a valid configuration.
     fn read_file(&self) -> Result<FileConfig, ConfigError> {
         let text = config::read(&self.path)?;
         let file = config::parse(&self.path, &text, &self.sets)?;

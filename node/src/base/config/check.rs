@@ -12,10 +12,13 @@ use http::uri::Authority;
 use socket2::Type;
 
 use super::files::Files;
-use super::{Cidr, Problem};
+use super::{Cidr, Problem, RanOpen};
 
 /// The most entries in a list of seeds, networks or names.
 const LIST_LEN_MAX: usize = 256;
+
+/// The entry of a list of permitted clients that admits all of them.
+pub(crate) const EVERYBODY: &str = "everybody";
 
 /// Longest node name.
 const NAME_LEN_MAX: usize = 63;
@@ -32,6 +35,7 @@ pub struct Check {
     /// The node has the fleet's mesh key.
     pub has_mesh_key: bool,
     pub(crate) files: Files,
+    pub(crate) ran_open: RanOpen,
     /// The policy that is being checked. Only its own files are read.
     pub(crate) policy: Option<Content>,
     /// If set, collects problems with files that disable only one network, and so need not stop the node from starting.
@@ -54,8 +58,9 @@ pub struct Listening {
 impl Check {
     /// A context for checking sections that depend on no other.
     pub(crate) fn new(files: Files) -> Self {
-        let (data_dir, host_name, standalone, has_mesh_key, policy, tolerated, problems, listeners) = Default::default();
-        Self { data_dir, host_name, standalone, has_mesh_key, files, policy, tolerated, problems, listeners }
+        let (data_dir, host_name, standalone, has_mesh_key, ran_open, policy, tolerated, problems, listeners) =
+            Default::default();
+        Self { data_dir, host_name, standalone, has_mesh_key, files, ran_open, policy, tolerated, problems, listeners }
     }
 
     /// Reports a file of one network that cannot be used.

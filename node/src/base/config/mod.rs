@@ -9,14 +9,16 @@ mod error;
 pub(crate) mod example;
 mod files;
 mod networks;
+mod ran_open;
 mod section;
 mod text;
 
 pub use check::{Check, Listening};
-pub(crate) use check::{as_dialled, has_authority, optional_path};
+pub(crate) use check::{EVERYBODY, as_dialled, has_authority, optional_path};
 pub use error::{ConfigError, Problem};
 pub(crate) use files::Files;
 pub use networks::Cidr;
+pub use ran_open::RanOpen;
 pub use section::{Declaration, Declared, Field, Section};
 pub(crate) use section::{plain, section};
 pub use text::{load, parse};

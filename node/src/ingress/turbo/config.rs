@@ -10,16 +10,13 @@ use causeway_proto::units;
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
-use crate::base::config::{Check, Cidr, Section, section};
+use crate::base::config::{Check, Cidr, EVERYBODY, Section, section};
 
 /// Upper bound of the connection and session limits: the most that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// The name of the built-in echo service, which has no `HOST:PORT`.
 pub(super) const ECHO: &str = "echo";
-
-/// The entry of `turbo.clients` that admits all clients.
-const EVERYBODY: &str = "everybody";
 
 const MIB: u64 = 1 << 20;
 

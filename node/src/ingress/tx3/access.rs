@@ -43,6 +43,27 @@ pub struct AccessSettings {
     pub tokens: Option<TokenKeys>,
 }
 
+/// The targets that may register without an invitation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Allow {
+    /// Those of `tx3.allow`.
+    Chosen(Admitted),
+    /// `tx3.allow` is empty: everybody while `[admission]` admits every client, and otherwise nobody.
+    AsAdmission,
+    /// As `AsAdmission`, but `tx3.listen` stays open to everybody, as it was under an earlier release.
+    RanOpen,
+}
+
+impl Allow {
+    /// Returns a warning if anyone may register at `tx3.listen` although the operator has chosen that nowhere.
+    pub(super) fn warning(&self, is_admission_open: bool) -> Option<&'static str> {
+        (!is_admission_open && *self == Self::RanOpen).then_some(
+            "the tx3 listener is open to everybody, because [admission] covers only DERP: list the targets in tx3.allow, or clear \
+             tx3.listen and issue invitations (`causeway tunnel enable`)",
+        )
+    }
+}
+
 /// The authorisation of a target's registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grant {
@@ -72,7 +93,7 @@ struct Invitation {
 #[derive(Debug)]
 struct Policy {
     settings: AccessSettings,
-    allow: Admitted,
+    allow: Allow,
     invitations: Invitations,
     /// Whether the node may have missed changes to the invitations, because it is not in sync with the fleet.
     is_stale: bool,
@@ -81,9 +102,8 @@ struct Policy {
 impl Policy {
     fn check(&self, target: &CertDigest, grant: Grant) -> Result<(), Refused> {
         match (grant, &self.invitations) {
-            (Grant::Anonymous(Port::Derp), _) if !self.is_anonymous_on_derp_port() => Err(Refused::NoCredential),
-            (Grant::Anonymous(_), _) if !self.allow.has(target) => Err(Refused::NotAllowed),
-            (Grant::Anonymous(_) | Grant::Token(_), _) => Ok(()),
+            (Grant::Anonymous(port), _) => self.check_anonymous(target, port),
+            (Grant::Token(_), _) => Ok(()),
             (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains_key(&hash) => Ok(()),
             (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
             (Grant::Invitation(_), Invitations::Disabled) => Err(Refused::Disabled),
@@ -103,12 +123,15 @@ impl Policy {
         self.settings.on_derp_port || self.settings.tokens.is_some() || self.invitations != Invitations::Disabled
     }
 
-    /// Whether targets may register on the DERP port without a credential.
-    ///
-    /// An empty `tx3.allow` may rely on a firewall in front of `tx3.listen`. It therefore opens the public DERP port only if
-    /// `[admission]` admits every client too.
-    fn is_anonymous_on_derp_port(&self) -> bool {
-        self.settings.on_derp_port && (self.settings.is_admission_open || self.allow != Admitted::Everybody)
+    fn check_anonymous(&self, target: &CertDigest, port: Port) -> Result<(), Refused> {
+        match (&self.allow, port) {
+            (_, Port::Derp) if !self.settings.on_derp_port => Err(Refused::NoCredential),
+            (Allow::Chosen(allow), _) => allow.has(target).then_some(()).ok_or(Refused::NotAllowed),
+            (Allow::RanOpen, Port::Listener) => Ok(()),
+            _ if self.settings.is_admission_open => Ok(()),
+            (_, Port::Listener) => Err(Refused::NotAllowed),
+            (_, Port::Derp) => Err(Refused::NoCredential),
+        }
     }
 }
 
@@ -134,11 +157,11 @@ impl ExpiryWatch {
 pub(super) struct Access(watch::Sender<Policy>);
 
 impl Access {
-    pub(super) fn new(settings: AccessSettings, allow: Admitted) -> Self {
+    pub(super) fn new(settings: AccessSettings, allow: Allow) -> Self {
         Self(watch::Sender::new(Policy { settings, allow, invitations: Invitations::Unknown, is_stale: false }))
     }
 
-    pub(super) fn reload(&self, settings: AccessSettings, allow: Admitted) {
+    pub(super) fn reload(&self, settings: AccessSettings, allow: Allow) {
         self.0.send_modify(|policy| (policy.settings, policy.allow) = (settings, allow));
     }
 
@@ -197,7 +220,7 @@ impl Access {
     /// Returns a warning if anyone may register at `tx3.listen` although `[admission]` restricts DERP clients.
     pub(super) fn warning(&self) -> Option<&'static str> {
         let policy = self.0.borrow();
-        open_listener_warning(&policy.allow, policy.settings.is_admission_open).filter(|_| policy.settings.has_listener)
+        policy.allow.warning(policy.settings.is_admission_open)
     }
 
     /// Decides on a registration.
@@ -252,14 +275,6 @@ impl Access {
     }
 }
 
-/// Returns a warning if this allow list admits any target although `[admission]` restricts DERP clients.
-pub(super) fn open_listener_warning(allow: &Admitted, is_admission_open: bool) -> Option<&'static str> {
-    (!is_admission_open && *allow == Admitted::Everybody).then_some(
-        "the tx3 listener is open to everybody, because [admission] covers only DERP: list the targets in tx3.allow, or clear \
-         tx3.listen and issue invitations (`causeway tunnel enable`)",
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -270,27 +285,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_derp_port_is_never_more_open_than_the_operator_chose() {
+    fn no_port_is_more_open_than_the_operator_chose() {
         let target = CertDigest::of(b"target");
-        let listed = || Admitted::These(Arc::new(BTreeSet::from([target])));
-        for (on_derp_port, is_admission_open, allow, expected) in [
-            (true, true, Admitted::Everybody, true),
-            (true, false, listed(), true),
-            (true, false, Admitted::Everybody, false),
-            (false, true, Admitted::Everybody, false),
-            (false, true, listed(), false),
-            (false, false, listed(), false),
+        let only = |digest| Allow::Chosen(Admitted::These(Arc::new(BTreeSet::from([digest]))));
+        for (allow, is_admission_open, at_listener, at_derp_port) in [
+            (Allow::AsAdmission, true, true, true),
+            (Allow::AsAdmission, false, false, false),
+            (Allow::RanOpen, true, true, true),
+            (Allow::RanOpen, false, true, false),
+            (Allow::Chosen(Admitted::Everybody), false, true, true),
+            (only(target), false, true, true),
+            (only(CertDigest::of(b"another")), true, false, false),
         ] {
-            for has_listener in [true, false] {
-                let is_open = has_listener && !is_admission_open && allow == Admitted::Everybody;
-                let settings = AccessSettings { has_listener, on_derp_port, is_admission_open, tokens: None };
+            for on_derp_port in [true, false] {
+                let settings = AccessSettings { has_listener: true, on_derp_port, is_admission_open, tokens: None };
                 let access = Access::new(settings, allow.clone());
                 access.set_tunnels(TunnelSettings { enabled: false, invitations: [].into() });
                 assert_eq!(access.is_on_derp_port(), on_derp_port, "{access:?}");
                 access.set_tunnels(TunnelSettings { enabled: true, invitations: [].into() });
-                assert_eq!(access.grant(&target, None, Port::Derp).is_ok(), expected, "{access:?}");
+                assert_eq!(access.grant(&target, None, Port::Listener).is_ok(), at_listener, "{access:?}");
+                assert_eq!(access.grant(&target, None, Port::Derp).is_ok(), at_derp_port && on_derp_port, "{access:?}");
                 assert_eq!(access.may_reach(Port::Derp, Port::Listener), on_derp_port, "{access:?}");
-                assert_eq!(access.warning().is_some(), is_open, "{access:?}");
+                assert_eq!(access.warning().is_some(), allow == Allow::RanOpen && !is_admission_open, "{access:?}");
             }
         }
     }
@@ -303,7 +319,7 @@ mod tests {
         for withdrawn in
             [TunnelSettings { enabled: false, ..invited.clone() }, TunnelSettings { enabled: true, invitations: [].into() }]
         {
-            let access = Access::new(AccessSettings::default(), Admitted::These(Arc::default()));
+            let access = Access::new(AccessSettings::default(), Allow::AsAdmission);
             assert_eq!(access.grant(&target, Some(&secret), Port::Derp), Err(Refused::Ending), "retry, or try another node");
             access.set_tunnels(invited.clone());
             assert_eq!(access.grant(&target, Some(&[8; SECRET_LEN]), Port::Derp), Err(Refused::Credential));

@@ -1,19 +1,18 @@
 //! The `[tx3]` configuration section and its validation.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_client::tx3::{Admitted, CertDigest, Dialect, Identity, Place, Stack};
+use causeway_client::tx3::{Admitted, Dialect, Identity, Place, Stack};
 use causeway_proto::units;
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
-use super::access::open_listener_warning;
+use super::access::Allow;
 use super::rules::Limits;
-use crate::base::config::{Check, Cidr, Section, optional_path, section};
+use crate::base::config::{Check, Cidr, EVERYBODY, Section, optional_path, section};
 
 /// Upper bound of the limits on targets, initiators and streams: the most that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
@@ -27,11 +26,10 @@ section! {
     /// with no setting here.
     pub struct Tx3Section {
         /// TCP address for programs built on the tx3 crate, and for `causeway tx3 expose`, such as
-        /// "0.0.0.0:7000". [admission] does not apply to it; see `allow`. Empty: off.
+        /// "0.0.0.0:7000". `allow` says who may register there. Empty: off.
         listen: String;
         /// Serve tx3 on the DERP port as on `listen`: targets that registered on `listen` are reachable
-        /// there, and targets may register there without an invitation if they are in `allow`, or if that
-        /// is empty and [admission] admits everybody.
+        /// there, and those that `allow` admits may register there without an invitation.
         on_derp_port: bool = false;
         /// Networks of TCP load balancers in front of `listen`, as in [proxy_protocol].
         proxy_protocol: Vec<String>;
@@ -45,7 +43,8 @@ section! {
         /// Protocol variant for upstream tx3 targets: "a" (the published crate) or "b" (its Git
         /// repository). Causeway's own targets work with either.
         dialect: StockDialect = StockDialect::A;
-        /// Certificate digests of the targets that may register without an invitation. Empty: any target.
+        /// Certificate digests of the targets that may register without an invitation, or "everybody".
+        /// Empty: everybody while [admission] admits every client, and otherwise nobody.
         allow: Vec<String>, live: true;
         /// Maximum connections. `[limits]` applies to them as it does to DERP connections.
         connections: usize = 20_480, range: 1..=CONNECTIONS_MAX, live: true;
@@ -109,7 +108,7 @@ pub struct Tx3 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Live {
     /// The targets that may register without an invitation.
-    pub(super) allow: Admitted,
+    pub(super) allow: Allow,
     /// Maximum connections in total.
     pub connections: usize,
     pub(super) limits: Limits,
@@ -142,7 +141,7 @@ impl Section for Tx3Section {
 impl Tx3 {
     /// Returns a warning if anyone may register at `tx3.listen` although `[admission]` restricts DERP clients.
     pub(crate) fn warning(&self, is_admission_open: bool) -> Option<&'static str> {
-        open_listener_warning(&self.live.allow, is_admission_open)
+        self.live.allow.warning(is_admission_open)
     }
 }
 
@@ -170,10 +169,19 @@ impl Tx3Section {
         Tx3 { listen, balancers, advertise, identity_file, identity, shares, dialect, live: self.live(allow) }
     }
 
-    fn allow(&self, check: &mut Check) -> Admitted {
+    /// Whether the section has a listener, but does not say who may register there.
+    pub(crate) const fn is_undecided(&self) -> bool {
+        !self.listen.is_empty() && self.allow.is_empty()
+    }
+
+    fn allow(&self, check: &mut Check) -> Allow {
         check.list_len("tx3.allow", self.allow.len());
-        let allow: BTreeSet<CertDigest> = check.parsed("tx3.allow", &self.allow).into_iter().collect();
-        if allow.is_empty() { Admitted::Everybody } else { Admitted::These(Arc::new(allow)) }
+        match &self.allow[..] {
+            [] if check.ran_open.tx3 => Allow::RanOpen,
+            [] => Allow::AsAdmission,
+            [only] if only == EVERYBODY => Allow::Chosen(Admitted::Everybody),
+            listed => Allow::Chosen(Admitted::These(Arc::new(check.parsed("tx3.allow", listed).into_iter().collect()))),
+        }
     }
 
     fn advertise(&self, check: &mut Check) -> Option<Place> {
@@ -187,7 +195,7 @@ impl Tx3Section {
         place
     }
 
-    pub(super) fn live(&self, allow: Admitted) -> Live {
+    pub(super) fn live(&self, allow: Allow) -> Live {
         Live {
             allow,
             connections: self.connections,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::access::{AccessSettings, Port};
+use super::access::{AccessSettings, Allow, Port};
 use super::config::Tx3Section;
 use super::metrics::Refused;
 use super::relay::{Relay, RelayParts};
@@ -70,7 +70,7 @@ impl Open {
         let digest = identity.digest();
         let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::of(&Limits::default(), 2) };
         change(&mut connections);
-        let live = options.live(Admitted::Everybody);
+        let live = options.live(Allow::AsAdmission);
         let acceptor =
             Acceptor::new("tx3", ConnectionGate::new(connections), [&Handle::current(); 2], &tasks, &IngressMetrics::default());
         let ephemeral = Served::new(&self::identity()).expect("a certificate");

@@ -48,7 +48,7 @@ macro_rules! frozen_sections {
 
         impl From<Config> for settings::Config {
             fn from(config: Config) -> Self {
-                Self { node: config.node, listeners: config.listeners, own_port: false, $($name: config.$name.into(),)* }
+                Self { node: config.node, listeners: config.listeners, own_port: false, ran_open: Default::default(), $($name: config.$name.into(),)* }
             }
         }
     };

@@ -28,13 +28,16 @@ const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
     pub struct AdmissionSection {
+        /// Admit every client that no deny list names. A source below or a policy takes precedence. A node
+        /// without this, a source other than deny_file, or a policy admits nobody.
+        open: bool = false, live: true;
         /// Admit no DERP client until the node has the fleet's policy (docs/operations/policy.md). With or
         /// without this, a policy's [admission] replaces this section, except for deny_file.
         require_policy: bool = false, live: true;
 
         /// Admission checks, run in this order; a client must pass all of them. One or more of
-        /// "allow_file", "deny_file", "verify_url", "tailscaled" and "tailscale_api". Empty: any client may
-        /// log in. Meshing derpers are not checked. See docs/operations/admission.md.
+        /// "allow_file", "deny_file", "verify_url", "tailscaled" and "tailscale_api". Meshing derpers are
+        /// not checked. See docs/operations/admission.md.
         sources: Vec<SourceName>, live: true;
         /// Files with one public key (`nodekey:` and 64 hex digits) per line, optionally followed by
         /// `NAME, USER`; # starts a comment. They are reloaded when they change. Errors in a file are
@@ -103,7 +106,8 @@ pub enum SourceName {
 /// The validated admission settings.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// The sources, queried in this order. All must admit a client. If there are none, any client may log in.
+    /// The sources, queried in this order. All must admit a client. If there are none, any client may log in, unless `networks`
+    /// closes the default network.
     pub sources: Vec<AdmissionSource>,
     /// Whether to admit clients while the admission URL is unreachable.
     pub fail_open: bool,
@@ -178,6 +182,21 @@ impl Section for AdmissionSection {
 }
 
 impl AdmissionSection {
+    /// Whether a source decides who belongs to the default network. A deny list only removes clients.
+    fn restricts_default_network(&self) -> bool {
+        self.sources.iter().any(|source| *source != SourceName::DenyFile)
+    }
+
+    /// Whether these settings keep every client out of the default network.
+    fn closes_default_network(&self) -> bool {
+        !self.default_network || !self.open && !self.restricts_default_network()
+    }
+
+    /// Whether the section makes no choice about who may log in to the default network.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.default_network && !self.require_policy && self.closes_default_network()
+    }
+
     /// Validates the sources and returns them in order. `at` is the section's path in error messages.
     fn checked_sources(&self, at: &str, check: &mut Check) -> Vec<AdmissionSource> {
         self.check_use(at, check);

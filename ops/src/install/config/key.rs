@@ -13,6 +13,7 @@ pub(crate) const MESH_KEY_FILE: Key<PathBuf> = Key::new("mesh_key_file");
 pub(crate) const MESH_KEY_NEXT_FILE: Key<PathBuf> = Key::new("mesh_key_next_file");
 pub(crate) const ADMISSION_DENY_FILE: Key<PathBuf> = Key::new("admission.deny_file");
 pub(crate) const ADMISSION_FAIL_OPEN: Key<bool> = Key::new("admission.fail_open");
+pub(crate) const ADMISSION_OPEN: Key<bool> = Key::new("admission.open");
 pub(crate) const ADMISSION_REQUIRE_POLICY: Key<bool> = Key::new("admission.require_policy");
 pub(crate) const ADMISSION_SOURCES: Key<Vec<String>> = Key::new("admission.sources");
 pub(crate) const ADMISSION_TAILSCALE_API_URL: Key<String> = Key::new("admission.tailscale_api_url");

@@ -209,6 +209,9 @@ impl NodeSpec {
         config.advertise_address(self.bind);
         config.set(key::DERP_LISTEN, (self.bind, self.ports.derp));
         config.set(key::DERP_PLAIN_HTTP_LISTEN, (self.bind, self.ports.plain_http));
+        if self.listens_on_loopback() {
+            config.set(key::ADMISSION_OPEN, true);
+        }
         config.set_certificate(&node.cert(), &node.key());
         config.set(key::STUN_LISTEN, (self.bind, self.ports.stun));
         config.set(key::MESH_LISTEN, (self.bind, self.ports.mesh));
@@ -225,6 +228,19 @@ impl NodeSpec {
         }
         config.set(key::METRICS_LISTEN, (self.bind, self.ports.metrics));
         Ok(config.to_string())
+    }
+
+    /// Whether clients can reach the node only from this machine, also after `set` has moved a listener.
+    pub(crate) fn listens_on_loopback(&self) -> bool {
+        let is_public = |set: &String| {
+            let (key, value) = set.split_once('=').unwrap_or_default();
+            let (section, address) = (key.split('.').next().unwrap_or_default().trim(), value.trim_matches([' ', '"', '\'']));
+            ["derp", "tx3", "turbo"].contains(&section)
+                && set.contains("listen")
+                && !address.is_empty()
+                && !address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+        };
+        self.bind.is_loopback() && !self.set.iter().any(is_public)
     }
 
     /// The configuration overrides, of which later ones win: the known ports, then `set`, then the ports that the kernel chose at
@@ -309,6 +325,9 @@ ipv4 = "127.90.1.11"
 listen = "127.90.1.11:0"
 plain_http_listen = "127.90.1.11:0"
 
+[admission]
+open = true
+
 [tls]
 cert_file = "/f/fra-1/cert.pem"
 key_file = "/f/fra-1/key.pem"
@@ -333,6 +352,24 @@ socket = "/f/fra-1/operator.sock"
 listen = "127.90.1.11:0"
 "#
         );
+    }
+
+    #[test]
+    fn a_node_is_open_only_while_it_listens_on_loopback() {
+        let fleet = FleetDir::new(Path::new("/f")).expect("fleet");
+        for (bind, set, is_open) in [
+            ("::1", "tx3.listen = '127.0.0.1:0'", true),
+            ("127.0.0.1", "derp.plain_http_listen=", true),
+            ("127.0.0.1", "metrics.listen=0.0.0.0:9090", true),
+            ("127.0.0.1", "derp.listen=0.0.0.0:443", false),
+            ("127.0.0.1", "derp={ listen = '[::]:443' }", false),
+            ("192.0.2.1", "log.format=json", false),
+        ] {
+            let spec =
+                NodeSpec { set: vec![set.to_owned()], ..NodeSpec::parse(&MINIMAL.replace("127.90.1.11", bind)).expect("valid") };
+            let config = spec.to_config(&fleet, &fleet.node("fra-1").expect("name")).expect("rendered");
+            assert_eq!(config.contains("open = true"), is_open, "{bind} {set}");
+        }
     }
 
     #[test]

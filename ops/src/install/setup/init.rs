@@ -81,7 +81,7 @@ impl Request {
         config.set_region(&regions::region(region_id::choose(self.node.region_id)?, &code));
         self.node.name_region(&mut config);
         set_host(&mut config, host);
-        require_policy(&mut config, true);
+        require_policy(&mut config);
         apply_overrides(&mut config, set)?;
         if config.get(key::ADVERTISE_IPV4).is_none() {
             self.await_dns(installation).await?;

@@ -150,7 +150,11 @@ impl<'a> Candidate<'a> {
             ));
         }
         config.explain(key::DISCOVERY_STATIC, offer.seeds.clone(), "needed only until it has joined");
-        require_policy(&mut config, offer.has_policy);
+        if offer.has_policy {
+            require_policy(&mut config);
+        } else {
+            config.explain(key::ADMISSION_OPEN, true, "as the fleet's other nodes, until it has a policy");
+        }
         installation.render(config, &self.request.node.set, &format!("{ORIGIN}{}", offer.fleet_id))
     }
 }

@@ -236,8 +236,8 @@ pub(super) fn set_host(config: &mut Config, host: &str) {
     }
 }
 
-pub(super) fn require_policy(config: &mut Config, is_required: bool) {
-    config.explain(key::ADMISSION_REQUIRE_POLICY, is_required, "`causeway policy get` shows who is admitted");
+pub(super) fn require_policy(config: &mut Config) {
+    config.explain(key::ADMISSION_REQUIRE_POLICY, true, "`causeway policy get` shows who is admitted");
 }
 
 /// The ports that a firewall must open.

@@ -140,7 +140,7 @@ impl<'a> Rebuild<'a> {
         let mut config = config::rebuild(&self.name, &self.server, node).await?;
         check_files(&self.server.config.parse().unwrap_or_default(), &config, installation).await?;
         if self.backup.has_policy() || admission.is_some() {
-            require_policy(&mut config, true);
+            require_policy(&mut config);
         } else if self.server.config.is_empty() || config.get(key::ADMISSION_REQUIRE_POLICY) == Some(true) {
             return Err(Failure::Usage(format!(
                 "{} does not say who is admitted: add --headscale URL, --tailscale or --open",

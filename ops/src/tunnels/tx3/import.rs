@@ -45,7 +45,7 @@ pub(crate) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<()
     let report = Report { config, identity_file: identity_file.display().to_string() };
     Ok(output.one(&report, || {
         format!(
-            "# Add this to the node's configuration. Imported from {}.\n{}",
+            "# Add this to the node's configuration. Imported from {}.\n# Like that relay, it lets everybody register: to restrict that, list digests in `allow`.\n{}",
             crate::base::output::one_line(&name.to_string()),
             report.config
         )
@@ -69,6 +69,7 @@ fn section(relay: &RelayFile, identity_file: &Path) -> Result<Table, String> {
         }
     }
     set("identity_file", identity_file.display().to_string().into());
+    set("allow", vec!["everybody"].into());
     set("dialect", if relay.dialect == Dialect::B { "b" } else { "a" }.into());
     for (key, number) in [
         ("connections", relay.connections),
@@ -128,6 +129,7 @@ mod tests {
         assert_eq!(numbers, [Some(11), Some(12), Some(13), Some(14), Some(15_000)]);
         let texts = ["listen", "dialect", "identity_file"].map(|key| tx3[key].as_str().expect("a text").to_owned());
         assert_eq!(texts, ["0.0.0.0:7000".to_owned(), "a".to_owned(), file.display().to_string()]);
+        assert_eq!(tx3["allow"], vec!["everybody"].into());
         assert!(!said.contains(&key[..40]));
         assert_eq!(fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
         assert_eq!(Identity::load(&file).expect("kept").digest(), identity.digest());

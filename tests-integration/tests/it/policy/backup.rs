@@ -11,7 +11,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     let (dir, laptop, address) = (tempfile::tempdir()?, NodePrivate::generate(), causeway_test_support::own_loopback());
     let (dir, data) = (dir.path(), dir.path().join("data"));
     let text = format!(
-        "name = 'a-1'\ndata_dir = {data:?}\nstandalone = true\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
+        "name = 'a-1'\nadmission.open = true\ndata_dir = {data:?}\nstandalone = true\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
          advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:18443'\n\
          stun.listen = ''\nmesh.listen = ''\nmetrics.listen = ''\n"
     );
@@ -96,7 +96,7 @@ async fn a_backup_warns_and_keeps_its_predecessor_while_a_rollback_could_not_rea
     let (dir, data, key) = (dir.path(), dir.path().join("data"), dir.path().join("mesh.key"));
     causeway_ops::fleet::layout::write_atomically(&key, &causeway_proto::key::MeshKey::generate().expose_hex(), 0o600)?;
     let text = format!(
-        "name = 'a-1'\ndata_dir = {data:?}\nmesh_key_file = {key:?}\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
+        "name = 'a-1'\nadmission.open = true\ndata_dir = {data:?}\nmesh_key_file = {key:?}\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
          advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:0'\n\
          stun.listen = ''\nmesh.listen = '{address}:0'\nmetrics.listen = ''\n"
     );

@@ -73,7 +73,7 @@ fn only_what_the_arguments_name_changes_in_a_file_of_release_0_3_0() -> anyhow::
         ] {
             let dir = server.dir.path().display();
             let text = format!(
-                "# Written by: causeway init HOST --open\nname = 'fra-1'\nstandalone = true\ndata_dir = '{dir}/node/data'\n\
+                "# Written by: causeway init HOST --open\nname = 'fra-1'\nadmission.require_policy = true\nstandalone = true\ndata_dir = '{dir}/node/data'\n\
                  [region]\nid = 901\ncode = 'fra'\nname = 'Frankfurt'\n[advertise]\n{installed}\n"
             );
             fs::write(server.dir.path().join(CONFIG), &text)?;

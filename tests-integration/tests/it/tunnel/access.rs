@@ -1,7 +1,5 @@
 //! Who can use tunnels, and what an address leads to.
 
-use causeway_tests_integration::logs::wait_logged;
-
 use super::*;
 
 /// A fleet that admits no DERP client.
@@ -97,22 +95,6 @@ async fn a_failure_at_the_other_end_is_named() -> anyhow::Result<()> {
     succeeded(&exited(exposed).await?)?;
     failed_with(&alice.run(&["connect", &address, "--timeout", "3s"], b"").await?, "`causeway expose` is running")?;
     cluster.finish(&["a-1"], &Expected::default()).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_closed_node_warns_of_its_open_tx3_listener() -> anyhow::Result<()> {
-    const WARNING: &str = "the tx3 listener is open to everybody";
-    let (cluster, _list) = closed_fleet(1, &["tx3.listen=127.0.0.1:0"]).await?;
-    wait_for("the warning in the status", DEADLINE, async || {
-        let status = cluster.causeway("a-1", &["cluster", "status"]).await?;
-        Ok(String::from_utf8_lossy(&status.stdout)
-            .lines()
-            .any(|line| line.contains(WARNING) && line.ends_with("[tx3_open]"))
-            .then_some(()))
-    })
-    .await?;
-    wait_logged(&cluster.node("a-1").log, &[WARNING], 1).await?;
-    cluster.finish(&["a-1"], &Expected::default().line(WARNING)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,6 +26,11 @@ async fn an_earlier_release_takes_over_despite_another_networks_outage() -> anyh
     wait_verdicts(&cluster, &[Verdict::Verified; 2], &["admission_unavailable"; 2]).await?;
     let _member = TestClient::connect_as(&cluster, "a-1", member).await?;
 
+    // The step of the upgrade notes before a rollback.
+    for node in ["a-1", "b-1"] {
+        let file = cluster.node_dir(node).join("node.toml");
+        std::fs::write(&file, std::fs::read_to_string(&file)?.replace("open = true\n", ""))?;
+    }
     // The leader comes last, so its client moves to the node that has been rolled back.
     let (succeeded, said) = roll_out(&cluster, &released.causewayd(), "60s").await?;
     ensure!(succeeded && said.matches("installing").count() == 2, "{said}");

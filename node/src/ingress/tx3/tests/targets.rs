@@ -169,7 +169,7 @@ async fn who_may_register_can_change() {
     let open = Open::new(Tx3Section::default());
     let (friend, other) = (identity(), identity());
     let (_stays, mut goes) = (open.target(1, &friend).await, open.target(1, &other).await);
-    let only = Admitted::These(Arc::new([friend.digest()].into()));
+    let only = Allow::Chosen(Admitted::These(Arc::new([friend.digest()].into())));
     let limits = ConnectionLimits::of(&Limits::default(), 2);
     open.relay.reload(limits, Tx3Section::default().live(only), AccessSettings::default());
     closed_in_silence(&mut goes).await;

@@ -89,8 +89,14 @@ pub(crate) struct NamedNetwork {
 
 impl AdmissionSection {
     pub(super) fn network_list(&self, check: &mut Check) -> NetworkList {
-        let section =
-            Self { networks: Vec::new(), default_network: true, connections: 0, rate_bits_per_second: 0, ..self.clone() };
+        let section = Self {
+            networks: Vec::new(),
+            open: false,
+            default_network: true,
+            connections: 0,
+            rate_bits_per_second: 0,
+            ..self.clone()
+        };
         let definition = Definition::new(section, check);
         let networks = if check.list_len("admission.networks", self.networks.len()) { &self.networks[..] } else { &[] };
         let mut earlier = [Earlier::new(), Earlier::new()];
@@ -101,7 +107,7 @@ impl AdmissionSection {
         NetworkList {
             named,
             default: NetworkSettings { connections_max, bytes_per_second, ..NetworkSettings::default() },
-            is_default_closed: !self.default_network,
+            is_default_closed: self.closes_default_network() && !check.ran_open.admission,
             definition: Some(definition),
         }
     }

@@ -6,7 +6,7 @@ use causeway_proto::key_list;
 use causeway_rpc::wire::policy::{Content, File};
 use causeway_secret_file::input;
 
-use super::{Admission, AdmissionSection, AdmissionSource, NetworkSection, SourceName};
+use super::{Admission, AdmissionSection, AdmissionSource, NetworkSection};
 use crate::base::config::Check;
 
 /// The value that a policy gives for `tailscaled_socket`. Each node replaces it with the path in its own configuration file.
@@ -27,6 +27,8 @@ impl AdmissionSection {
         if self.require_policy {
             check.wrong("admission.require_policy", "belongs in a node's configuration: remove it from the policy");
         }
+        // Applying a policy is itself the choice, so its default network is open unless a source restricts it.
+        self.open = true;
         let default_socket = Self::default().tailscaled_socket;
         let mut localise = |at: &str, url: &mut String, socket: &mut String, own_socket: &str| {
             if let Some((base, query)) = url.split_once('?') {
@@ -64,7 +66,7 @@ impl AdmissionSection {
 
     /// Whether this section has sources that a policy overrides.
     pub(crate) fn identifies_clients(&self) -> bool {
-        !self.networks.is_empty() || self.sources.iter().any(|source| *source != SourceName::DenyFile)
+        !self.networks.is_empty() || self.restricts_default_network()
     }
 
     /// Whether this section and `other` agree on the sources that a policy overrides.
@@ -82,7 +84,13 @@ impl AdmissionSection {
     /// Converts this section of a node's configuration to a policy, which embeds each referenced file under its path. Blocks
     /// while it reads the files.
     pub(crate) fn to_policy(&self) -> anyhow::Result<Content> {
-        let mut section = Self { require_policy: false, tailscaled_socket: Self::default().tailscaled_socket, ..self.clone() };
+        let mut section = Self {
+            open: false,
+            require_policy: false,
+            default_network: !self.closes_default_network(),
+            tailscaled_socket: Self::default().tailscaled_socket,
+            ..self.clone()
+        };
         let mut networks = Vec::new();
         for mut network in std::mem::take(&mut section.networks) {
             if !network.tailscaled_socket.is_empty() {
