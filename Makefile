@@ -177,33 +177,25 @@ soak: ## Repeats the fleet tests in their long versions until one fails (ROUNDS=
 		CAUSEWAY_LONG_TESTS=1 $(SCRIPTS)/test 'binary_id(causeway-tests-integration::it)' $(ARGS)
 	done
 
-# The releases whose programs and data must keep working with ours, oldest first.
-RELEASED := 96b31bc 1405f52 92525fd 0515cf8 a796730 a68cc87
+# The last release. Its fleets upgrade to ours node by node, and programs written against its libraries still compile.
+RELEASED := 51a1fa80
 
 .PHONY: upgrade-test
-upgrade-test: ## Builds each earlier release from git's history and upgrades a fleet of it under traffic (RELEASED=commit)
-	@for release in $(RELEASED); do
-		programs=$$($(SCRIPTS)/released programs $$release)
-		echo "upgrading from $$release"
-		# Tunnels came with the second release, and policies with the fourth.
-		case $$release in
-		96b31bc) tests=upgrade ;;
-		1405f52 | 92525fd) tests='upgrade|tunnel::releases' ;;
-		*) tests='upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission' ;;
-		esac
-		CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
-	done
+upgrade-test: ## Builds the last release from git's history and upgrades fleets of it under traffic
+	@programs=$$($(SCRIPTS)/released programs $(RELEASED))
+	tests='upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission'
+	CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 
 .PHONY: api-check
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
-	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
+	@$(SCRIPTS)/api-check $(RELEASED)
 
-STAGES := api minimal install fleet opentofu $(RELEASED:%=upgrade-%) managed-link sim cargo-install black-box failover arm64 windows dist soak
+STAGES := api minimal install fleet opentofu upgrade managed-link sim cargo-install black-box failover arm64 windows dist soak
 
 .PHONY: release-check
 release-check: ## Builds the artifacts and runs each; a rerun repeats the stages that failed or whose inputs changed (STAGES="arm64 soak"; needs root)
 	@RELEASE_DIR=$(abspath $(TARGET_DIR))/release-check/$$(git rev-parse HEAD)
-	export RELEASE_DIR LAST_RELEASE=$(lastword $(RELEASED))
+	export RELEASE_DIR LAST_RELEASE=$(RELEASED)
 	$(SCRIPTS)/stages $(TARGET_DIR)/release-check $(SCRIPTS)/release-stage amd64 $(filter-out amd64,$(STAGES))
 
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The releases whose data is kept, oldest first.
-pub const RELEASES: [&str; 6] = ["0.1.0", "0.1.0+1405f52", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+pub const RELEASES: [&str; 7] = ["0.1.0", "0.1.0+1405f52", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// What a release wrote: `data/`, its mesh key, and what `causeway` reported about the fleet.
 #[must_use]

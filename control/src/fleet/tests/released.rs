@@ -30,7 +30,7 @@ async fn a_data_directory_of_release_1405f52_opens_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_data_directories_of_releases_since_0_2_0_open_whole() {
-    for (release, level) in [("0.2.0", 6), ("0.3.0", 7), ("0.4.0", 7), ("0.5.0", 7)] {
+    for (release, level) in [("0.2.0", 6), ("0.3.0", 7), ("0.4.0", 7), ("0.5.0", 7), ("0.6.0", 7)] {
         let mut fleet = TestFleet::new();
         let node = open_with_secrets(&mut fleet, release, level).await;
         let tunnels = node.handles.admin.tunnels().current().unwrap();
@@ -52,6 +52,7 @@ async fn a_fleet_that_a_release_recovered_stays_recovered() {
     open_recovered("0.3.0/recovered").await;
     open_recovered("0.4.0/recovered").await;
     open_recovered("0.5.0/recovered").await;
+    open_recovered("0.6.0/recovered").await;
 }
 
 async fn open_recovered(release: &str) {

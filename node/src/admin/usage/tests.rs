@@ -242,7 +242,7 @@ fn the_hash_of_a_client_never_changes() {
 
 #[test]
 fn the_usage_of_each_release_is_read() {
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].into_iter().for_each(read_usage_of);
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"].into_iter().for_each(read_usage_of);
 }
 
 fn read_usage_of(release: &str) {

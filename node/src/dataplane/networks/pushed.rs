@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_names_of_each_release_are_loaded() {
-        for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+        for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
             let networks = Networks::default();
             PushedNames::new(&causeway_control::testing::released::dir(release).join("data")).load(&networks);
             let mut key = [0; 32];

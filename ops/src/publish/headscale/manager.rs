@@ -284,6 +284,7 @@ mod tests {
     fn the_files_of_each_release_are_read_and_show_no_edit() {
         read_files_of("0.4.0", &["/etc/headscale", "/var/lib/causeway-manager"]);
         read_files_of("0.5.0", &["/srv/manager"]);
+        read_files_of("0.6.0", &["/srv/manager"]);
     }
 
     /// Checks the stored files of `release`. `dirs` are the directories in which that release wrote them.

@@ -71,7 +71,7 @@ async fn init_reads_overrides_as_the_node_does_and_knows_its_file_of_each_releas
     ] {
         shell.run(&format!("{init} --set '{set}'"), code, printed).await?;
     }
-    for (release, has_metrics_port) in [("0.3.0/init", false), ("0.4.0/init", true), ("0.5.0/init", true)] {
+    for (release, has_metrics_port) in [("0.3.0/init", false), ("0.4.0/init", true), ("0.5.0/init", true), ("0.6.0/init", true)] {
         released::copy(&released::dir(release), &shell.dir.path().join("node"))?;
         let printed = shell.run(init, 0, "Written by").await?;
         ensure!(printed.contains("/srv/causeway") && printed.contains("19090") == has_metrics_port, "{printed}");

@@ -5,8 +5,7 @@ use serde_json::Value;
 
 use super::*;
 
-const CONFIG: &str =
-    "name = 'a-1'\nregion = { id = 901, code = 'a' }\nadvertise.host_name = '127.0.0.1'\ntls.self_signed = true\n";
+const CONFIG: &str = "name = 'a-1'\nadmission.open = true\nregion = { id = 901, code = 'a' }\nadvertise.host_name = '127.0.0.1'\ntls.self_signed = true\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_holds_them() -> anyhow::Result<()> {
@@ -43,6 +42,11 @@ async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_hol
         ("0.5.0", "node/data", standalone, restore, true),
         ("0.5.0", "node/data node/mesh.key", standalone, restore_with_key, true),
         ("0.5.0/standalone", "", standalone, "", false),
+        ("0.6.0", "", member, "", true),
+        ("0.6.0", "node/data/raft node/data/policy", member, "", false),
+        ("0.6.0", "node/data", standalone, restore, true),
+        ("0.6.0", "node/data node/mesh.key", standalone, restore_with_key, true),
+        ("0.6.0/standalone", "", standalone, "", false),
     ] {
         let mut node = start(release, lost, setting).await?;
         shell.until(command, 0, "").await?;
@@ -62,7 +66,7 @@ async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_hol
         fs::remove_dir_all(&dir)?;
     }
     // With only the file `policy`, the node is in no fleet, and still enforces it.
-    for release in ["0.3.0", "0.4.0", "0.5.0"] {
+    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         let mut node = start(release, "node/data/raft node/data/checkpoint", member).await?;
         shell.until("causeway -o json budget", 0, "1000000000000").await?;
         node.kill().await?;

@@ -186,7 +186,7 @@ fn displaced_clients_are_recorded_if_they_stay_and_at_a_bounded_rate() {
 
 #[test]
 fn the_events_of_each_release_are_read() {
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].into_iter().for_each(read_events_of);
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"].into_iter().for_each(read_events_of);
 }
 
 fn read_events_of(release: &str) {
