@@ -2,14 +2,15 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use causeway_rpc::report::day_of;
 use causeway_rpc::wire::networks::{DailyBytes, Holdings, Ledger, LedgerChunk, Member, UsageRow};
 
-use super::Usage;
 use super::budget::DAYS_KEPT;
 use super::ledgers::{Catalogue, day_of_us, note_member};
 use super::store::{Store, StoreError};
+use super::{Usage, first_day_kept};
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 
 /// The most copies of other nodes' ledgers, which keeps [`Holdings`] within one gRPC message.
@@ -80,14 +81,16 @@ impl Usage {
             note_member(members, id, &Member { name, first_day, last_day: today });
         }
         catalogue.members.iter().for_each(|(id, member)| note_member(members, *id, member));
-        members.retain(|_, member| member.last_day >= self.first_day_kept(wall_clock()));
+        members.retain(|_, member| member.last_day >= self.first_day_kept.load(Ordering::Relaxed));
         for (id, egress) in catalogue.predecessors(own, |ledger| self.is_of_member(ledger)).iter().flat_map(|old| &old.egress) {
             for (day, bytes) in &egress.days {
                 let known = own.egress.entry(*id).or_default().days.entry(*day).or_default();
                 *known = (*known).max(*bytes);
             }
         }
-        own.egress.retain(|_, egress| egress.days.keys().any(|day| day.saturating_add(DAYS_KEPT) > today));
+        let recorded = own.egress.values().flat_map(|egress| egress.days.keys().copied()).collect();
+        let first_day = first_day_kept(&recorded, DAYS_KEPT - 1, today);
+        own.egress.retain(|_, egress| egress.days.keys().any(|day| *day >= first_day));
         self.budget.inherit(own, wall_clock());
     }
 

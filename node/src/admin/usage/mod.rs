@@ -56,7 +56,7 @@ const CHECKS_PER_READING: u32 = 5;
 /// How often the batch is written. A crash loses at most this much.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Old records are deleted once per this many flushes. The delay also lets a clock that was wrong at boot be set first.
+/// Old records are deleted once per this many flushes.
 const FLUSHES_PER_PRUNING: u32 = 120;
 
 /// The database, while it can be used.
@@ -92,6 +92,8 @@ pub(crate) struct Usage {
     wire: Wire,
     pub(crate) budget: Budget,
     retention_days: AtomicU32,
+    /// The first day that the last pruning has kept.
+    first_day_kept: AtomicU32,
     /// Locked after `database`, and never across I/O.
     batch: Mutex<Batch>,
     database: Mutex<Database>,
@@ -116,6 +118,7 @@ impl Usage {
             wire,
             budget: Budget::new(limits, clients, wall_clock()),
             retention_days: AtomicU32::new(limits.usage_retention_days),
+            first_day_kept: AtomicU32::new(0),
             batch: Mutex::default(),
             database: Mutex::default(),
             metered_by: Mutex::default(),
@@ -294,13 +297,19 @@ impl Usage {
         Ok(Arc::clone(database.store.insert(Arc::new(store))))
     }
 
-    fn first_day_kept(&self, now: SystemTime) -> u32 {
-        day_of(now).saturating_sub(self.retention_days.load(Ordering::Relaxed))
-    }
-
     fn prune(&self, store: &Store, now: SystemTime) {
-        let first_day = self.first_day_kept(now);
-        if let Err(error) = store.prune(first_day).and_then(|()| self.prune_copies(store, first_day)) {
+        let prune = || {
+            let mut days = store.days()?;
+            days.extend(store.egress()?.days.keys());
+            for id in self.holdings().copies.keys() {
+                days.append(&mut store.copy(*id).days()?);
+            }
+            let first_day = first_day_kept(&days, self.retention_days.load(Ordering::Relaxed), day_of(now));
+            self.first_day_kept.store(first_day, Ordering::Relaxed);
+            store.prune(first_day)?;
+            self.prune_copies(store, first_day)
+        };
+        if let Err(error) = prune() {
             tracing::warn!(%error, "failed to delete old usage records; retrying in an hour");
         }
     }
@@ -340,6 +349,13 @@ impl Usage {
         self.copy_soon();
         self.budget.status(now)
     }
+}
+
+/// The first day of a history that covers `today` and the `count` days before it, and also that many of the `recorded` days.
+///
+/// The recorded days bound what a wrong clock can delete: however far it jumps ahead, it adds only one of them.
+fn first_day_kept(recorded: &BTreeSet<u32>, count: u32, today: u32) -> u32 {
+    recorded.iter().nth_back(count as usize).map_or(0, |day| today.saturating_sub(count).min(*day))
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@
 
 mod copies;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::OpenOptions;
 use std::io;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -380,6 +381,17 @@ impl Store {
             transaction.open_table(self.clients())?.retain(|_, encoded| decode(encoded).is_ok_and(is_kept))?;
             Ok(true)
         })
+    }
+
+    /// The days that have traffic.
+    pub(super) fn days(&self) -> Result<BTreeSet<u32>> {
+        let (traffic, mut days) = (self.database.begin_read()?.open_table(self.traffic())?, BTreeSet::new());
+        let mut next = traffic.first()?;
+        while let Some(day) = next.map(|(key, _)| key.value().0) {
+            days.insert(day);
+            next = traffic.range((Excluded((day, u64::MAX, u32::MAX)), Unbounded))?.next().transpose()?;
+        }
+        Ok(days)
     }
 
     pub(super) fn egress(&self) -> Result<EgressHistory> {

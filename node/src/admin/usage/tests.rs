@@ -54,6 +54,14 @@ impl Run {
         membership
     }
 
+    /// Records egress on each of these days from now, and prunes on the last.
+    fn prune_after(&self, days: RangeInclusive<u32>) {
+        let (store, mut batch) = (self.usage.flush(wall_clock()).unwrap(), Batch::default());
+        batch.add_egress(days.clone().map(|day| (day_of(wall_clock()) + day, 1)).collect());
+        store.write(&batch, &self.usage.holdings(), 0).unwrap();
+        self.usage.prune(&store, wall_clock() + *days.end() * DAY);
+    }
+
     /// Machine, ID and bytes sent.
     fn by_machine(&self) -> Vec<(String, String, u64)> {
         let rows = report::group(self.usage.rows(0..=u32::MAX).unwrap(), Grouping::Machine);
@@ -147,7 +155,10 @@ fn a_copy_survives_repeated_and_late_transfers_and_ages_out() {
     keeper.usage.visit_copies(&[whole.id], &(0..=u32::MAX), |row| sent.push(row.sent_bytes)).unwrap();
     assert_eq!(sent[0], 210);
     assert_eq!((keeper.by_machine(), keeper.usage.holdings().copies.remove(&whole.id)), (Vec::new(), rest.complete));
-    keeper.usage.prune(&keeper.usage.store().unwrap(), wall_clock() + 401 * DAY);
+    keeper.prune_after(9_000..=9_000);
+    keeper.usage.visit_copies(&[whole.id], &(0..=u32::MAX), |row| sent.push(row.sent_bytes)).unwrap();
+    assert_eq!(sent[..sent.len() / 2], sent[sent.len() / 2..], "a clock that is far ahead deletes nothing");
+    keeper.prune_after(1..=401);
     assert!(keeper.usage.holdings().copies.is_empty());
 }
 
@@ -220,14 +231,16 @@ fn retention_is_bounded_by_age_and_by_size() {
 }
 
 #[test]
-fn a_client_is_forgotten_with_its_last_day() {
+fn a_client_is_forgotten_with_its_last_day_but_not_by_a_wrong_clock() {
     let dir = tempfile::tempdir().unwrap();
     let run = Run::start(&dir);
     drop(run.connect(key(1), 1));
-    let store = run.usage.flush(wall_clock()).unwrap();
-    run.usage.prune(&store, wall_clock() + 399 * DAY);
-    assert!(run.reason(key(1)).is_some());
-    run.usage.prune(&store, wall_clock() + 401 * DAY);
+    // The days that the wrong clock has recorded do not shorten the history either.
+    for days in [9_000..=9_005, 1..=399] {
+        run.prune_after(days);
+        assert!(run.reason(key(1)).is_some() && run.by_machine().len() == 1);
+    }
+    run.prune_after(400..=401);
     assert_eq!((run.reason(key(1)), run.by_machine()), (None, Vec::new()));
 }
 

@@ -92,7 +92,7 @@ section! {
         /// Rate of all relayed data while the budget is spent; at least 65536.
         #[serde(deserialize_with = "units::bits_per_second")]
         egress_throttle_bits_per_second: u64 = 1_000_000, range: 8 * RATE_MIN..=1_000_000_000_000, live: true;
-        /// How long usage records are kept.
+        /// How long usage records are kept. Only days with records count, so a wrong clock cannot erase them.
         usage_retention_days: u32 = 400, range: 31..=3_660, live: true;
     }
 }
