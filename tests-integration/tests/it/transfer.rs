@@ -260,7 +260,7 @@ async fn a_tree_resumes_after_both_ends_restart_and_keeps_its_attributes() -> an
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_leaves_the_directory_is_reported_or_refused_and_names_stay_on_one_line() -> anyhow::Result<()> {
+async fn a_link_that_leaves_the_directory_is_created_only_on_request_and_names_stay_on_one_line() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 1, &[&ANYBODY[..], &["prober.enabled=true"]].concat()).await?;
     let (tree, inbox) = (cluster.dir().join("two\nlines"), inbox(&cluster)?);
     std::fs::create_dir(&tree)?;
@@ -274,10 +274,16 @@ async fn a_link_that_leaves_the_directory_is_reported_or_refused_and_names_stay_
 
     let (output, said) = receive(&cluster, &[code, "--to", to, "--safe-links"]).await?;
     ensure!(output.status.code() == Some(1) && said.contains("../private") && inbox.read_dir()?.count() == 0, "{said}");
-    let (output, said) = receive(&cluster, &[code, "--to", to]).await?;
+    let (output, said) = receive(&cluster, &[code, "--to", to, "--outside-links"]).await?;
     ensure!(output.status.success() && said.contains("../private") && !said.contains("index.html"), "{said}");
     ensure!(inbox.join("two_lines/out").is_symlink());
     let last = next_line().await?;
     ensure!(last.contains("two\\nlines sent"), "{last}");
+
+    let (mut sender, code) = End::send(causeway(&cluster, program(&cluster)), &relay(&cluster, "a-1")?, &tree).await?;
+    let (output, said) = receive(&cluster, &[&code, "--to", &format!("{to}/plain")]).await?;
+    ensure!(output.status.code() == Some(1) && said.contains("../private") && said.contains("--outside-links"), "{said}");
+    ensure!(!inbox.join("plain/out").is_symlink() && inbox.join("plain/home").is_symlink());
+    sender.wait("incomplete").await?;
     cluster.finish(&["a-1"], &Expected::default()).await
 }

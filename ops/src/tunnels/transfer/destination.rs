@@ -17,6 +17,7 @@ use super::obstacle::Cause;
 use super::plan::{Target, step};
 use super::progress::{Progress, show_offer};
 use super::staging::{Request, Staging};
+use super::symlinks::OutsideLinks;
 use super::wire::{Stopped, Wire};
 use super::{STDIO, and_more, file_failure, shown};
 use crate::base::failure::Failure;
@@ -29,7 +30,7 @@ pub(super) type Received = Arc<OnceLock<(String, Stored)>>;
 pub(super) struct Destination {
     to: Option<PathBuf>,
     overwrite: bool,
-    safe_links: bool,
+    outside_links: OutsideLinks,
     /// Identifies the transfer code. Release 0.1.0 put this tag in the file name of a partial download.
     code_tag: Option<String>,
     content: Option<Incoming>,
@@ -56,7 +57,14 @@ enum Sink {
 impl Destination {
     /// Fails early if `to` cannot be used.
     pub(super) fn new(to: Option<PathBuf>, overwrite: bool) -> Result<Self, Failure> {
-        let destination = Self { to, overwrite, safe_links: false, code_tag: None, content: None, received: Received::default() };
+        let destination = Self {
+            to,
+            overwrite,
+            outside_links: OutsideLinks::Skip,
+            code_tag: None,
+            content: None,
+            received: Received::default(),
+        };
         if let Some(path) = destination.to.as_ref().filter(|path| !path.is_dir() && !destination.is_pipe()) {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
@@ -73,9 +81,8 @@ impl Destination {
         Self { code_tag: Some(tag), ..self }
     }
 
-    /// Sets whether to refuse a transfer with a link that may point outside its directory.
-    pub(super) fn with_safe_links(self, safe_links: bool) -> Self {
-        Self { safe_links, ..self }
+    pub(super) fn with_outside_links(self, outside_links: OutsideLinks) -> Self {
+        Self { outside_links, ..self }
     }
 
     /// Whether `--to` is standard output, a named pipe or a character device. These are written into, never replaced.
@@ -118,8 +125,10 @@ impl Destination {
             return Ok(incoming(name, Sink::Pipe(open_pipe(pipe)?)));
         }
         let links: Notices = manifest.entries().iter().filter_map(Notice::outside_link).collect();
-        progress.report(&links);
-        if self.safe_links
+        if self.outside_links != OutsideLinks::Skip {
+            progress.report(&links);
+        }
+        if self.outside_links == OutsideLinks::RefuseTransfer
             && let Some(link) = links.first()
         {
             let why = format!("{link}, so --safe-links refuses the transfer: leave the link out with `causeway send --exclude`");
@@ -137,7 +146,7 @@ impl Destination {
                 Target::Directory(directory)
             }
         };
-        let request = Request { target, to: self.to.as_deref(), overwrite: self.overwrite };
+        let request = Request { target, to: self.to.as_deref(), overwrite: self.overwrite, outside_links: self.outside_links };
         let staging = Staging::open(manifest, offer.bytes, request, wire, progress)?;
         progress.report(&staging.notices);
         let targets = staging.targets();

@@ -15,7 +15,8 @@ use walkdir::WalkDir;
 
 use super::meter::note;
 use super::notice::{Notice, Notices};
-use super::shown;
+use super::plan::Target;
+use super::{shown, symlinks};
 use crate::base::output::bytes;
 use crate::base::platform;
 
@@ -39,28 +40,50 @@ pub(super) struct Slot {
     pub(super) kept: u64,
 }
 
-/// Makes `data` hold exactly the entries of `manifest`. Files that are there already keep their content.
-pub(super) fn prepare(data: &Path, manifest: &Manifest, notices: &mut Notices) -> io::Result<Vec<Slot>> {
+/// Makes `data` hold exactly the entries of `manifest`. Files that are there already keep their content. If `confined_to` is
+/// given, links that would lead outside at that target are skipped.
+pub(super) fn prepare(
+    data: &Path,
+    manifest: &Manifest,
+    confined_to: Option<&Target>,
+    notices: &mut Notices,
+) -> io::Result<Vec<Slot>> {
     let mut slots = reuse(data, manifest)?;
-    // Links come last, because Windows needs to know whether their targets are directories.
     let of_kind = |is_link| {
         manifest.entries().iter().enumerate().filter(move |(_, entry)| matches!(entry.content, Content::Link(_)) == is_link)
     };
-    for (index, entry) in of_kind(false).chain(of_kind(true)) {
-        let mut failure = None;
-        for path in candidates(manifest, entry, &slots) {
-            if slots[index].path.is_some() {
-                break;
-            }
-            match create(&data.join(&path), &entry.content) {
-                Ok(()) => (slots[index].path, failure) = (Some(path), None),
-                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => return Err(error),
-                Err(error) => failure = Some(error),
-            }
-        }
-        notices.extend(failure.map(|error| Notice::skipped(&entry.path, format!("the destination cannot hold it: {error}"))));
+    for (index, _) in of_kind(false) {
+        notices.extend(stage(data, manifest, index, &mut slots)?);
+    }
+    // Links come last, because where they lead depends on the directories, and Windows needs to know whether their targets are
+    // directories.
+    let outside = confined_to.map(|target| symlinks::outside(data, manifest, &slots, target)).unwrap_or_default();
+    for (index, entry) in of_kind(true) {
+        notices.extend(match outside.get(&index) {
+            Some(to) => Some(Notice::skipped(
+                &entry.path,
+                format!("the symbolic link to {to} may point outside the directory; `receive --outside-links` creates it"),
+            )),
+            None => stage(data, manifest, index, &mut slots)?,
+        });
     }
     Ok(slots)
+}
+
+/// Creates the entry `index`, unless it has a path already. Returns a notice if the file system takes none of its names.
+fn stage(data: &Path, manifest: &Manifest, index: usize, slots: &mut [Slot]) -> io::Result<Option<Notice>> {
+    let (entry, mut failure) = (&manifest.entries()[index], None);
+    for path in candidates(manifest, entry, slots) {
+        if slots[index].path.is_some() {
+            break;
+        }
+        match create(&data.join(&path), &entry.content) {
+            Ok(()) => (slots[index].path, failure) = (Some(path), None),
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => return Err(error),
+            Err(error) => failure = Some(error),
+        }
+    }
+    Ok(failure.map(|error| Notice::skipped(&entry.path, format!("the destination cannot hold it: {error}"))))
 }
 
 /// Removes a staging directory. If it contains files that the receiver did not create, those and the directory are kept.

@@ -42,6 +42,7 @@ mod salvage;
 mod send;
 mod source;
 mod staging;
+mod symlinks;
 mod tcp;
 mod tree;
 mod wire;

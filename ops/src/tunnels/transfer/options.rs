@@ -61,8 +61,11 @@ pub(crate) struct ReceiveArgs {
     /// Replace existing files, and merge into existing directories.
     #[arg(long)]
     pub(crate) overwrite: bool,
-    /// Refuse the transfer if a symbolic link in it may point outside its directory.
+    /// Create symbolic links that may point outside their directory, as in a system tree, instead of skipping them.
     #[arg(long)]
+    pub(crate) outside_links: bool,
+    /// Refuse the whole transfer if it has such a link.
+    #[arg(long, conflicts_with = "outside_links")]
     pub(crate) safe_links: bool,
     /// Relay options.
     #[command(flatten)]

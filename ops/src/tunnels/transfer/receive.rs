@@ -18,6 +18,7 @@ use super::notice::Stored;
 use super::options::ReceiveArgs;
 use super::progress::Progress;
 use super::protocol;
+use super::symlinks::OutsideLinks;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::signals::Signals;
@@ -38,7 +39,12 @@ pub(crate) async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut
         Code::parse(text.split_once("causeway receive ").map_or(text, |(_, code)| code))
     })
     .await?;
-    let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag()).with_safe_links(args.safe_links);
+    let outside_links = match (args.outside_links, args.safe_links) {
+        (_, true) => OutsideLinks::RefuseTransfer,
+        (true, false) => OutsideLinks::Create,
+        (false, false) => OutsideLinks::Skip,
+    };
+    let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag()).with_outside_links(outside_links);
     let finder = Finder::new(&code, if args.relay.is_empty() { code.relays() } else { &args.relay }, &args.end, settings)?;
     let limits = Limits::at_first(settings.timeout);
     if destination.is_pipe() {

@@ -22,6 +22,7 @@ use super::placement::{directories, finish_directory, ignore, place_all, set_att
 use super::plan::{Plan, Target, step};
 use super::progress::Progress;
 use super::salvage::{Earlier, copy_placed};
+use super::symlinks::OutsideLinks;
 use super::wire::{Stopped, Wire};
 use super::{CHUNK_LEN, file_failure, quic, shown};
 use crate::base::failure::Failure;
@@ -43,6 +44,7 @@ pub(super) struct Request<'a> {
     /// The value of `--to`.
     pub(super) to: Option<&'a Path>,
     pub(super) overwrite: bool,
+    pub(super) outside_links: OutsideLinks,
 }
 
 pub(super) struct Staging {
@@ -54,6 +56,7 @@ pub(super) struct Staging {
     slots: Vec<Slot>,
     target: Target,
     overwrite: bool,
+    outside_links: OutsideLinks,
     pub(super) notices: Notices,
     /// The index of the first entry that is not complete, and how many of its bytes have arrived.
     next: usize,
@@ -71,7 +74,7 @@ impl Staging {
         wire: &Wire,
         progress: &Progress,
     ) -> Result<Self, Stopped> {
-        let Request { target, to, overwrite } = request;
+        let Request { target, to, overwrite, outside_links } = request;
         check_roots(&manifest, &target, overwrite)?;
         let name = manifest.roots().next().map(|root| root_name(&root.path)).unwrap_or_default();
         let first = target.of(Path::new(&name));
@@ -97,6 +100,7 @@ impl Staging {
             slots: Vec::new(),
             target,
             overwrite,
+            outside_links,
             notices: Notices::new(),
             next: 0,
             written: 0,
@@ -137,7 +141,9 @@ impl Staging {
     /// Starts again at the first entry. What has arrived stays, until it is overwritten.
     pub(super) fn rewind(&mut self) -> Result<(), Failure> {
         (self.next, self.written, self.open, self.notices) = (0, 0, None, Notices::new());
-        self.slots = layout::prepare(&self.data, &self.manifest, &mut self.notices).map_err(|error| self.unwritable(error))?;
+        let confined_to = (self.outside_links != OutsideLinks::Create).then_some(&self.target);
+        self.slots = layout::prepare(&self.data, &self.manifest, confined_to, &mut self.notices)
+            .map_err(|error| self.unwritable(error))?;
         let is_named_by_user = |entry: &Entry| matches!(self.target, Target::Path(_)) && !entry.path.contains('/');
         let renamed: Vec<_> = self
             .plan()

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use super::super::exclude::Excludes;
 use super::super::hash::Hash;
+use super::super::symlinks::OutsideLinks;
 use super::super::wire::Queues;
 use super::*;
 
@@ -138,6 +139,8 @@ proptest! {
         for found in walkdir::WalkDir::new(dir.path()).min_depth(2) {
             let path = found.expect("it succeeds").into_path();
             prop_assert!(path.starts_with(&out), "{:?}", path);
+            let inside = out.canonicalize().expect("it exists");
+            prop_assert!(!path.canonicalize().is_ok_and(|real| !real.starts_with(&inside)), "{:?}", path);
         }
     }
 }
@@ -283,12 +286,63 @@ fn odd_entries_are_kept_or_reported() {
     let (mut source, mut destination) = ends(&paths, &out);
     assert!(message(connect(&mut source, &mut destination, Version::Two, usize::MAX).0).contains("older release"));
     let second = format!("renamed _env to {}", super::super::layout::portable_name("_env"));
-    let expected = ["renamed .env to _env", &second, "renamed tree/K\u{fffd}ln to tree/K%F6ln", "skipped tree/socket"];
+    let expected = [
+        "renamed .env to _env",
+        &second,
+        "renamed tree/K\u{fffd}ln to tree/K%F6ln",
+        "skipped tree/python",
+        "skipped tree/socket",
+    ];
     assert_eq!(notices(transfer(&paths, &out, false)), expected);
     assert!(out.join(long).exists() && out.join("tree/K%F6ln").exists() && fs::read_dir(&out).expect("listed").count() == 4);
-    assert_eq!(fs::read_link(out.join("tree/python")).expect("a link"), Path::new("/usr/bin/python3"));
     let sparse = out.join("tree/sparse").metadata().expect("there");
     assert!(sparse.len() == 8 << 20 && sparse.blocks() < 64, "{sparse:?}");
+}
+
+#[test]
+fn links_that_lead_outside_are_created_only_on_request_whatever_an_earlier_attempt_has_staged() {
+    let inside = [("here", "."), ("chain", "sub/link"), ("detour", "sub/empty/../../key"), ("dangling", "nothing")];
+    let outside = [
+        ("absolute", "/etc"),
+        ("after-link", "here/../private"),
+        ("after-nothing", "nothing/../key"),
+        ("loop", "loop"),
+        ("parent", ".."),
+        ("sibling", "../single"),
+        ("sub/up", "../../private"),
+        ("through", "absolute/passwd"),
+        ("to-link", "through"),
+    ];
+    for [earlier, later] in [[OutsideLinks::Create, OutsideLinks::Skip], [OutsideLinks::Skip, OutsideLinks::Create]] {
+        let (_dir, paths, out) = sample();
+        inside.iter().chain(&outside).for_each(|(name, to)| symlink(to, paths[0].join(name)).expect("linked"));
+        let attempt = |outside_links, limit| {
+            let (mut source, destination) = ends(&paths, &out);
+            connect(&mut source, &mut destination.with_outside_links(outside_links), Version::Three, limit)
+        };
+        let check = |tree: &str, outside_links| {
+            let exists = |(name, _): &(&str, &str)| out.join(tree).join(name).is_symlink();
+            assert!(inside.iter().all(exists));
+            assert_eq!(outside.each_ref().map(exists), [outside_links == OutsideLinks::Create; 9]);
+        };
+        assert!(attempt(earlier, 500_000).1.is_err());
+        check("tree.causeway-part/data/tree", earlier);
+        let skipped = outside.iter().filter(|_| later == OutsideLinks::Skip).map(|(name, _)| format!("skipped tree/{name}"));
+        assert_eq!(notices(attempt(later, usize::MAX)), skipped.collect::<Vec<_>>());
+        check("tree", later);
+    }
+}
+
+#[test]
+fn a_link_through_one_that_the_destination_has_is_skipped() {
+    let (dir, paths, out) = sample();
+    fs::create_dir(out.join("tree")).expect("created");
+    symlink(dir.path(), out.join("tree/mine")).and_then(|()| symlink("sub", out.join("tree/near"))).expect("linked");
+    for (name, to) in [("a", "mine"), ("b", "a/private"), ("c", "near/run")] {
+        symlink(to, paths[0].join(name)).expect("linked");
+    }
+    assert_eq!(notices(transfer(&paths, &out, true)), ["skipped tree/a", "skipped tree/b"]);
+    assert_eq!(["a", "b", "c", "mine"].map(|name| out.join("tree").join(name).is_symlink()), [false, false, true, true]);
 }
 
 #[test]
