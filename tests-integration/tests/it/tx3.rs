@@ -106,6 +106,9 @@ async fn services_behind_a_nat_are_reached_by_two_commands() -> anyhow::Result<(
     // The relay is found at the node that the command line names.
     let socket = cluster.node("a-1").listeners.operator_socket.clone();
     let named_web = format!("web={web}");
+    let undecided = timeout(DEADLINE, host.tx3(&["expose", &first, "--socket", &socket]).output()).await??;
+    let (_, why) = said(&undecided);
+    ensure!(undecided.status.code() == Some(2) && why.contains("--allow") && why.contains("--anyone"), "{undecided:?}");
     let digest = guest.digest().await?;
     let (exposed, address) = host.expose(&[&first, &named_web, "--allow", &digest, "--socket", &socket]).await?;
     let published: Address = address.parse()?;
@@ -154,7 +157,7 @@ async fn programs_here_reach_a_service_there() -> anyhow::Result<()> {
     let (host, guest) = (Person::new(&cluster, "host")?, Person::new(&cluster, "guest")?);
     let tasks = TaskTracker::new();
     let place = service("it", &tasks).await?;
-    let (_exposed, address) = host.expose(&[&place, "--relay", &relay.to_string()]).await?;
+    let (_exposed, address) = host.expose(&[&place, "--anyone", "--relay", &relay.to_string()]).await?;
 
     let mut forward = guest.tx3(&["connect", &address, "--listen", "127.0.0.1:0"]).spawn()?;
     let mut line = String::new();

@@ -29,6 +29,12 @@ struct Exposed<'a> {
 /// # Errors
 /// [`Failure::Unreachable`] if the relay does not answer at the start. Later failures are retried indefinitely.
 pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    if args.allow.is_empty() && !args.anyone {
+        return Err(Failure::Usage(
+            "choose who may connect: --allow DIGEST for each peer, as printed there by `causeway tx3 digest`, or --anyone"
+                .to_owned(),
+        ));
+    }
     let (services, replace) = (named(&args.services)?, args.replace);
     let relay = match (args.relay, &settings.tx3_relay) {
         (Some(relay), _) => relay,
@@ -39,17 +45,13 @@ pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Outp
     };
     let names = || services.keys().map(String::as_str).filter(|name| !name.is_empty());
     let mut peer = peer(&args.identity, relay.digest.is_none(), settings)?.offer(names());
-    let is_open = args.allow.is_empty();
-    if !is_open {
+    if !args.anyone {
         peer = peer.admit(args.allow);
     }
     let (protocols, file) = (names().chain([""]).map(checked_name).collect(), identity_file(&args.identity, settings)?);
     let mut target = Target::register_unique(peer, protocols, &relay, &file, replace, false).await?;
 
     let (interrupted, tasks, cancel) = (interrupted()?, TaskTracker::new(), CancellationToken::new());
-    if is_open {
-        note("anyone who knows your digest can connect: restrict that with --allow, or use `causeway expose`");
-    }
     let address = target.address().to_string();
     let shown = services.iter().map(|(name, place)| (name.as_str(), place.as_str())).collect();
     output.one(&Exposed { address: address.clone(), services: shown }, || address.clone())?;

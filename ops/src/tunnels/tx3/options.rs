@@ -31,10 +31,12 @@ pub(crate) struct ExposeArgs {
     /// [default: the node at --socket or --endpoint].
     #[arg(long, value_name = "ADDRESS", value_parser = parse_relay_address)]
     pub(crate) relay: Option<Address>,
-    /// Allow only the peer with this digest, from `causeway tx3 digest`; repeatable [default: anyone who knows the
-    /// address].
+    /// Allow only the peer with this digest, from `causeway tx3 digest`; repeatable. Required without --anyone.
     #[arg(long, value_name = "DIGEST", allow_hyphen_values = true)]
     pub(crate) allow: Vec<CertDigest>,
+    /// Allow every peer. The address is no secret, so the services must authenticate their users.
+    #[arg(long, conflicts_with = "allow")]
+    pub(crate) anyone: bool,
     /// The peer's identity.
     #[command(flatten)]
     pub(crate) identity: IdentityArgs,

@@ -30,7 +30,7 @@ async fn an_invitation_works_on_a_closed_fleet_until_it_is_revoked() -> anyhow::
     let (mut revoked, mut kept) = (guest.spawn(&["connect", &address])?, guest.spawn(&["connect", &bobs_address])?);
     round_trip(&mut revoked).await?;
     round_trip(&mut kept).await?;
-    let uninvited = ["tx3", "expose", &service.address, "--relay", &other_node];
+    let uninvited = ["tx3", "expose", "--anyone", &service.address, "--relay", &other_node];
     failed_with(&guest.run(&uninvited, b"").await?, "CAUSEWAY_TLS_CA")?;
     failed_with(&guest.trusting(&cluster).run(&uninvited, b"").await?, "causeway login")?;
 
@@ -124,10 +124,10 @@ async fn dedicated_listeners_stay_off_the_derp_port_when_tunnels_are_enabled() -
     let mut inside = User::new(cluster.dir(), "inside")?;
     std::fs::create_dir_all(inside.home.join(".config/causeway"))?;
     std::fs::write(inside.home.join(".config/causeway/config.toml"), "tls_ca = 'missing.pem'")?;
-    let unpinned = ["tx3", "expose", &service.address, "--relay", &a.listeners.derp];
+    let unpinned = ["tx3", "expose", "--anyone", &service.address, "--relay", &a.listeners.derp];
     failed_with(&inside.run(&unpinned, b"").await?, "configuration file: tls_ca")?;
     inside.environment.push(("HTTPS_PROXY", "gopher://127.0.0.1:1".to_owned()));
-    let (_private, address) = inside.start(&["tx3", "expose", &service.address, "--relay", &a.tx3]).await?;
+    let (_private, address) = inside.start(&["tx3", "expose", "--anyone", &service.address, "--relay", &a.tx3]).await?;
     let digest = address.parse::<causeway_client::tx3::Address>()?.digest.context("a digest")?;
     let connect = async |at: &str| user.run(&["tx3", "connect", &format!("tx3-rst://{at}/{digest}")], b"").await;
     let other_listener = b.tx3.split('/').nth(2).context("a host")?;
@@ -143,7 +143,7 @@ async fn dedicated_listeners_stay_off_the_derp_port_when_tunnels_are_enabled() -
         let output = connect(derp_port).await?;
         ensure!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     }
-    let uninvited = ["tx3", "expose", &service.address, "--identity", "other.pem", "--relay", &a.listeners.derp];
+    let uninvited = ["tx3", "expose", "--anyone", &service.address, "--identity", "other.pem", "--relay", &a.listeners.derp];
     failed_with(&user.run(&uninvited, b"").await?, "causeway login")?;
     failed_with(&user.run(&["turbo", "connect", &a.listeners.derp, "derp"], b"").await?, "turbo.on_derp_port")?;
     cluster.finish(&["a-1", "b-1"], &Expected::default()).await

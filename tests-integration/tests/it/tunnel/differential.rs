@@ -225,7 +225,7 @@ async fn on_every_route(test: impl AsyncFn(Route<'_>) -> anyhow::Result<()>) -> 
     let user = User::new(cluster.dir(), "user")?.trusting(&cluster);
     user.login(&invite(&cluster, "user", Some(&node.listeners.derp)).await?).await?;
     let (exposed, address) = user.start(&["expose", &place(0)?]).await?;
-    let (tx3_exposed, tx3_address) = user.start(&["tx3", "expose", &place(1)?, "--relay", &node.tx3]).await?;
+    let (tx3_exposed, tx3_address) = user.start(&["tx3", "expose", "--anyone", &place(1)?, "--relay", &node.tx3]).await?;
     let commands = [
         (vec!["connect", &address], vec![exposed]),
         (vec!["tx3", "connect", &tx3_address], vec![tx3_exposed]),

@@ -64,7 +64,7 @@ impl Stream {
     async fn open(kind: Kind, user: &User, relay: &str, service: Service, data: Vec<u8>, offset: usize) -> anyhow::Result<Self> {
         let (mut ends, exposed) = match kind {
             Kind::Tx3 => {
-                let (exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", relay]).await?;
+                let (exposed, address) = user.start(&["tx3", "expose", "--anyone", &service.address, "--relay", relay]).await?;
                 (vec![user.spawn(&["tx3", "connect", &address])?], Some(exposed))
             }
             Kind::Turbo => (vec![user.spawn(&["turbo", "connect", relay, "echo"])?], None),
@@ -219,7 +219,7 @@ async fn a_drain_reports_the_stream_that_it_cuts_at_its_deadline() -> anyhow::Re
     let (cluster, service) =
         (Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0", "tx3.on_derp_port=true"]).await?, Service::start().await?);
     let (relay, user) = (&cluster.node("b-1").listeners.derp, User::new(cluster.dir(), "user")?.trusting(&cluster));
-    let (_exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", relay]).await?;
+    let (_exposed, address) = user.start(&["tx3", "expose", "--anyone", &service.address, "--relay", relay]).await?;
     let mut connect = user.spawn(&["tx3", "connect", &address])?;
     round_trip(&mut connect).await?;
 

@@ -57,7 +57,8 @@ async fn https_proxy_is_the_only_way_out() -> anyhow::Result<()> {
     all_commands_work(&user, &invite(&cluster, "user", Some("a-1.causeway.test")).await?).await?;
 
     let service = Service::start().await?;
-    let (_exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", "a-1.causeway.test"]).await?;
+    let (_exposed, address) =
+        user.start(&["tx3", "expose", "--anyone", &service.address, "--relay", "a-1.causeway.test"]).await?;
     let output = user.run(&["tx3", "connect", &address], b"").await?;
     succeeded(&output)?;
     ensure!(output.stdout == TRAILER, "{output:?}");
@@ -113,12 +114,12 @@ async fn the_tx3_listener_reads_the_proxy_protocol() -> anyhow::Result<()> {
         }
     });
     let (user, service) = (User::new(cluster.dir(), "user")?, Service::start().await?);
-    let (_exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", &balanced]).await?;
+    let (_exposed, address) = user.start(&["tx3", "expose", "--anyone", &service.address, "--relay", &balanced]).await?;
     succeeded(&user.run(&["tx3", "connect", &address], b"").await?)?;
     let closed = causeway_tests_integration::ports::spare(Ipv4Addr::LOCALHOST)?.to_string();
     // The target names the initiator when it cannot serve it.
     let (mut refusing, address) =
-        user.start(&["tx3", "expose", &closed, "--identity", "other.pem", "--relay", &balanced]).await?;
+        user.start(&["tx3", "expose", "--anyone", &closed, "--identity", "other.pem", "--relay", &balanced]).await?;
     failed_with(&user.run(&["tx3", "connect", &address], b"").await?, "service does not answer")?;
     let mut line = String::new();
     while !line.contains("failed to forward") {
@@ -138,7 +139,7 @@ async fn two_hundred_connections_at_once_are_all_served() -> anyhow::Result<()> 
     let (node, user) = (cluster.node("a-1"), User::new(cluster.dir(), "user")?.trusting(&cluster));
     user.login(&invite(&cluster, "user", None).await?).await?;
     let (_exposed, address) = user.start(&["expose", &service.address]).await?;
-    let (_by_tx3, tx3) = user.start(&["tx3", "expose", &service.address, "--relay", &node.tx3]).await?;
+    let (_by_tx3, tx3) = user.start(&["tx3", "expose", "--anyone", &service.address, "--relay", &node.tx3]).await?;
     for command in [&["connect", &address][..], &["tx3", "connect", &tx3], &["turbo", "connect", &node.listeners.derp, "echo"]] {
         let mut forwarder = user.spawn(&[command, &["--listen", "127.0.0.1:0"]].concat())?;
         let line = read_line(forwarder.stderr.as_mut().context("piped")?).await?;

@@ -24,7 +24,9 @@ async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<
             anyhow::Ok(User { programs: releases[release].clone(), ..User::new(cluster.dir(), name)?.trusting(&cluster) })
         };
         let (alice, bob, node) = (user("alice", listening)?, user("bob", connecting)?, cluster.node("a-1"));
-        let (_exposed, address) = alice.start(&["tx3", "expose", &service.address, "--relay", &node.tx3]).await?;
+        let digest = String::from_utf8(bob.run(&["tx3", "digest"], b"").await?.stdout)?;
+        let (_exposed, address) =
+            alice.start(&["tx3", "expose", &service.address, "--allow", digest.trim(), "--relay", &node.tx3]).await?;
         let ca = cluster.ready().ca_file.display().to_string();
         for command in [&["tx3", "connect", &address][..], &["turbo", "connect", &node.turbotunnel, "echo", "--tls-ca", &ca]] {
             let output = bob.run(command, b"hello").await?;

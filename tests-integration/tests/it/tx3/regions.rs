@@ -119,7 +119,7 @@ async fn an_address_stays_good_when_the_node_that_printed_it_is_gone() -> anyhow
     let place = service("it", &tasks).await?;
     wait_for_places(&cluster, "b-1", "").await?;
     let socket = cluster.node("b-1").listeners.operator_socket.clone();
-    let (_exposed, address) = host.expose(&[&place, "--socket", &socket]).await?;
+    let (_exposed, address) = host.expose(&[&place, "--anyone", "--socket", &socket]).await?;
     let published: Address = address.parse()?;
     ensure!(
         published.places().len() == REGIONS.len() && published.places()[0] == relay(&cluster, "b-1")?.places()[0],
