@@ -76,9 +76,6 @@ pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(),
         note("this node runs an older release, which does not list active tunnels");
     }
     let ActiveTunnels { tunnels, unanswered } = active.unwrap_or_default();
-    if !unanswered.is_empty() {
-        note(&format!("these nodes have not listed their tunnels: {}", unanswered.join(", ")));
-    }
     let terms_of = |name: &String| {
         let expires_at_us = terms.get(name).and_then(|terms| terms.expires_at_us);
         Credential { name: name.clone(), expires_at_us, expired: expires_at_us.is_some_and(|at| at <= now_us) }
@@ -86,11 +83,16 @@ pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(),
     let active = |ActiveTunnel { invitation, node, digest, registered_us }| Active { invitation, node, digest, registered_us };
     let (terms, active) = (invitations.iter().map(terms_of).collect(), tunnels.into_iter().map(active).collect());
     let view = View { enabled, invitations, terms, expiring, orphaned, active, unanswered };
-    Ok(output.one(&view, || {
+    output.one(&view, || {
         let header = ["ACTIVE TUNNEL", "NODE", "SINCE (UTC)", "DIGEST"];
         let active = Table::of(header, &view.active, |Active { invitation, node, digest, registered_us }| {
             [invitation.clone(), node.clone(), timestamp(*registered_us), digest.clone()]
         });
         format!("enabled  {}\n\n{}\n{active}", yes_no(enabled), view.invitation_table())
-    })?)
+    })?;
+    if view.unanswered.is_empty() {
+        return Ok(());
+    }
+    let nodes = view.unanswered.join(", ");
+    Err(Failure::Unreachable(format!("the list of active tunnels is incomplete, because these nodes did not answer: {nodes}")))
 }

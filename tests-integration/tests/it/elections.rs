@@ -73,7 +73,9 @@ async fn changes_outlast_a_killed_leader_and_wait_for_a_quorum_until_the_timeout
     ensure!(given_up.status.code() == Some(4) && said.contains("causeway raft recover"), "{given_up:?}");
 
     cluster.start_node(third).await?;
-    ensure!(waiting.wait().await?.success());
+    // The former leader is still down, so it cannot confirm the change.
+    while !notes.next_line().await?.context("the change was not stored")?.contains("the change is stored") {}
+    ensure!(waiting.wait().await?.code() == Some(4));
     cluster.start_node(leader).await?;
     finish(cluster, &Expected::default()).await
 }

@@ -52,10 +52,12 @@ impl TunnelsService {
     async fn active(&self) -> ActiveTunnels {
         let (nodes, mut active) = (self.0.nodes(), ActiveTunnels::default());
         let lists = join_all(nodes.iter().map(|node| self.active_at(node.id()))).await;
-        for (name, list) in nodes.iter().map(|node| &node.record.name).zip(lists) {
+        for (node, list) in nodes.iter().zip(lists) {
+            let name = &node.record.name;
             match list {
                 Some(list) => active.tunnels.extend(list.into_iter().map(|tunnel| ActiveTunnel { node: name.clone(), ..tunnel })),
-                None => active.unanswered.push(name.clone()),
+                // A node outside the fleet has no invitations.
+                None => active.unanswered.extend(node.admitted.then(|| name.clone())),
             }
         }
         active.tunnels.sort_by(|a, b| (&a.invitation, a.registered_us).cmp(&(&b.invitation, b.registered_us)));

@@ -34,6 +34,7 @@ struct Extended {
 
 pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let operator = &mut settings.open().await?;
+    let withdraws = !matches!(command, FleetTunnelCommand::Enable);
     let (status, done) = match command {
         FleetTunnelCommand::Invite { name, network, relay, expires } => {
             let status = operator.tunnels(false).await?;
@@ -47,15 +48,16 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             let status = operator.tunnels(false).await?;
             let name = stored_name(&status, name);
             let expires_at_us = extend(operator, &status, &name, expires.0).await?;
-            if expires_at_us.is_some_and(|new| status.expiry_of(&name).is_none_or(|old| new < old)) {
+            let is_sooner = expires_at_us.is_some_and(|new| status.expiry_of(&name).is_none_or(|old| new < old));
+            if is_sooner {
                 note("warning: the invitation expires sooner than before, because --expires counts from now");
             }
             let done = match expires_at_us {
                 Some(at) => format!("the invitation {name} expires at {} UTC", timestamp(at)),
                 None => format!("the invitation {name} never expires"),
             };
-            warn_of_absent_nodes(operator).await;
-            return Ok(output.one(&Extended { name, expires_at_us }, || done)?);
+            output.one(&Extended { name, expires_at_us }, || done)?;
+            return check_applied(operator, is_sooner).await;
         }
         FleetTunnelCommand::Status => return status::print(operator.tunnels(true).await?, output),
         FleetTunnelCommand::RotateKey { yes } => {
@@ -76,18 +78,28 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             (operator.change_tunnels(Action::Revoke(name)).await?, done)
         }
     };
-    warn_of_absent_nodes(operator).await;
     let TunnelStatus { enabled, invitations, .. } = status;
-    Ok(output.one(&StatusView { enabled, invitations }, || done)?)
+    output.one(&StatusView { enabled, invitations }, || done)?;
+    check_applied(operator, withdraws).await
 }
 
-/// Warns about nodes that do not answer. A node that is cut off from the fleet keeps using its old list of invitations.
-async fn warn_of_absent_nodes(operator: &Operator) {
-    let Ok(TunnelStatus { active: Some(active), .. }) = operator.tunnels(true).await else { return };
-    if !active.unanswered.is_empty() {
-        note(&format!(
-            "warning: these nodes do not answer, and may not apply this change until they reconnect to the fleet: {}",
-            active.unanswered.join(", ")
-        ));
+/// Reports the nodes that do not answer, and fails if the change `withdraws` access. A node that is cut off from the fleet keeps
+/// using its old list of invitations.
+async fn check_applied(operator: &Operator, withdraws: bool) -> Result<(), Failure> {
+    let unanswered = match operator.tunnels(true).await {
+        Ok(status) => status.active.unwrap_or_default().unanswered,
+        Err(_) => vec!["the connected node".to_owned()],
+    };
+    if unanswered.is_empty() {
+        return Ok(());
     }
+    let pending = format!(
+        "the change is stored, but these nodes do not answer, and may not apply it until they reconnect to the fleet: {}",
+        unanswered.join(", ")
+    );
+    if withdraws {
+        return Err(Failure::Unreachable(pending));
+    }
+    note(&format!("warning: {pending}"));
+    Ok(())
 }

@@ -199,7 +199,12 @@ async fn clients_leave_a_relay_that_is_cut_off_or_name_it() -> anyhow::Result<()
 
     invite(&cluster, "unused", None).await?;
     let revoked = cluster.causeway("a-1", &["tunnel", "revoke", "unused"]).await?;
-    ensure!(revoked.status.success() && errors(&revoked).contains("until they reconnect to the fleet: b-1"), "{revoked:?}");
+    ensure!(
+        revoked.status.code() == Some(4) && errors(&revoked).contains("until they reconnect to the fleet: b-1"),
+        "{revoked:?}"
+    );
+    let status = cluster.causeway("a-1", &["tunnel", "status"]).await?;
+    ensure!(status.status.code() == Some(4) && errors(&status).contains("did not answer: b-1"), "{status:?}");
 
     // Now no relay is better than another, and a new address has to lead to the right one.
     proxies.cut("a-1", "c-1").await;
