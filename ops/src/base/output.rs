@@ -46,6 +46,11 @@ impl<'a> Output<'a> {
         self.format
     }
 
+    /// How many rows to print, where 0 means all: the `given` limit, or else `for_table` in a table, and all for programs.
+    pub(crate) fn limit(&self, given: Option<u32>, for_table: u32) -> u32 {
+        given.unwrap_or(if self.format == Format::Table { for_table } else { 0 })
+    }
+
     /// Prints one result: `value` for programs, `human` for people.
     ///
     /// # Errors

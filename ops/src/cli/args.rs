@@ -370,6 +370,9 @@ pub(crate) enum Command {
         /// Print one snapshot and exit.
         #[arg(long)]
         once: bool,
+        /// List only the N busiest clients in a snapshot; 0 lists all [default: 10 in a table, else 0].
+        #[arg(long, value_name = "N", value_parser = crate::base::values::any_number::<u32>)]
+        limit: Option<u32>,
     },
     /// Show the fleet's events and operator actions.
     ///

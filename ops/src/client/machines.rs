@@ -13,7 +13,7 @@ use super::api::{Operator, receive};
 use super::monitor::complete_key;
 use super::names::key_text;
 use crate::base::failure::Failure;
-use crate::base::output::{Table, note, timestamp};
+use crate::base::output::{Table, timestamp};
 use crate::base::short_key::ShortKey;
 use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
 
@@ -69,6 +69,18 @@ impl Unanswered {
             nodes.iter().map(|Self { node, why, .. }| format!("{} ({})", clean_name(node), clean_name(why))).collect();
         (!nodes.is_empty()).then(|| nodes.join(", "))
     }
+}
+
+/// Fails if a report lacks the part of any node.
+pub(crate) fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
+    let (lost, silent): (Vec<_>, Vec<_>) = unanswered.iter().cloned().partition(|node| node.lost);
+    let causes = [("these nodes did not answer", silent), ("records of these nodes are missing", lost)];
+    let causes: Vec<_> =
+        causes.iter().filter_map(|(cause, nodes)| Some(format!("{cause}: {}", Unanswered::list(nodes)?))).collect();
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Unreachable(format!("the report is incomplete, because {}", causes.join(", and "))))
 }
 
 /// Where and why a client last disconnected.
@@ -135,14 +147,15 @@ async fn identify_keys(operator: &Operator, request: FindClientsRequest) -> Hash
     identities(find(operator, request).await.unwrap_or_default().clients)
 }
 
-/// The connected clients of a user or a network. Prints which nodes could not be asked.
-pub(crate) async fn connected(operator: &Operator, user: String, network: String) -> Result<HashMap<Bytes, Identity>, Failure> {
+/// The connected clients of a user or a network, and the nodes that could not be asked.
+pub(crate) async fn connected(
+    operator: &Operator,
+    user: String,
+    network: String,
+) -> Result<(HashMap<Bytes, Identity>, Vec<Unanswered>), Failure> {
     let report =
         find(operator, FindClientsRequest { user, network, connected_only: true, ..FindClientsRequest::default() }).await?;
-    if let Some(nodes) = Unanswered::list(&Unanswered::of(report.unanswered)) {
-        note(&format!("the clients of these nodes are missing, because they did not answer: {nodes}"));
-    }
-    Ok(identities(report.clients))
+    Ok((identities(report.clients), Unanswered::of(report.unanswered)))
 }
 
 /// The state of a machine's login at its control server.

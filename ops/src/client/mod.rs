@@ -2,6 +2,7 @@
 
 pub(crate) mod api;
 pub(crate) mod connection;
+pub(crate) mod listing;
 pub(crate) mod machines;
 pub(crate) mod monitor;
 pub(crate) mod names;

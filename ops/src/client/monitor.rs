@@ -34,6 +34,7 @@ pub(crate) struct FleetClient(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     timeout: Duration,
+    uses_operator_port: bool,
     candidates: Mutex<Candidates>,
     /// Locked during a failover, so that concurrent calls share its result.
     connection: tokio::sync::Mutex<Connection>,
@@ -60,6 +61,7 @@ impl FleetClient {
         let (operator, fleet_id) = open(&target, timeout).await?;
         let client = Self(Arc::new(Shared {
             timeout,
+            uses_operator_port: matches!(target, Target::Endpoint { .. }),
             candidates: Mutex::new(Candidates::new(target, fleet_id)),
             connection: Connection::Open(Arc::new(operator)).into(),
         }));
@@ -79,6 +81,10 @@ impl FleetClient {
         let fleet = self.call(|operator| async move { answer(operator.monitor()?.get_fleet(request).await) }).await?;
         self.candidates().update(&fleet);
         Ok(fleet)
+    }
+
+    pub(super) fn uses_operator_port(&self) -> bool {
+        self.0.uses_operator_port
     }
 
     /// The timeout of each call.
@@ -205,7 +211,7 @@ async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> 
 /// Expands the shortened key `typed` to the full key of a connected or recently refused client, if one matches.
 pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
     let Some(start) = ShortKey::parse(typed) else { return Ok(None) };
-    let request = monitor::ListClientsRequest { search: start.search(), limit: 1_000, ..Default::default() };
+    let request = monitor::ListClientsRequest { search: start.search(), limit: super::listing::ROWS_MAX, ..Default::default() };
     let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
     let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
     // Check each key again, because the search also matches machine names, which clients choose.

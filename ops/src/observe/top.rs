@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_rpc::wire::monitor::{ClientPage, Fleet, ListClientsRequest};
+use causeway_rpc::wire::monitor::{ClientPage, Fleet};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
@@ -18,6 +18,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{Format, Output};
 use crate::base::signals::interrupted;
 use crate::client::connection::Settings;
+use crate::client::listing;
 use crate::client::monitor::FleetClient;
 
 /// Nodes sample their traffic this often.
@@ -36,8 +37,7 @@ struct Snapshot {
 
 impl Snapshot {
     async fn fetch(client: &FleetClient, limit: u32) -> Result<Self, Failure> {
-        let request = ListClientsRequest { limit, ..ListClientsRequest::default() };
-        let (fleet, busiest) = tokio::try_join!(client.fleet(true), client.clients(request))?;
+        let (fleet, busiest) = tokio::try_join!(client.fleet(true), listing::clients(client, limit))?;
         Ok(Self { fleet, busiest })
     }
 }
@@ -56,10 +56,10 @@ impl Latest {
     }
 }
 
-pub(crate) async fn run(once: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(once: bool, limit: Option<u32>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let client = FleetClient::connect(settings).await?;
     if once || output.format() != Format::Table || !FullScreen::is_available() {
-        let snapshot = Snapshot::fetch(&client, CLIENTS_PRINTED).await?;
+        let snapshot = Snapshot::fetch(&client, output.limit(limit, CLIENTS_PRINTED)).await?;
         return Ok(output.one(&snapshot, || text::plain(&snapshot))?);
     }
     let (sender, latest) = watch::channel(Latest::new(Snapshot::fetch(&client, CLIENTS_ON_SCREEN).await?));

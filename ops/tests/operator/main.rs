@@ -225,6 +225,10 @@ async fn what_a_command_leaves_out_or_risks_is_said_beside_its_result() {
     let keys = at(&socket, &["presence", "ls", "--node", "b-1", "--limit", "2"]).await;
     assert_eq!(stdout(&keys).lines().count(), 3, "a header and two keys: {}", stdout(&keys));
     assert!(stderr(&keys).contains("only the first 2 keys are shown: `--limit 0` lists all"), "{}", stderr(&keys));
+    for (options, lines) in [(&["-otable"][..], 1_001), (&["-ojsonl"], 1_100), (&["-ojsonl", "--limit=3"], 3)] {
+        let listed = at(&socket, &[&["presence", "ls", "--node", "b-1"], options].concat()).await;
+        assert_eq!(stdout(&listed).lines().count(), lines, "{options:?}: {}", stderr(&listed));
+    }
     let all = at(&socket, &["presence", "ls", "--limit", "2"]).await;
     assert_eq!((stdout(&all).lines().count(), stderr(&all)), (2, ""));
     let formed = at(&socket, &["cluster", "init", "--voters", "a-1"]).await;

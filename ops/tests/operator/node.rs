@@ -211,8 +211,9 @@ impl Operator for Node {
         request: Request<v1::ListPresenceRequest>,
     ) -> Result<Response<Self::ListPresenceStream>, Status> {
         let request = request.into_inner();
-        // The node has as many keys as one asks for.
+        // The node has as many keys as one asks for, and 1,100 in all.
         let count = match request.region_id {
+            _ if request.node_id == B_1 && request.limit == 0 => 1_100,
             _ if request.node_id == B_1 => request.limit as usize,
             0 | 902 => 1,
             _ => 0,

@@ -103,6 +103,40 @@ async fn refusals_are_shown_until_the_client_is_admitted(cluster: &Cluster, list
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_tables_are_limited_by_default() -> anyhow::Result<()> {
+    // More than one request may ask for.
+    const STRANGERS: usize = 1_010;
+    let (keys, list) = ([(); 12].map(|()| NodePrivate::generate()), tempfile::NamedTempFile::new()?);
+    std::fs::write(&list, keys.each_ref().map(|key| key.public().to_text()).join("\n"))?;
+    let allow_file = format!("admission.allow_file={}", list.path().display());
+    let cluster = Cluster::start(1, 2, &[r#"admission.sources=["allow_file"]"#, &allow_file]).await?;
+    let mut clients = Vec::new();
+    for key in keys {
+        clients.push(TestClient::connect_as(&cluster, "a-2", key).await?);
+    }
+    for node in ["a-1", "a-2"].into_iter().cycle().take(STRANGERS) {
+        ensure!(TestClient::connect(&cluster, node).await.is_err());
+    }
+    let rows = async |arguments: &[&str], pointer| {
+        let json = cluster.causeway_json("a-1", arguments).await?;
+        let rows = json.pointer(pointer).and_then(Value::as_array).context("a list")?;
+        anyhow::Ok(rows.iter().map(Value::to_string).collect::<BTreeSet<_>>().len())
+    };
+    assert_eq!(rows(&["client", "refusals"], "/refusals").await?, STRANGERS);
+    assert_eq!(rows(&["client", "refusals", "--limit=1001"], "/refusals").await?, 1_001);
+    assert_contains(&run(&cluster, &["client", "refusals"], 0).await?, &["showing 50 of 1,010"]);
+    assert_eq!(rows(&["top"], "/busiest/clients").await?, clients.len());
+    assert_eq!(rows(&["top", "--limit=3"], "/busiest/clients").await?, 3);
+
+    for _ in 0..101 {
+        run(&cluster, &["tunnel", "disable"], 0).await?;
+    }
+    ensure!(rows(&["events"], "").await? > 100 && rows(&["events", "--limit=7"], "").await? == 7);
+    assert_contains(&run(&cluster, &["events"], 0).await?, &["older events are left out"]);
+    cluster.finish(&["a-1", "a-2"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Result<()> {
     let (keys, list) = ([(); 2].map(|()| NodePrivate::generate()), tempfile::NamedTempFile::new()?);
     let [hostile_key, nas_key] = keys.each_ref().map(|key| key.public().to_text());
@@ -146,7 +180,8 @@ async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Resul
     assert_contains(&printed(absent.await?, 3)?, &["last seen on a-2", "is not connected"]);
     assert_contains(&run(&cluster, &["client", "get", "nobody"], 3).await?, &["no machine is named"]);
     cluster.kill("a-2").await?;
-    assert_contains(&run(&cluster, &["client", "refusals"], 0).await?, &["not_listed", "missing: a-2"]);
+    assert_contains(&run(&cluster, &["client", "refusals"], 4).await?, &["not_listed", "did not answer: a-2"]);
+    assert_contains(&run(&cluster, &["presence", "ls", "--user", "eve"], 4).await?, &[&hostile_key, "did not answer: a-2"]);
     for client in ["nas", "nobody"] {
         assert_contains(&run(&cluster, &["client", "get", client], 4).await?, &["did not answer: a-2"]);
     }

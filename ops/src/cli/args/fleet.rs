@@ -213,9 +213,9 @@ pub(crate) enum PresenceCommand {
         /// List only claims in this region (code or ID).
         #[arg(long)]
         region: Option<String>,
-        /// Maximum number of keys; 0 means no limit.
-        #[arg(long, value_name = "N", default_value_t = 1000, value_parser = any_number::<u32>)]
-        limit: u32,
+        /// Maximum number of keys; 0 means no limit [default: 1000 in a table, else 0].
+        #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
+        limit: Option<u32>,
         #[command(flatten)]
         of: SpaceArg,
         #[command(flatten)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::base::values::{ClientArg, number, parse_duration};
+use crate::base::values::{ClientArg, any_number, number, parse_duration};
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
@@ -14,9 +14,9 @@ pub(crate) struct EventsArgs {
     /// Show only events that are at most this old.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) since: Option<Duration>,
-    /// Show only the newest N past events; 0 shows all.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = number::<u32>(0..=1_000_000))]
-    pub(crate) limit: u32,
+    /// Show only the newest N past events; 0 shows all [default: 100 in a table, else 0].
+    #[arg(long, value_name = "N", value_parser = number::<u32>(0..=1_000_000))]
+    pub(crate) limit: Option<u32>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -37,8 +37,8 @@ pub(crate) enum InspectCommand {
     ///
     /// Clients that keep retrying come first. A node forgets a client's refusals when it admits the client.
     Refusals {
-        /// Show at most N rows.
-        #[arg(long, value_name = "N", default_value_t = 50, value_parser = number::<u32>(1..=1_000))]
-        limit: u32,
+        /// Show at most N rows; 0 shows all [default: 50 in a table, else 0].
+        #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
+        limit: Option<u32>,
     },
 }

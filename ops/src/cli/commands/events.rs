@@ -14,6 +14,7 @@ use crate::cli::args::EventsArgs;
 use crate::client::connection::Settings;
 use crate::client::monitor::FleetClient;
 
+const TABLE_ROWS: u32 = 100;
 /// How long a node may hold a request while there are no new events.
 const WAIT_MS: u32 = 25_000;
 /// The pause between requests, which keeps them below the request limit of the operator port.
@@ -24,7 +25,7 @@ pub(super) async fn run(args: &EventsArgs, settings: &Settings, output: &mut Out
     let client = FleetClient::connect(settings).await?;
     let since = args.since.and_then(|age| SystemTime::now().duration_since(UNIX_EPOCH).ok()?.checked_sub(age));
     let since_us = whole_us(since.unwrap_or_default());
-    let request = ListEventsRequest { since_us, limit: args.limit, ..ListEventsRequest::default() };
+    let request = ListEventsRequest { since_us, limit: output.limit(args.limit, TABLE_ROWS), ..ListEventsRequest::default() };
     if !args.follow {
         return list(&client, request, output).await;
     }

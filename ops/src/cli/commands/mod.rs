@@ -157,7 +157,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Policy(command) => policy::run(command, &settings, output).await,
         Command::Budget => usage::run_budget(&settings, output).await,
         Command::Ui { port, bind } => ui::run((bind, port.unwrap_or(0)).into(), &settings, output).await,
-        Command::Top { once } => top::run(once, &settings, output).await,
+        Command::Top { once, limit } => top::run(once, limit, &settings, output).await,
         Command::Events(args) => events::run(&args, &settings, output).await,
         Command::Client(InspectCommand::Refusals { limit }) => refusals::list(limit, &settings, output).await,
         Command::Client(InspectCommand::Get { client }) => client::get(&client, &settings, output).await,

@@ -15,12 +15,13 @@ use crate::base::values::KeyArg;
 use crate::cli::args::{ClientFilter, PresenceCommand, SpaceArg};
 use crate::client::api::Operator;
 use crate::client::connection::{Settings, open_monitored};
-use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
+use crate::client::machines::{self, History, Identity, LastSeen, Unanswered, check_complete};
 use crate::client::names::{Names, node_id_text};
 use crate::observe::presence::{Entry, Space, bytes_of, check_space, number};
 
 /// The maximum number of presence entries or changes whose client names are looked up in one request.
 const BATCH_LEN: usize = 10_000;
+const TABLE_ROWS: u32 = 1_000;
 
 /// An [`Entry`] with the names of its client.
 #[derive(Serialize)]
@@ -86,7 +87,7 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
             let asked = v1::ListPresenceRequest {
                 node_id: find_node(&mut operator, node).await?,
                 region_id: find_region(&mut operator, region).await?,
-                limit,
+                limit: output.limit(limit, TABLE_ROWS),
                 space: number(space),
             };
             list(&mut operator, asked, space, filter, output).await
@@ -170,10 +171,10 @@ async fn list(
 ) -> Result<(), Failure> {
     let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
     let is_filtered = filter != ClientFilter::default();
-    let mut identities = if is_filtered {
+    let (mut identities, unanswered) = if is_filtered {
         machines::connected(operator, filter.user.unwrap_or_default(), filter.network.unwrap_or_default()).await?
     } else {
-        HashMap::new()
+        (HashMap::new(), Vec::new())
     };
     let nodes = if asked.region_id == 0 { Vec::new() } else { Names::fetch(operator).await?.0 };
     // Request one entry more than is shown, to find out whether there are more.
@@ -213,7 +214,7 @@ async fn list(
     if more {
         note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(asked.limit.into())));
     }
-    Ok(())
+    check_complete(&unanswered)
 }
 
 /// Whether `claim` belongs to the node and the region that the request names. `nodes` is needed only for a region.

@@ -1,31 +1,23 @@
 //! `causeway client refusals`: lists the DERP clients that the fleet has recently refused, with the reasons.
 
-use causeway_rpc::wire::monitor::{ListClientsRequest, RefusalPage};
+use causeway_rpc::wire::monitor::RefusalPage;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, count, note, one_line, short_key, timestamp};
 use crate::client::connection::Settings;
-use crate::client::machines::Unanswered;
+use crate::client::listing;
+use crate::client::machines::{Unanswered, check_complete};
 use crate::client::monitor::FleetClient;
 
-pub(super) async fn list(limit: u32, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let client = FleetClient::connect(settings).await?;
-    let page = client.refusals(ListClientsRequest { limit, ..ListClientsRequest::default() }).await?;
-    let page =
-        page.ok_or_else(|| anyhow::anyhow!("this node's release keeps no refusals: upgrade it, or connect to another node"))?;
+const TABLE_ROWS: u32 = 50;
+
+pub(super) async fn list(limit: Option<u32>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let page = listing::refusals(&FleetClient::connect(settings).await?, output.limit(limit, TABLE_ROWS)).await?;
     output.one(&page, || text(&page))?;
     if page.total > page.refusals.len() as u64 {
-        note(&format!(
-            "showing {} of {}: raise --limit, or run `causeway client get KEY`",
-            page.refusals.len(),
-            count(page.total)
-        ));
+        note(&format!("showing {} of {}: `--limit 0` lists all", page.refusals.len(), count(page.total)));
     }
-    let unanswered: Vec<_> = page.unanswered.into_iter().map(Unanswered::from).collect();
-    if let Some(nodes) = Unanswered::list(&unanswered) {
-        note(&format!("the refusals of these nodes are missing: {nodes}"));
-    }
-    Ok(())
+    check_complete(&page.unanswered.into_iter().map(Unanswered::from).collect::<Vec<_>>())
 }
 
 fn text(page: &RefusalPage) -> String {

@@ -12,7 +12,7 @@ use crate::base::output::{Format, Output, Table, bytes, note};
 use crate::cli::args::{By, UsageArgs};
 use crate::client::api::receive;
 use crate::client::connection::Settings;
-use crate::client::machines::Unanswered;
+use crate::client::machines::{Unanswered, check_complete};
 
 /// One row of the usage report. Only the columns of the `--by` grouping are set.
 #[derive(Serialize)]
@@ -104,17 +104,6 @@ pub(super) async fn run(args: &UsageArgs, settings: &Settings, output: &mut Outp
         note("to accept a report without the lost records, add --accept-loss");
     }
     check_complete(&unanswered)
-}
-
-fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
-    let (lost, silent): (Vec<_>, Vec<_>) = unanswered.iter().cloned().partition(|node| node.lost);
-    let causes = [("these nodes did not answer", silent), ("records of these nodes are missing", lost)];
-    let causes: Vec<_> =
-        causes.iter().filter_map(|(cause, nodes)| Some(format!("{cause}: {}", Unanswered::list(nodes)?))).collect();
-    if causes.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::Unreachable(format!("the report is incomplete, because {}", causes.join(", and "))))
 }
 
 async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {

@@ -16,6 +16,7 @@ use self::answer::Answer;
 use self::connecting::Evidence;
 use crate::base::failure::Failure;
 use crate::base::values::ClientArg;
+use crate::client::listing::ROWS_MAX;
 use crate::client::machines::{self, Identity, LastSeen, Login, Unanswered};
 use crate::client::monitor::FleetClient;
 
@@ -89,7 +90,7 @@ impl Diagnosis {
 }
 
 fn exactly(search: String) -> ListClientsRequest {
-    ListClientsRequest { search, exact: true, ..ListClientsRequest::default() }
+    ListClientsRequest { search, exact: true, limit: ROWS_MAX, ..ListClientsRequest::default() }
 }
 
 async fn resolve(client: &FleetClient, typed: &ClientArg) -> Result<NodePublic, Failure> {

@@ -289,6 +289,12 @@ impl IntoLive<Option<ClientArg>> for Option<AnyKeyArg> {
     }
 }
 
+impl IntoLive<Option<u32>> for u32 {
+    fn into_live(self) -> Option<u32> {
+        Some(self)
+    }
+}
+
 impl IntoLive<ClientArg> for AnyKeyArg {
     fn into_live(self) -> ClientArg {
         ClientArg::Key(self)
