@@ -120,19 +120,24 @@ impl Backup {
 /// The flags of `cluster backup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Contents {
-    /// Leave out everything that is sealed. Every release can restore such a backup, without the mesh key.
-    #[arg(long)]
-    settings_only: bool,
-    /// Include the mesh key under a passphrase, so that `causeway init --restore` needs no other file.
-    #[arg(long, conflicts_with = "settings_only")]
-    with_key: bool,
     /// Read the passphrase from the first line of this file, or of standard input for `-` [default: ask twice].
-    #[arg(long, value_name = "FILE", requires = "with_key")]
+    #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-    /// Take the mesh key from this file; needed with --endpoint, signed changes, or a node before 0.4.0.
-    #[arg(long, value_name = "FILE", requires = "with_key")]
+    /// Take the mesh key from this file; needed with --endpoint or signed changes.
+    #[arg(long, value_name = "FILE")]
     mesh_key_file: Option<PathBuf>,
+    /// Leave out the mesh key, and ask for no passphrase. Restoring a lost server then needs your own copy of the key.
+    #[arg(long, conflicts_with_all = KEY_FLAGS)]
+    without_key: bool,
+    /// Leave out the mesh key and everything that is sealed. Every release can restore such a backup.
+    #[arg(long, conflicts_with_all = KEY_FLAGS)]
+    settings_only: bool,
+    /// No effect: the mesh key is included by default.
+    #[arg(long, hide = true)]
+    with_key: bool,
 }
+
+const KEY_FLAGS: [&str; 3] = ["passphrase_file", "mesh_key_file", "with_key"];
 
 /// Where a restore gets the key of a backup.
 #[derive(Debug, clap::Args)]
@@ -140,7 +145,7 @@ pub(crate) struct KeyArgs {
     /// The key that sealed the backup: the mesh key of that time, or a standalone node's standalone.key.
     #[arg(long, value_name = "FILE")]
     mesh_key_file: Option<PathBuf>,
-    /// Use the key in a backup from --with-key, whose passphrase is the first line of this file, or of standard input for `-`.
+    /// Use the key in the backup, whose passphrase is the first line of this file, or of standard input for `-`.
     #[arg(long, value_name = "FILE", conflicts_with = "mesh_key_file")]
     passphrase_file: Option<PathBuf>,
 }
@@ -164,7 +169,7 @@ struct Restored {
 }
 
 pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let Contents { settings_only, with_key, .. } = *contents;
+    let (settings_only, with_key) = (contents.settings_only, !contents.without_key && !contents.settings_only);
     let given_key = contents.mesh_key_file.as_deref().map(Keys::from_file).transpose()?;
     let passphrase = if with_key { Some(passphrase::choose(contents.passphrase_file.as_deref())?) } else { None };
     let mut operator = settings.open().await?;
@@ -176,11 +181,12 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
     let is_stdout = file == "-";
-    let earlier = if is_stdout { None } else { earlier_backup(file, &status.fleet_id)? };
-    let Export { mut sealed, left_out, keys, key_file } = if settings_only {
+    let earlier = if is_stdout { None } else { existing(file)? };
+    let Export { mut sealed, mut left_out, keys, key_file } = if settings_only {
         Export::default()
     } else {
-        let earlier_items = earlier.as_ref().map_or(&[][..], |earlier| &earlier.sealed);
+        let earlier = earlier.as_ref().filter(|earlier| earlier.fleet_id == status.fleet_id);
+        let earlier_items = earlier.map_or(&[][..], |earlier| &earlier.sealed);
         sealed::export(&settings.open_for_replication().await?, earlier_items, with_key && given_key.is_none()).await?
     };
     let may_roll_back = status.feature_level < SEALED_LEVEL;
@@ -188,7 +194,7 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
         sealed.clear();
     }
     let mesh_keys = match passphrase {
-        Some(passphrase) => Some(checked_keys(given_key.or(keys), &sealed)?.encrypt(passphrase)?),
+        Some(passphrase) => Some(checked_keys(given_key.or(keys), &sealed, &mut left_out)?.encrypt(passphrase)?),
         None => None,
     };
     let version = match (with_key, sealed.is_empty()) {
@@ -197,12 +203,10 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
         (false, true) => 1,
     };
     let is_too_new = version > 1 && may_roll_back;
-    match earlier {
-        Some(old) if old.mesh_keys.is_some() && !with_key => copy_aside(file, "had the mesh key")?,
-        Some(old) if old.version == 1 && is_too_new => copy_aside(file, "was a backup that earlier releases can restore")?,
-        Some(old) if !old.sealed.is_empty() && settings_only => copy_aside(file, "had sealed items")?,
-        _ => {}
-    }
+    let gaps: Vec<String> =
+        left_out.iter().map(|what| format!("left out: {what}")).chain((!confirmed).then(|| UNCONFIRMED.to_owned())).collect();
+    let keeps_earlier = !gaps.is_empty() && earlier.is_some_and(|earlier| earlier.left_out.is_empty());
+    let target = &if keeps_earlier { file.with_added_extension("incomplete") } else { file.to_owned() };
     let backup = Backup {
         version,
         mesh_keys,
@@ -224,10 +228,8 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     if is_stdout {
         output.raw(text.as_bytes()).map_err(|error| Failure::from(error).even_if_output_is_closed())?;
     } else {
-        write_atomically(file, &text, if with_key { 0o600 } else { 0o644 })?;
-    }
-    if !confirmed {
-        note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
+        preserve(target, &backup, is_too_new, settings_only)?;
+        write_atomically(target, &text, if with_key { 0o600 } else { 0o644 })?;
     }
     if is_too_new {
         note(
@@ -238,21 +240,28 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     if settings_only {
         note(&format!("not included, because of --settings-only: {SEALED_ITEMS}"));
     }
-    left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
     if !with_key && !backup.sealed.is_empty() {
         let key = if key_file.is_empty() { "the mesh key (usually /etc/causeway/mesh.key)" } else { &key_file };
-        note(&format!("restoring a lost server also needs {key}: keep a copy elsewhere, or take the backup with --with-key"));
+        note(&format!("restoring a lost server also needs {key}: keep a copy elsewhere"));
     }
     note(&format!("not included: {NEVER_INCLUDED}"));
-    if is_stdout {
+    if !is_stdout {
+        output.one(&Saved { file: target, confirmed, left_out: &left_out, with_key }, || format!("{}\n", target.display()))?;
+    }
+    if gaps.is_empty() {
         return Ok(());
     }
-    Ok(output.one(&Saved { file, confirmed, left_out: &left_out, with_key }, || format!("{}\n", file.display()))?)
+    let kept = format!(", so it was written to {}, and {} is unchanged", target.display(), file.display());
+    Err(Failure::Unreachable(format!(
+        "the backup is incomplete{}: {}. Take another when `causeway status` shows all nodes, or evict those that are gone",
+        if keeps_earlier { &kept } else { "" },
+        gaps.join("; ")
+    )))
 }
 
-/// Fails unless a restore could unseal the backup with `keys`.
-fn checked_keys(keys: Option<Keys>, sealed: &[Sealed]) -> anyhow::Result<Keys> {
-    let keys = keys.context("--with-key: this node runs a release before 0.4.0; upgrade it, or add --mesh-key-file")?;
+/// Fails unless a restore could unseal the backup with `keys`. Adds the items of single nodes that it could not to `left_out`.
+fn checked_keys(keys: Option<Keys>, sealed: &[Sealed], left_out: &mut Vec<String>) -> anyhow::Result<Keys> {
+    let keys = keys.context("this node does not export the mesh key: add --mesh-key-file, or --without-key")?;
     let items = sealed::decode(sealed).map_err(anyhow::Error::msg)?;
     let unreadable: Vec<_> = items.iter().filter(|item| keys.unseal(item).is_none()).collect();
     for item in &unreadable {
@@ -260,25 +269,31 @@ fn checked_keys(keys: Option<Keys>, sealed: &[Sealed]) -> anyhow::Result<Keys> {
             !item.node.is_empty() && unreadable.len() < items.len(),
             "no backup was written, because the fleet seals with another key: check --mesh-key-file, or finish the key rotation"
         );
-        note(&format!(
-            "warning: the {} of node `{}` is sealed with an earlier mesh key, which is not included",
-            item.kind, item.node
-        ));
+        left_out.push(format!("the earlier mesh key that seals the {} of node `{}`", item.kind, item.node));
     }
     Ok(keys)
 }
 
-/// The backup of this fleet in `file`, if any. Any other content is first copied aside: a scheduled backup of a
-/// rebuilt fleet must not destroy the one that it is to be restored from.
-fn earlier_backup(file: &Path, fleet_id: &str) -> anyhow::Result<Option<Backup>> {
+/// The backup in `file`, if it holds one. Fails if the file cannot be replaced.
+fn existing(file: &Path) -> anyhow::Result<Option<Backup>> {
+    replaceable(file)?;
+    Ok(read(file).ok())
+}
+
+/// Copies `file` aside if `new` cannot stand in for its content. For example, a scheduled backup of a rebuilt fleet must not
+/// destroy the one that it is to be restored from.
+fn preserve(file: &Path, new: &Backup, is_too_new: bool, settings_only: bool) -> anyhow::Result<()> {
     if !replaceable(file)?.metadata().is_ok_and(|metadata| metadata.len() > 0) {
-        return Ok(None);
+        return Ok(());
     }
-    if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
-        return Ok(Some(earlier));
-    }
-    copy_aside(file, "was not a backup of this fleet")?;
-    Ok(None)
+    let why = match existing(file)?.filter(|old| old.fleet_id == new.fleet_id) {
+        None => "was not a backup of this fleet",
+        Some(old) if old.mesh_keys.is_some() && new.mesh_keys.is_none() => "had the mesh key",
+        Some(old) if old.version == 1 && is_too_new => "was a backup that earlier releases can restore",
+        Some(old) if !old.sealed.is_empty() && settings_only => "had sealed items",
+        Some(_) => return Ok(()),
+    };
+    copy_aside(file, why)
 }
 
 fn replaceable(file: &Path) -> anyhow::Result<PathBuf> {

@@ -26,7 +26,7 @@ const INPUTS: [&str; 4] = ["bad-huge", "bad-device", "bad-fifo", "bad-directory"
 const PREPARE: &str = "umask 077; truncate -s 8G bad-huge; mknod bad-device c 1 5; mkfifo bad-fifo; mkdir bad-directory
     causeway mesh-key new mesh.key; causeway operator-ca new --dir .; causeway operator-ca issue user --role operator --dir .
     echo '[admission]' >policy.toml; causeway tunnel enable; causeway tunnel invite user | causeway login
-    causeway cluster backup backup.toml --with-key --passphrase-file mesh.key
+    causeway cluster backup backup.toml --passphrase-file mesh.key
     causeway derpmap -o json >map.json; printf %064d 1 >nonce
     causeway token join | grep -o 'cwj1:[^ ]*' >token";
 
@@ -63,8 +63,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("init --restore", "--dir node --dry-run"),
     ("init --mesh-key-file", "--restore backup.toml --dir node --dry-run"),
     ("init --passphrase-file", "--restore backup.toml --dir node --dry-run"),
-    ("backup --mesh-key-file", "--with-key"),
-    ("backup --passphrase-file", "--with-key"),
+    ("backup FILE", "--without-key"),
     ("join --link-token-file", "--region a --dir node --dry-run"),
     ("join --cert-file", "--region a --key-file user-key.pem --dir node --dry-run"),
     ("join --key-file", "--region a --cert-file user.pem --dir node --dry-run"),
@@ -79,7 +78,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("sync --tls-ca", "--headscale map.yaml"),
     ("send --tls-ca", "--relay 127.0.0.1"),
     ("send --token-file", "--relay 127.0.0.1"),
-    ("tx3 expose --identity", "--relay 127.0.0.1"),
+    ("tx3 expose --identity", "--relay 127.0.0.1 --anyone"),
     ("tx3.identity_file", "--set tx3.listen=127.0.0.1:0"),
     ("tls.cert_file", "--set tls.self_signed=false --set tls.key_file=user-key.pem"),
     ("tls.key_file", "--set tls.self_signed=false --set tls.cert_file=user.pem"),

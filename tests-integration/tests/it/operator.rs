@@ -143,7 +143,7 @@ async fn settings_of_a_fleet_are_kept_in_a_file_and_given_to_another() -> anyhow
         &["derpmap", "apply", &map][..],
         &["operator-ca", "new", "--dir", &ca],
         &["cluster", "access", "--join", "closed", "--operator-ca", &format!("{ca}/operator-ca.pem")],
-        &["cluster", "backup", &backup],
+        &["cluster", "backup", &backup, "--without-key"],
     ] {
         let done = old.causeway("a-1", arguments).await?;
         assert!(done.status.success(), "{arguments:?}: {done:?}");
@@ -158,7 +158,7 @@ async fn settings_of_a_fleet_are_kept_in_a_file_and_given_to_another() -> anyhow
     let done = new.causeway("a-1", &["cluster", "restore", &backup]).await?;
     assert!(done.status.success(), "{done:?}");
     let again = path("again.toml");
-    new.causeway("a-1", &["cluster", "backup", &again]).await?;
+    new.causeway("a-1", &["cluster", "backup", &again, "--without-key"]).await?;
     let (told, kept): (toml::Table, toml::Table) = (std::fs::read_to_string(&again)?.parse()?, text.parse()?);
     assert!(told["fleet_id"] != kept["fleet_id"], "two fleets");
     for key in ["join", "operator_ca", "derp_map"] {
@@ -173,9 +173,9 @@ async fn settings_of_a_fleet_are_kept_in_a_file_and_given_to_another() -> anyhow
 async fn a_backup_of_release_1405f52_is_restored_whole() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &[]).await?;
     let files = [released::dir("0.1.0+1405f52").join("backup.toml"), cluster.dir().join("backup.toml")];
-    for (action, file) in ["restore", "backup"].into_iter().zip(&files) {
-        cluster.causeway_json("a-1", &["cluster", action, file.to_str().expect("a path")]).await?;
-    }
+    let [old, new] = files.each_ref().map(|file| file.to_str().expect("a path"));
+    cluster.causeway_json("a-1", &["cluster", "restore", old]).await?;
+    cluster.causeway_json("a-1", &["cluster", "backup", new, "--without-key"]).await?;
     let [written, restored] = files.map(|file| std::fs::read_to_string(file).unwrap().parse::<toml::Table>().unwrap());
     for key in ["join", "operator_ca", "derp_map"] {
         assert_eq!(restored[key], written[key], "{key}");

@@ -122,7 +122,7 @@ async fn a_rollout_runs_alone_and_can_be_abandoned_or_rolled_back() -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_a_change_counts_the_voters_and_a_backup_warns() -> anyhow::Result<()> {
+async fn without_a_quorum_a_change_counts_the_voters_and_a_backup_is_incomplete() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     cluster.causeway_json("a-1", &["cluster", "raise-level"]).await?;
     let status = cluster.operator("a-1").await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
@@ -132,10 +132,11 @@ async fn without_a_quorum_a_change_counts_the_voters_and_a_backup_warns() -> any
         cluster.kill(&node.name).await?;
     }
     let file = cluster.dir().join("fleet.toml").display().to_string();
-    let (change, backup) = (["cluster", "access", "--join", "closed", "--timeout=8s"], ["cluster", "backup", &file]);
+    let (change, backup) =
+        (["cluster", "access", "--join", "closed", "--timeout=8s"], ["cluster", "backup", &file, "--without-key"]);
     let (change, backup) = tokio::try_join!(cluster.causeway(&leader, &change), cluster.causeway(&leader, &backup))?;
     failed(&change, 4, &["3 voters are available"])?;
-    failed(&backup, 0, &["the backup may lack recent changes"])?;
+    failed(&backup, 4, &["the backup may lack recent changes"])?;
     ensure!(std::fs::read_to_string(&file)?.contains("# Warning: no quorum confirmed"));
     cluster.finish(&[&leader], &Expected::default()).await
 }

@@ -100,7 +100,7 @@ async fn an_operator_changes_the_fleet_through_any_node_and_nobody_else_does() -
     alice.does("a-3", &["policy", "apply", &policy]).await?;
     victor.does("a-3", &["policy", "get"]).await?;
     let backup = alice.file("fleet.toml");
-    alice.does("a-3", &["cluster", "backup", &backup]).await?;
+    alice.does("a-3", &["cluster", "backup", &backup, "--without-key"]).await?;
     ensure!(std::fs::read_to_string(&backup)?.contains("signed_changes = true"));
     refused(&cluster.causeway("a-1", &["cluster", "restore", &backup]).await?, "--cert FILE --key FILE")?;
     alice.does("a-3", &["cluster", "restore", "--overwrite", &backup]).await?;
@@ -168,7 +168,7 @@ async fn a_restore_is_all_or_nothing_and_never_brings_back_a_retired_ca() -> any
     ensure!(grace_seconds(&cluster).await? == 77 && status().await?.signed_changes);
 
     // The backup's CA is retired.
-    let saved = cluster.causeway_json("a-1", &["cluster", "backup", &alice.file("saved.toml")]).await?;
+    let saved = cluster.causeway_json("a-1", &["cluster", "backup", &alice.file("saved.toml"), "--without-key"]).await?;
     ensure!(saved["confirmed"] == true, "{saved}");
     let retired = status().await?.operator_ca_der;
     alice.does_at_socket("a-1", &["cluster", "access", "--operator-ca", &new_ca, "--keep-operator-ca"]).await?;

@@ -134,10 +134,10 @@ impl Serving {
     fn export_keys(&self, caller: &Caller) -> Result<Vec<String>, Status> {
         let keys = if !caller.local {
             Err(
-                "the operator port never reveals the mesh key: take the backup on the server or with --ssh, or add --mesh-key-file",
+                "the operator port never reveals the mesh key: take the backup on the server or with --ssh, or add --mesh-key-file or --without-key",
             )
         } else if self.parts.status.cluster_with_findings().0.signed_changes {
-            Err("a fleet that requires signed changes does not reveal its mesh key: add --mesh-key-file")
+            Err("a fleet that requires signed changes does not reveal its mesh key: add --mesh-key-file or --without-key")
         } else {
             let (key, next) = self.mesh_keys.given();
             Ok(std::iter::once(key).chain(next).map(|key| key.expose_hex()).collect())

@@ -59,7 +59,14 @@ causeway cluster access --join closed
 # Trust a new operator CA as well as the current one
 causeway cluster access --operator-ca new/operator-ca.pem --keep-operator-ca"
         }
-        "cluster backup" => "causeway cluster backup fleet-settings.toml --with-key",
+        "cluster backup" => {
+            r"
+# Ask for a passphrase
+causeway cluster backup fleet.backup
+
+# In a script
+causeway cluster backup fleet.backup --passphrase-file passphrase"
+        }
         "cluster restore" => "causeway cluster restore fleet-settings.toml",
         "cluster status" => {
             r"
@@ -188,7 +195,7 @@ causeway client get $KEY -o json"
         "client refusals" => {
             r"
 causeway client refusals
-causeway client refusals --limit 1000 -o json"
+causeway client refusals -o json"
         }
         "doctor" => {
             r"
@@ -272,7 +279,7 @@ causeway receive --to ~/Downloads"
         "tx3 expose" => {
             r"
 # Expose SSH; $RELAY is the relay's address (tx3:...)
-causeway tx3 expose 127.0.0.1:22 --relay $RELAY
+causeway tx3 expose 127.0.0.1:22 --relay $RELAY --anyone
 
 # Expose two services to one peer
 causeway tx3 expose ssh=127.0.0.1:22 web=127.0.0.1:80 \

@@ -71,8 +71,9 @@ pub(crate) enum ClusterCommand {
     ///
     /// The file contains the DERP map settings, the join and signing policies and the operator CA. The policy, link tokens,
     /// invitations, relay keys, self-signed certificates and the nodes' configuration are in it too, sealed with the mesh key.
+    /// That key is included under a passphrase, so that `causeway init --restore` needs no other file.
     Backup {
-        /// File to write, or `-` for standard output; replaced if it exists.
+        /// File to write, or `-` for standard output. An incomplete backup goes to FILE.incomplete if FILE has a complete one.
         file: PathBuf,
         #[command(flatten)]
         contents: Contents,

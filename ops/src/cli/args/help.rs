@@ -120,7 +120,14 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (3, "The network is unknown"),
             (4, "A node did not answer, or records are missing; the rest is printed"),
         ],
-        "budget" => &[(0, "The report is complete"), (2, "Invalid usage"), (4, "A node did not answer; the rest is printed")],
+        "budget" | "client refusals" | "tunnel status" => {
+            &[(0, "The report is complete"), (2, "Invalid usage"), (4, "A node did not answer; the rest is printed")]
+        }
+        "cluster backup" => &[
+            (0, "The backup is complete"),
+            (2, "Invalid usage, or the passphrase is missing or weak"),
+            (4, "A node did not answer, or there is no quorum; the rest is written"),
+        ],
         "client get" => &[
             (0, "The client is connected"),
             (2, "Invalid usage, or the name is ambiguous"),

@@ -1,5 +1,6 @@
 //! Reads a backup's passphrase from a file or from the terminal.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -14,19 +15,21 @@ use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::{prompt, text};
 
-/// A shorter passphrase gets a warning.
-const SHORT_LEN: usize = 8;
+/// The fewest characters, and the fewest different ones, in the passphrase of a new backup.
+const LEN_MIN: usize = 8;
+const DISTINCT_MIN: usize = 4;
 
 /// The first line of `file`, or else what the operator types.
 pub(super) fn read(file: Option<&Path>) -> Result<SecretString, Failure> {
     file.map_or_else(|| ask("Passphrase of the backup: "), |file| Ok(read_file(file)?.0))
 }
 
-/// Reads the passphrase for a new backup. At a terminal it asks twice. It warns about input that is probably not the intended
-/// passphrase.
+/// Reads the passphrase for a new backup. At a terminal it asks twice. It refuses a weak passphrase, and warns about input that is
+/// probably not the intended one.
 pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
     let passphrase = if let Some(file) = file {
         let (passphrase, has_more) = read_file(file)?;
+        check_strength(&passphrase).map_err(|weak| weak.in_input(format!("--passphrase-file {}", file.display())))?;
         if has_more {
             note(&format!(
                 "warning: --passphrase-file {}: the passphrase is the first line, even if that is a comment, and the other lines \
@@ -35,8 +38,15 @@ pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
             ));
         }
         passphrase
+    } else if !prompt::is_interactive() {
+        return Err(Failure::Usage(
+            "no backup was written, because there is no terminal to ask for the passphrase that protects the mesh key: pass \
+             --passphrase-file FILE, or --without-key if you keep a copy of the key elsewhere"
+                .to_owned(),
+        ));
     } else {
         let passphrase = read(None)?;
+        check_strength(&passphrase)?;
         if ask("Repeat it: ")?.expose_secret() != passphrase.expose_secret() {
             return Err(Failure::Usage("the passphrases differ, so no backup was written".to_owned()));
         }
@@ -48,13 +58,18 @@ pub(super) fn choose(file: Option<&Path>) -> Result<SecretString, Failure> {
     } else if !text.is_ascii() {
         note("warning: another keyboard may encode the passphrase's accents differently, so keep it in a file");
     }
-    if text.trim().chars().count() < SHORT_LEN {
-        note(&format!(
-            "warning: the passphrase has fewer than {SHORT_LEN} characters, so anyone who gets this backup can guess it and read the \
-             mesh key: use a longer one"
-        ));
-    }
     Ok(passphrase)
+}
+
+fn check_strength(passphrase: &SecretString) -> Result<(), Failure> {
+    let characters = || passphrase.expose_secret().trim().chars();
+    if characters().count() >= LEN_MIN && characters().collect::<BTreeSet<_>>().len() >= DISTINCT_MIN {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "the passphrase is too easy to guess, so no backup was written: use at least {LEN_MIN} characters, {DISTINCT_MIN} of them \
+         different"
+    )))
 }
 
 /// The first line, and whether any other has text.
@@ -99,6 +114,23 @@ fn read_line(question: &str) -> anyhow::Result<Zeroizing<String>> {
             (KeyCode::Tab, _) => line.push('\t'),
             (KeyCode::Char(typed), false) => line.push(typed),
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weak_passphrase_opens_a_backup_but_protects_no_new_one() {
+        let file = tempfile::NamedTempFile::new().expect("created");
+        for (text, is_strong) in
+            [("a", false), ("seven 7", false), ("   abcd   ", false), ("äöüß", false), ("abababab", false), ("eight 88", true)]
+        {
+            std::fs::write(&file, text).expect("written");
+            assert_eq!(choose(Some(file.path())).is_ok(), is_strong, "{text}");
+            assert_eq!(read(Some(file.path())).expect("accepted").expose_secret(), text);
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) async fn export(operator: &Operator, earlier: &[Sealed], with_keys: b
             |old: &&Sealed| old.node == node && !sealed.iter().any(|new| (&new.node, &new.kind) == (&node, &old.kind));
         let kept: Vec<Sealed> = earlier.iter().filter(is_lacking).cloned().collect();
         let what = if node.is_empty() { why } else { format!("the keys of node `{node}`: {why}") };
-        left_out.push(if kept.is_empty() { what } else { format!("{what} (the file keeps its earlier copy)") });
+        left_out.push(if kept.is_empty() { what } else { format!("{what} (copied from the earlier backup)") });
         sealed.extend(kept);
     }
     Ok(Export { sealed, left_out, keys: Keys::from_hex(mesh_keys.iter().map(String::as_str)), key_file })

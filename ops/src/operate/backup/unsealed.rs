@@ -52,7 +52,7 @@ impl Unsealed {
         backup.operator_ca().map_err(|why| wrong(&why))?;
         let keys = backup.keys(file, key)?;
         if !items.is_empty() && keys.sealer_of(&items).is_none() {
-            let problem = if keys.0.is_empty() { "was taken without --with-key" } else { "was sealed with another key" };
+            let problem = if keys.0.is_empty() { "does not include the mesh key" } else { "was sealed with another key" };
             return Err(wrong(&format!(
                 "{problem}: pass --mesh-key-file with a copy of the fleet's /etc/causeway/mesh.key of that time, or of a standalone \
                  node's standalone.key"

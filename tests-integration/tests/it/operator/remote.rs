@@ -165,7 +165,7 @@ async fn the_audit_names_who_exports_a_backup() -> anyhow::Result<()> {
     let mut remote = Credentials::trusted(&cluster).await?.command(&causeway, &cluster, "a-1", &["cluster", "backup"]);
     remote.arg(file("two.toml"));
     for (mut command, who) in [(local, r#"(claimed: "alice via sudo")"#), (remote, r#"certificate "me" from"#)] {
-        let done = command.env("SUDO_USER", "alice").output().await?;
+        let done = command.arg("--without-key").env("SUDO_USER", "alice").output().await?;
         ensure!(done.status.success(), "{done:?}");
         let events = cluster.causeway_json("a-1", &["events"]).await?;
         let export = super::list(&events).iter().rfind(|event| event["code"] == "export_backup");

@@ -31,7 +31,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.stop().await?;
     fs::remove_dir_all(data.join("raft"))?;
     let (node, backup) = (start().await?, write(dir, "backup.toml", "")?);
-    expect(&node.causeway(&["cluster", "backup", &backup]).await?, 0, "standalone.key")?;
+    expect(&node.causeway(&["cluster", "backup", &backup, "--without-key"]).await?, 0, "standalone.key")?;
     let key = dir.join("kept.key").display().to_string();
     fs::copy(data.join("standalone.key"), &key)?;
     node.stop().await?;
@@ -42,7 +42,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.said(&["policy", "apply", &write(dir, "open.toml", "limits.connections_per_key = 9")?]).await?;
     let link = format!("{backup}.link");
     std::os::unix::fs::symlink(&backup, &link)?;
-    expect(&node.causeway(&["cluster", "backup", &link]).await?, 0, "is kept as")?;
+    expect(&node.causeway(&["cluster", "backup", &link, "--without-key"]).await?, 0, "is kept as")?;
     let (open, backup) = (backup.clone(), format!("{backup}.old1"));
     expect(
         &node.causeway(&["cluster", "restore", &backup, "--overwrite"]).await?,
@@ -75,9 +75,18 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
     let (backup, tls) = (write(cluster.dir(), "backup.toml", "")?, cluster.node_dir("b-1").join("data/tls"));
     let certificate = files_below(&tls)?.pop().context("a certificate")?;
     let before = fs::read(&certificate)?;
-    ensure!(cluster.causeway_json("a-1", &["cluster", "backup", &backup]).await?["left_out"] == json!([]));
+    let passphrase = write(cluster.dir(), "passphrase", "correct horse")?;
+    let save = async |file: &str| cluster.causeway("a-1", &["cluster", "backup", file, "--passphrase-file", &passphrase]).await;
+    expect(&save(&backup).await?, 0, "")?;
+    let complete = fs::read_to_string(&backup)?;
+    ensure!(complete.contains("mesh_keys") && !complete.contains("left_out"), "{complete}");
     cluster.kill("b-1").await?;
-    expect(&cluster.causeway("a-1", &["cluster", "backup", &backup]).await?, 0, "left out: the keys of node `b-1`")?;
+    let first = cluster.dir().join("first.toml").display().to_string();
+    for file in [&backup, &backup, "-", &first, &first] {
+        expect(&save(file).await?, 4, "left out: the keys of node `b-1`")?;
+    }
+    ensure!(fs::read_to_string(&backup)? == complete && fs::read_to_string(&first)?.contains("left_out"));
+    let backup = format!("{backup}.incomplete");
     fs::remove_dir_all(&tls)?;
     cluster.start_node("b-1").await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
@@ -103,7 +112,7 @@ async fn a_backup_warns_and_keeps_its_predecessor_while_a_rollback_could_not_rea
     let node = LoneNode::start(Path::new(&write(dir, "node.toml", &text)?), &["prober.enabled=true".to_owned()], dir).await?;
     node.said(&["cluster", "init", "--expect=1", "--feature-level=6"]).await?;
     let file = write(dir, "backup.toml", "")?;
-    let (full, settings) = (["cluster", "backup", &file], ["cluster", "backup", &file, "--settings-only"]);
+    let (full, settings) = (["cluster", "backup", &file, "--without-key"], ["cluster", "backup", &file, "--settings-only"]);
     let versions = || {
         ["", ".old1", ".old2"].map(|end| {
             let text = fs::read_to_string(format!("{file}{end}")).ok()?;

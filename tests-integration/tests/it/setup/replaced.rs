@@ -83,7 +83,7 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     let (mut fra, mut nyc, join) = two_servers().await?;
     let mut sin = Server::new()?;
     sin.joins(&format!("{join} --region sin"), "sin-1", 903).await?;
-    fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1 && causeway cluster backup saved", 0, "").await?;
+    fra.shell.until("causeway cluster voters fra-1,nyc-1,sin-1 && causeway cluster backup saved --without-key", 0, "").await?;
     let old_pins = fra.pins().await?;
     nyc.stop().await?;
     nyc.shell.run("mv node old", 0, "").await?;

@@ -1,11 +1,11 @@
-//! `cluster backup --with-key` and `init --restore`.
+//! `cluster backup` and `init --restore`.
 
 use causeway_control::testing::released;
 
 use super::*;
 use crate::verify_service::VerifyService;
 
-const BACKUP: &str = "echo 'correct horse' >pass; causeway cluster backup backup --with-key --passphrase-file pass";
+const BACKUP: &str = "echo 'correct horse' >pass; causeway cluster backup backup --passphrase-file pass";
 const RESTORE: &str = "causeway init --restore backup --passphrase-file pass --dir node";
 const MAP: &str = "causeway derpmap -o json";
 
@@ -31,16 +31,21 @@ async fn a_lost_server_returns_with_its_map_entry_policy_link_and_invitations() 
     let map = old.run(MAP, 0, "sha256-raw").await?;
     // In the middle of a key rotation.
     old.run("echo '# mine' >>node/causewayd.toml; causeway mesh-key new node/mesh.key.next; causeway node reload", 0, "").await?;
-    old.run("causeway cluster backup backup --with-key", 2, "--passphrase-file").await?;
-    let doubtful = "printf '# note\\nsecret\\n' >noted; causeway cluster backup noted.backup --with-key --passphrase-file noted";
-    ensure!(old.run(doubtful, 0, "the other lines are ignored").await?.contains("fewer than 8 characters"));
+    for plain in ["backup", "-", "backup --with-key"] {
+        ensure!(old.run(&format!("causeway cluster backup {plain}"), 2, "--passphrase-file").await?.contains("--without-key"));
+    }
+    old.run("echo a | causeway cluster backup backup --passphrase-file -", 2, "at least 8 characters").await?;
+    old.run("test ! -e backup", 0, "").await?;
+    let doubtful =
+        "printf '# a long note\\nsecret\\n' >noted; causeway cluster backup noted.backup --with-key --passphrase-file noted";
+    old.run(doubtful, 0, "the other lines are ignored").await?;
     let opened =
         old.run("causeway init --restore noted.backup --passphrase-file noted --dir other.d", 1, "still answers").await?;
     ensure!(!opened.contains("warning"), "{opened}");
     old.run(&format!("{BACKUP}; grep -f node/mesh.key backup"), 1, "not included").await?;
     old.run(&format!("causeway mesh-key new other; {BACKUP} --mesh-key-file other"), 1, "no backup was written").await?;
     new.run(&copy_backup(&old), 0, "").await?;
-    old.run("causeway cluster backup backup; grep mesh_keys backup.old1", 0, "also needs the mesh key").await?;
+    old.run("causeway cluster backup backup --without-key; grep mesh_keys backup.old1", 0, "also needs the mesh key").await?;
     old.run("causeway init --restore backup --dir other.d", 2, "pass --mesh-key-file").await?;
     old.run(RESTORE, 1, "already has the node fra-1").await?;
     new.run(RESTORE, 1, "fra-1 still answers").await?;
@@ -94,7 +99,10 @@ async fn a_restore_yields_to_survivors_and_its_printed_commands_rebuild_the_flee
     let [(fra, ip), (nyc, _), (new, new_ip), (hs, _)] =
         [Shell::on(network)?, Shell::on(network)?, Shell::on(network)?, Shell::on(network)?];
     let (first, printed) = fra.start(&format!("causeway init {ip} --open --region fra --dir node"), "foreground").await?;
-    let pin = word(&fra.run(&format!("causeway cluster backup early; cp node/mesh.key .; {MAP}"), 0, "").await?, "sha256-raw:")?;
+    let pin = word(
+        &fra.run(&format!("causeway cluster backup early --without-key; cp node/mesh.key .; {MAP}"), 0, "").await?,
+        "sha256-raw:",
+    )?;
     let (second, _) = nyc.start(&format!("causeway join {} --region nyc --dir node", word(&printed, "cwj1:")?), VERIFIED).await?;
     let (linked, _) = hs.start(&format!("causeway link {} --no-names --dir .", word(&printed, "cwl1:")?), "up to date").await?;
     hs.stop(linked).await?;
