@@ -88,7 +88,7 @@ pub(crate) fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
 pub(crate) struct LastSeen {
     node: String,
     pub(crate) at_us: u64,
-    reason: String,
+    pub(crate) reason: String,
 }
 
 impl LastSeen {
@@ -169,9 +169,11 @@ pub(crate) enum Login {
 
 impl Login {
     /// Combines the nodes' reports. The login counts as expired only if no node reports it as valid, because a node that was down
-    /// may have missed a new login.
+    /// may have missed a new login. Only the client's own network counts, because another network's link may list any key.
     fn of(clients: &[Client]) -> Self {
-        match clients.iter().filter_map(|client| client.expired_in.as_deref()).min() {
+        let network = clients.iter().max_by_key(|client| (client.connected, client.last_seen_us)).map(|client| &client.network);
+        let in_network = clients.iter().filter(|client| Some(&client.network) == network);
+        match in_network.filter_map(|client| client.expired_in.as_deref()).min() {
             None => Self::Unknown,
             Some("") => Self::Valid,
             Some(server) => Self::ExpiredIn(clean_name(server)),

@@ -1,4 +1,4 @@
-//! `causeway derpmap sync --names`: pushes the names of Headscale's machines to the fleet.
+//! `causeway derpmap sync --names`: pushes Headscale's machines, with their names and expiry times, to the fleet.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::networks::{Machine, NameList};
 use causeway_rpc::wire::tokens::request::Kind;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::headscale::api::Api;
 use super::job::Job;
@@ -17,11 +17,13 @@ use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 use crate::client::token::TokenClient;
 
-/// How often Headscale is asked between two pushes, so that a new or expired login shows promptly. Each request costs
-/// Headscale a password hash and a line in its log.
+/// How often Headscale is asked between two pushes, so that a deleted or expired machine is disconnected promptly. Each request
+/// costs Headscale a password hash and a line in its log.
 const POLL_PAUSE: Duration = Duration::from_secs(10);
 /// A long list is polled less often: the pause is at least this many times as long as Headscale took.
 const PAUSE_FACTOR: u32 = 50;
+/// The longest interval between two polls, and between two pushes. Nodes enforce an expiry only for 50 s after a push.
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) const NOT_UPDATED: &str = "the machines' names are not updated";
 
@@ -56,10 +58,10 @@ impl NamePusher<'_> {
         }
     }
 
-    /// Pushes the whole list when it changes, and after each `interval` so that new nodes get it. Never returns, because that
-    /// would also stop the map's publication.
+    /// Pushes the whole list when it changes, and after each `interval` to confirm it and so that new nodes get it. Never returns,
+    /// because that would also stop the map's publication.
     pub(super) async fn keep_pushing(&self, interval: Duration, job: &Job) -> Infallible {
-        let mut news = News::default();
+        let (interval, mut news) = (interval.min(INTERVAL_MAX), News::default());
         let retrying = |failure: Failure| format!("{}; retrying", printable(&failure.to_string()));
         let mut pushed = Vec::new();
         let mut due = Instant::now();
@@ -70,7 +72,8 @@ impl NamePusher<'_> {
             match listed {
                 Ok(mut machines) => {
                     machines.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-                    if machines != pushed || asked_at >= due || job.is_failing() {
+                    // Push early if the next poll would come much too late.
+                    if machines != pushed || asked_at + pause * 3 / 4 >= due || job.is_failing() {
                         pushed.clone_from(&machines);
                         due = asked_at + interval;
                         let sent = self.send(machines).await;
@@ -81,14 +84,13 @@ impl NamePusher<'_> {
                         }
                         news.tell(sent.unwrap_or_else(retrying));
                     }
-                    sleep(pause).await;
                 }
                 Err(failure) => {
                     job.failed(NOT_UPDATED, &failure);
                     news.tell(retrying(failure));
-                    sleep(interval).await;
                 }
             }
+            sleep_until(asked_at + pause).await;
         }
     }
 }

@@ -80,7 +80,7 @@ pub(crate) struct SyncArgs {
     /// Keep running, and publish every change.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) watch: bool,
-    /// How often --watch fetches the map and the names.
+    /// How often --watch fetches the map, and the names (those at least every 30 s).
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, requires = "watch")]
     pub(crate) interval: Duration,
     /// Print the change as a diff, without making it.

@@ -103,10 +103,11 @@ async fn an_expiry_shows_between_two_pushes_until_the_next_login() -> anyhow::Re
         .spawn()?;
     wait_for_answer(&cluster, "phone", "never_seen", "tailscale netcheck").await?;
 
-    let phone = TestClient::connect_as(&cluster, "a-1", key.clone()).await?;
+    let mut phone = TestClient::connect_as(&cluster, "a-1", key.clone()).await?;
     headscale.send(list(&key, "2020-01-01T00:00:00.5Z"))?;
     wait_for_answer(&cluster, "phone", "expired", "expired in Headscale").await?;
-    phone.close().await;
+    ensure!(phone.packet_within(DEADLINE).await.is_err(), "the machine stays connected");
+    ensure!(TestClient::connect_as(&cluster, "a-1", key.clone()).await.is_err(), "the machine logs in again");
     wait_for_answer(&cluster, "phone", "expired", "Log in again").await?;
 
     let mut phone = TestClient::connect(&cluster, "a-1").await?;

@@ -3,6 +3,7 @@
 mod headscale;
 mod limits;
 mod names;
+mod revocation;
 mod usage;
 mod wire;
 

@@ -46,7 +46,7 @@ impl Monitor {
         let (networks, now, now_us) = (self.registry.networks().all(), now(), wall_clock_us());
         let wall_us = |at| now_us.saturating_sub(whole_us(now.saturating_duration_since(at)));
         let matching = |refused: RefusedKey| {
-            let machine = networks.iter().find_map(|network| network.machine(&refused.latest.key)).unwrap_or_default();
+            let machine = self.registry.networks().machine(&refused.latest.key, refused.latest.network).unwrap_or_default();
             search.matches(&refused.latest.key, &machine).then_some((refused, machine))
         };
         let describe = |(refused @ RefusedKey { latest, first_at, attempts }, machine): (RefusedKey, Machine)| {

@@ -154,7 +154,8 @@ impl NetworksService {
     /// The network whose machine names are to be set. Refuses the default network if only named networks admit clients.
     pub(super) fn network_for_names(&self, name: &str) -> Result<Arc<Network>, Status> {
         let admitting = self.admission.network_names();
-        if self.fleet.is_some() && name == DEFAULT_NETWORK && admitting.last().is_some_and(|last| last != DEFAULT_NETWORK) {
+        let has_only_named = !admitting.is_empty() && admitting.iter().all(|name| name != DEFAULT_NETWORK);
+        if self.fleet.is_some() && name == DEFAULT_NETWORK && has_only_named {
             let names = admitting.join(", ");
             return Err(Status::invalid_argument(format!(
                 "the default network admits no client: pass --network with one of: {names}"
@@ -175,14 +176,14 @@ impl NetworksService {
         if is_unchanged { done } else { audit::record(caller, "set_names", &details, done) }
     }
 
-    /// Stores the names, and sends them to the nodes whose lists differ.
+    /// Stores the names, and sends them to the nodes whose lists differ. They get them even if this node's disk is full.
     async fn replace_names(&self, list: NameList) -> Result<Report, Status> {
         let (network, list) = (self.network(&list.network)?, Arc::new(list));
-        let stored = Arc::clone(&list);
-        let failed = |error| Status::unavailable(format!("failed to store the names: {error}"));
-        let digest = self.here(move |service| service.pushed.replace(&network, &stored).map_err(failed)).await?;
+        let own = Arc::clone(&list);
+        let (digest, stored) = self.here(move |service| Ok(service.pushed.replace(&network, &own))).await?;
+        let stored = stored.map_err(|error| Status::unavailable(format!("failed to store the names: {error}")));
         self.usage.follow_rosters();
-        let Some(fleet) = &self.fleet else { return Ok(Report::default()) };
+        let Some(fleet) = &self.fleet else { return stored.map(|()| Report::default()) };
         let pass_on = |_, mut node: NetworksClient<PeerChannel>| {
             let (list, digest) = (Arc::clone(&list), digest.clone());
             async move {
@@ -195,7 +196,8 @@ impl NetworksService {
                 node.set_names(stream::iter(chunks)).map_ok(Response::into_inner).await
             }
         };
-        Ok(joined(ask_all(fleet, BULK, &pass_on).await))
+        let report = joined(ask_all(fleet, BULK, &pass_on).await);
+        stored.map(|()| report)
     }
 }
 
@@ -310,9 +312,12 @@ impl networks_server::Networks for NetworksService {
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {
         let network = self.network(&request.get_ref().network)?;
-        // The node that receives a list of names requests this digest from all others, so the request shows that a list was just
-        // pushed.
-        self.pushed.note_push(&network);
-        self.here(move |service| Ok(Response::new(NamesDigest { digest: service.pushed.digest(&network) }))).await
+        self.here(move |Self { pushed, fleet, .. }| {
+            // The node that receives a list of names requests this digest from all others, so a request on the mesh port shows
+            // that a list was just pushed.
+            let digest = if fleet.is_none() { pushed.confirm(&network) } else { pushed.digest(&network) };
+            Ok(Response::new(NamesDigest { digest }))
+        })
+        .await
     }
 }

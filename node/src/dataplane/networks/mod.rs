@@ -22,12 +22,13 @@ use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::limits::shared_rate::SharedRate;
 pub(crate) use egress::{Datagrams, Egress, frame_header_len};
 pub(crate) use meter::{Client, Direction, Membership, Meter, Reading};
 pub(crate) use metered::Metered;
 use metrics::{NetworkCounters, NetworkMetrics};
-pub(crate) use roster::{Expiry, Machine, Roster, SharedRoster};
+pub(crate) use roster::{Expiry, LinkReport, Machine, Roster, SharedRoster};
 
 /// The configuration of a network, apart from its admission sources.
 #[derive(Clone, Debug)]
@@ -78,6 +79,8 @@ pub(crate) struct Network {
     pub(crate) counters: NetworkCounters,
     /// The names that an operator has pushed.
     pushed: SharedRoster,
+    /// Until when `pushed` counts as the link's current list. `None` if no list has been pushed.
+    pushed_valid_until: Mutex<Option<Instant>>,
     current: ArcSwap<Current>,
 }
 
@@ -90,6 +93,7 @@ impl Network {
             egress: Arc::clone(egress),
             counters: metrics.of(key),
             pushed: SharedRoster::default(),
+            pushed_valid_until: Mutex::default(),
             current: ArcSwap::from_pointee(Current { name: key.to_owned(), ..Current::default() }),
         })
     }
@@ -115,6 +119,17 @@ impl Network {
     /// The network's lists of machine names, the preferred one first.
     pub(crate) fn rosters(&self) -> Vec<Arc<Roster>> {
         std::iter::once(&self.pushed).chain(&self.current.load().rosters).map(|roster| roster.load_full()).collect()
+    }
+
+    /// The pushed list, while the link keeps confirming it.
+    pub(crate) fn link_report(&self) -> Option<LinkReport> {
+        let valid_until = self.pushed_valid_until.lock().filter(|until| now() < *until)?;
+        Some(LinkReport { machines: self.pushed.load_full(), valid_until })
+    }
+
+    /// Whether the last pushed list has the key, however old that list is. `None` if there is no list.
+    pub(crate) fn was_reported(&self, key: &NodePublic) -> Option<bool> {
+        self.pushed_valid_until.lock().map(|_| self.pushed.load().contains_key(key))
     }
 
     /// The machine with this key, according to this network's sources.
@@ -246,6 +261,13 @@ impl Networks {
         all.sort_by_cached_key(|network| network.name());
         all.push(Arc::clone(&self.default));
         all
+    }
+
+    /// The machine with this key, according to the network `preferred`, or else the default network, or else any other.
+    pub(crate) fn machine(&self, key: &NodePublic, preferred: Option<NetworkId>) -> Option<Machine> {
+        let in_network = |id| self.get(id)?.machine(key);
+        let in_any = || self.all().iter().find_map(|network| network.machine(key));
+        preferred.and_then(in_network).or_else(|| in_network(NetworkId::DEFAULT)).or_else(in_any)
     }
 
     /// Starts to count the traffic of `client`.

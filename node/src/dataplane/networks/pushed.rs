@@ -1,11 +1,13 @@
 //! Stores the machine names that `causeway derpmap sync --names` pushes: one file per network, with an encoded `NameList`.
+//!
+//! A file's modification time is when its list was last confirmed, so a restart neither ends nor extends the list's validity.
 
 use std::collections::HashMap;
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
@@ -17,26 +19,24 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{Expiry, Machine, Network, Networks, Roster};
-use crate::base::lifecycle::clock::now;
+use crate::base::lifecycle::clock::{now, wall_clock};
 
 /// The most machines in one list.
 pub(crate) const MACHINES_MAX: usize = 250_000;
-/// A list counts as stale after this long without a push. `causeway link` pushes every 30 s, unless it cannot read Headscale's
-/// list.
-const STALE_AFTER: Duration = Duration::from_secs(120);
+/// How long a list is valid after a push. `causeway link` pushes every 30 s, unless it cannot read Headscale's list. The limit
+/// leaves a machine that was renewed behind a dead link 10 s to reconnect within a minute.
+const VALID_FOR: Duration = Duration::from_secs(50);
 
 #[derive(Debug)]
 pub(crate) struct PushedNames {
     dir: PathBuf,
     /// The digest of each network's list. The lock also keeps each file and its roster in step.
     digests: Mutex<HashMap<String, Bytes>>,
-    /// When each list was last pushed to the fleet, or else loaded.
-    pushed_at: Mutex<HashMap<String, Instant>>,
 }
 
 impl PushedNames {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { dir: data_dir.join("names"), digests: Mutex::default(), pushed_at: Mutex::default() }
+        Self { dir: data_dir.join("names"), digests: Mutex::default() }
     }
 
     /// Loads the stored names of all networks. Blocks.
@@ -49,7 +49,9 @@ impl PushedNames {
                 Ok((list, digest)) => {
                     network.pushed.replace(roster(&list));
                     digests.insert(network.key.clone(), digest);
-                    self.pushed_at.lock().entry(network.key.clone()).or_insert_with(now);
+                    let confirmed_at = file.metadata().and_then(|metadata| metadata.modified()).ok();
+                    let left = confirmed_at.and_then(|at| VALID_FOR.checked_sub(wall_clock().duration_since(at).ok()?));
+                    *network.pushed_valid_until.lock() = Some(now() + left.unwrap_or_default());
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
@@ -59,27 +61,41 @@ impl PushedNames {
         }
     }
 
-    /// Stores `list`, and applies it. Returns its digest. Blocks.
-    pub(crate) fn replace(&self, network: &Network, list: &NameList) -> io::Result<Bytes> {
+    /// Applies `list`, even if storing it fails. Returns its digest, and whether it is stored. Blocks.
+    pub(crate) fn replace(&self, network: &Network, list: &NameList) -> (Bytes, io::Result<()>) {
         let (mut digests, encoded) = (self.digests.lock(), list.encode_to_vec());
         let digest = digest_of(&encoded);
-        if digests.get(&network.key) != Some(&digest) {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-            atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
-            network.pushed.replace(roster(list));
-            digests.insert(network.key.clone(), digest.clone());
+        if digests.get(&network.key) == Some(&digest) {
+            self.extend(network);
+            return (digest, Ok(()));
         }
-        self.note_push(network);
-        Ok(digest)
+        digests.remove(&network.key);
+        network.pushed.replace(roster(list));
+        *network.pushed_valid_until.lock() = Some(now() + VALID_FOR);
+        let stored = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).and_then(|()| {
+            atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
+            digests.insert(network.key.clone(), digest.clone());
+            Ok(())
+        });
+        (digest, stored)
     }
 
-    pub(crate) fn note_push(&self, network: &Network) {
-        self.pushed_at.lock().insert(network.key.clone(), now());
+    /// Notes that another node has received a push, and returns the digest for it to compare. Blocks.
+    ///
+    /// A list that is no longer valid may be outdated. Its digest is empty, so that the other node sends its own list.
+    pub(crate) fn confirm(&self, network: &Network) -> Bytes {
+        let digests = self.digests.lock();
+        let Some(digest) = digests.get(&network.key).filter(|_| network.link_report().is_some()) else { return Bytes::new() };
+        self.extend(network);
+        digest.clone()
     }
 
-    /// Whether the network has a list that is too old to show which logins have expired.
-    pub(crate) fn is_stale(&self, network: &Network, now: Instant) -> bool {
-        self.pushed_at.lock().get(&network.key).is_some_and(|at| now > *at + STALE_AFTER)
+    /// Renews the validity of the stored list.
+    fn extend(&self, network: &Network) {
+        *network.pushed_valid_until.lock() = Some(now() + VALID_FOR);
+        if let Err(error) = File::open(self.file(network)).and_then(|file| file.set_modified(wall_clock())) {
+            tracing::debug!(%error, "failed to record a push of machine names; after a restart, expiries wait for the next push");
+        }
     }
 
     /// Identifies the stored list; empty if there is none. Blocks.
@@ -109,17 +125,43 @@ fn roster(list: &NameList) -> Roster {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_list_that_nobody_pushes_again_becomes_stale() -> io::Result<()> {
+    #[tokio::test(start_paused = true)]
+    async fn a_list_is_valid_only_while_it_is_confirmed_also_across_a_restart() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
-        let names = PushedNames::new(dir.path());
-        let networks = Networks::default();
+        let (names, networks) = (PushedNames::new(dir.path()), Networks::default());
         let network = networks.default_network();
-        let later = now() + 2 * STALE_AFTER;
-        assert!(!names.is_stale(network, later));
-        names.replace(network, &NameList::default())?;
-        assert!(!names.is_stale(network, now()));
-        assert!(names.is_stale(network, later));
+        let is_valid_after_restart = || {
+            let restarted = Networks::default();
+            PushedNames::new(dir.path()).load(&restarted);
+            restarted.default_network().link_report().is_some()
+        };
+        assert!(names.confirm(network).is_empty() && network.link_report().is_none());
+        let (digest, stored) = names.replace(network, &NameList::default());
+        stored?;
+        for _ in 0..3 {
+            tokio::time::advance(VALID_FOR / 2).await;
+            assert_eq!(names.confirm(network), digest);
+        }
+        assert!(is_valid_after_restart());
+
+        tokio::time::advance(VALID_FOR).await;
+        assert!(names.confirm(network).is_empty() && network.link_report().is_none(), "only a whole list revives it");
+        for confirmed_at in [wall_clock() - VALID_FOR, wall_clock() + VALID_FOR] {
+            File::open(names.file(network))?.set_modified(confirmed_at)?;
+            assert!(!is_valid_after_restart());
+        }
+        names.replace(network, &NameList::default()).1?;
+        assert!(network.link_report().is_some() && is_valid_after_restart());
+        Ok(())
+    }
+
+    #[test]
+    fn a_list_that_cannot_be_stored_applies_and_is_requested_again() -> io::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        let (names, networks) = (PushedNames::new(file.path()), Networks::default());
+        let network = networks.default_network();
+        assert!(names.replace(network, &NameList::default()).1.is_err());
+        assert!(network.link_report().is_some() && names.confirm(network).is_empty());
         Ok(())
     }
 

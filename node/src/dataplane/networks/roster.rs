@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use causeway_proto::key::NodePublic;
@@ -18,7 +19,7 @@ pub(crate) struct Machine {
     pub(crate) expiry: Option<Expiry>,
 }
 
-/// When a machine's login expires. This explains a client's state, and never decides its admission.
+/// When a machine's login expires. See [`LinkReport`] for how that affects its admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
     NotDue,
@@ -50,6 +51,28 @@ impl Machine {
 }
 
 pub(crate) type Roster = HashMap<NodePublic, Machine>;
+
+/// The list of machines that a network's link has confirmed recently. The network refuses those whose login has expired.
+#[derive(Debug)]
+pub(crate) struct LinkReport {
+    pub(crate) machines: Arc<Roster>,
+    /// When the list stops counting, unless the link confirms it again.
+    pub(crate) valid_until: Instant,
+}
+
+impl LinkReport {
+    pub(crate) fn has_expired(&self, key: &NodePublic, now_us: u64) -> bool {
+        self.machines.get(key).and_then(|machine| machine.expiry?.passed_in(now_us)).is_some()
+    }
+
+    /// The keys whose login has an expiry time, with that time.
+    pub(crate) fn expiries(&self) -> impl Iterator<Item = (NodePublic, u64)> {
+        self.machines.iter().filter_map(|(key, machine)| match machine.expiry? {
+            Expiry::InHeadscale { at_us } => Some((*key, at_us)),
+            Expiry::NotDue | Expiry::PassedInTailscale => None,
+        })
+    }
+}
 
 /// A roster that its source replaces as a whole. Clones share it.
 #[derive(Clone, Default)]

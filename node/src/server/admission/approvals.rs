@@ -311,13 +311,25 @@ impl SourceAnswers {
         Some(Duration::from_millis(self.all.now().abs_diff(at))).filter(|age| *age < self.lifetime)
     }
 
+    /// Whether the last stored answer about the key is an approval, at any address and even if it is too old to admit.
+    pub(super) fn has_approved(&self, key: &NodePublic) -> bool {
+        self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.last_approval().is_some())
+    }
+
+    /// The keys of [`Self::has_approved`] that `is_wanted` selects, each at its last address.
+    pub(super) fn approved(&self, is_wanted: impl Fn(&NodePublic) -> bool) -> Vec<Applicant> {
+        let state = self.all.state.lock();
+        let wanted = state.tables.get(&self.source).into_iter().flatten().filter(|(key, _)| is_wanted(key));
+        wanted.filter_map(|(key, entry)| Some(Applicant { key: *key, source: entry.last_approval()?.0 })).collect()
+    }
+
     /// Whether a denial has ended the key's approvals.
     pub(super) fn is_revoked(&self, key: &NodePublic) -> bool {
         self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.last_approval().is_none())
     }
 
-    /// Sums up the answers of the last [`withdrawal::WINDOW`], from all nodes.
-    pub(super) fn tally(&self) -> Tally {
+    /// Sums up the answers of the last [`withdrawal::WINDOW`], from all nodes. Denials of deleted keys do not count.
+    pub(super) fn tally(&self, is_deleted: impl Fn(&NodePublic) -> bool) -> Tally {
         let mut tally = Tally::default();
         let oldest = self.all.now() - millis(withdrawal::WINDOW);
         let state = self.all.state.lock();
@@ -331,7 +343,7 @@ impl SourceAnswers {
                 }
                 continue;
             }
-            let Some(withdrawn_at) = entry.withdrawn_at() else { continue };
+            let Some(withdrawn_at) = entry.withdrawn_at().filter(|_| !is_deleted(key)) else { continue };
             let is_recent = withdrawn_at > oldest;
             let is_in_a_row = Some(withdrawn_at) > last_approval;
             tally.withdrawn += usize::from(is_recent);

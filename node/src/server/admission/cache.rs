@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use causeway_proto::key::NodePublic;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
@@ -19,7 +20,7 @@ use super::generations::{CACHED_MAX, Generations};
 use super::metrics::{AdmissionMetrics, Came};
 pub use super::source::{Failure, Source};
 use super::withdrawal::Withdrawal;
-use super::{Applicant, Decision, Denial};
+use super::{Applicant, Decision, Denial, Verdict};
 use crate::base::lifecycle::clock::now;
 
 /// The most concurrent queries to one source.
@@ -39,7 +40,7 @@ pub struct Lifetimes {
     pub stale: Duration,
 }
 
-type Question = Shared<BoxFuture<'static, Decision>>;
+type Question = Shared<BoxFuture<'static, Verdict>>;
 
 /// An admission source with a cache in front of it.
 pub struct Cached<S> {
@@ -87,7 +88,7 @@ struct Memory {
     allowed: Generations<Applicant, Instant>,
     denied: Generations<Applicant, (Denial, Instant)>,
     /// The queries in progress. An entry is removed when its query completes or has no waiters left.
-    questions: HashMap<Applicant, WeakShared<BoxFuture<'static, Decision>>>,
+    questions: HashMap<Applicant, WeakShared<BoxFuture<'static, Verdict>>>,
 }
 
 impl<S: Source> Cached<S> {
@@ -109,13 +110,21 @@ impl<S: Source> Cached<S> {
 
     /// Returns the cached decision, or else queries the source.
     pub async fn decide(&self, applicant: Applicant) -> Decision {
+        match self.judge(applicant).await {
+            Verdict::Approved | Verdict::Unchecked => Decision::Allow,
+            Verdict::Denied(denial) => Decision::Deny(denial),
+        }
+    }
+
+    /// As [`Self::decide`], but distinguishes the source's approval from failing open.
+    pub(super) async fn judge(&self, applicant: Applicant) -> Verdict {
         let question = {
             let mut memory = self.shared.memory.lock();
             // The source may have denied the key since, at another address or on another node.
             let holds = |decision: &Decision| *decision != Decision::Allow || !self.shared.stored.is_revoked(&applicant.key);
             if let Some(decision) = memory.fresh(&applicant, self.shared.lifetimes, now()).filter(holds) {
                 self.shared.metrics.question(self.shared.source.label(), Came::Remembered);
-                return decision;
+                return decision.into();
             }
             memory.questions.get(&applicant).and_then(WeakShared::upgrade).unwrap_or_else(|| {
                 let question = Inner::question(Arc::clone(&self.shared), applicant);
@@ -126,6 +135,16 @@ impl<S: Source> Cached<S> {
             })
         };
         question.await
+    }
+
+    /// Queries the source although an approval may be cached. A denial ends the key's cached and stored approvals.
+    pub(super) async fn reconsider(&self, applicant: Applicant) -> Result<Decision, Failure> {
+        let inner = &self.shared;
+        let answer = inner.answer(applicant).await;
+        if matches!(answer, Ok(Decision::Deny(_))) {
+            inner.memory.lock().record_answer(applicant, &answer, &inner.stored, now());
+        }
+        answer
     }
 
     /// Queries the source without reading or updating the cache.
@@ -174,8 +193,12 @@ impl<S: Source> Cached<S> {
     }
 
     /// Checks whether the source now refuses the clients that it used to approve, and stores the result for [`Self::withdrawal`].
-    pub(super) async fn review_approvals<F: Future<Output = Option<bool>>>(&self, allows: impl Fn(Applicant) -> F) {
-        let withdrawal = self.shared.stored.tally().judge(allows).await;
+    pub(super) async fn review_approvals<F: Future<Output = Option<bool>>>(
+        &self,
+        is_deleted: impl Fn(&NodePublic) -> bool,
+        allows: impl Fn(Applicant) -> F,
+    ) {
+        let withdrawal = self.shared.stored.tally(is_deleted).judge(allows).await;
         self.shared.answers.lock().withdrawal = withdrawal;
     }
 
@@ -231,7 +254,7 @@ impl<S: Source> Inner<S> {
     /// A real client to ask about: the last that the source has allowed here or, failing that, on any node or before a restart.
     fn member(&self) -> Option<Applicant> {
         let allowed = self.answers.lock().allowed;
-        allowed.or_else(|| self.stored.tally().last_approved)
+        allowed.or_else(|| self.stored.tally(|_| false).last_approved)
     }
 
     async fn answer(&self, applicant: Applicant) -> Result<Decision, Failure> {
@@ -269,19 +292,19 @@ impl<S: Source> Inner<S> {
                 // A refusal by an error status does not indicate that the service is failing.
                 Err(failure) => inner.answers.lock().is_suspect |= failure.otherwise != Decision::Deny(Denial::UrlStatus),
             }
-            let decision = inner.memory.lock().record_answer(applicant, &answer, &inner.stored, now());
-            inner.metrics.question(inner.source.label(), came(&answer, decision));
-            decision
+            let verdict = inner.memory.lock().record_answer(applicant, &answer, &inner.stored, now());
+            inner.metrics.question(inner.source.label(), came(&answer, verdict));
+            verdict
         };
         ask.boxed().shared()
     }
 }
 
-const fn came(answer: &Result<Decision, Failure>, decision: Decision) -> Came {
-    match (answer, decision) {
-        (Ok(_), Decision::Allow) => Came::Allowed,
-        (Ok(_), Decision::Deny(_)) => Came::Denied,
-        (Err(Failure { otherwise: Decision::Deny(_), .. }), Decision::Allow) => Came::Stale,
+const fn came(answer: &Result<Decision, Failure>, verdict: Verdict) -> Came {
+    match (answer, verdict) {
+        (Ok(Decision::Allow), _) => Came::Allowed,
+        (Ok(Decision::Deny(_)), _) => Came::Denied,
+        (Err(_), Verdict::Approved) => Came::Stale,
         (Err(_), _) => Came::Failed,
     }
 }
@@ -314,21 +337,23 @@ impl Memory {
         answer: &Result<Decision, Failure>,
         stored: &SourceAnswers,
         now: Instant,
-    ) -> Decision {
+    ) -> Verdict {
         match answer {
             Ok(Decision::Allow) => {
                 self.denied.remove(&applicant);
                 self.allowed.insert(applicant, now);
                 stored.approve(applicant);
-                Decision::Allow
+                Verdict::Approved
             }
             Ok(Decision::Deny(denial)) => {
                 self.allowed.remove(&applicant);
                 self.denied.insert(applicant, (*denial, now));
                 stored.deny(applicant.key);
-                Decision::Deny(*denial)
+                Verdict::Denied(*denial)
             }
-            Err(Failure { otherwise, .. }) => stored.approval(applicant).map_or(*otherwise, |_| Decision::Allow),
+            Err(_) if stored.approval(applicant).is_some() => Verdict::Approved,
+            Err(Failure { otherwise: Decision::Allow, .. }) => Verdict::Unchecked,
+            Err(Failure { otherwise: Decision::Deny(denial), .. }) => Verdict::Denied(*denial),
         }
     }
 }

@@ -81,8 +81,8 @@ section! {
         #[serde(deserialize_with = "units::bits_per_second")]
         rate_bits_per_second: u64 = 0, live: true;
         /// Named networks, which are isolated from each other. A client belongs to the first one that admits
-        /// it; the default network comes last. Each takes the source fields and the limits above, but not
-        /// `sources`. See docs/operations/networks.md.
+        /// it; the default network comes first, or last if it is open. Each takes the source fields and the
+        /// limits above, but not `sources`. See docs/operations/networks.md.
         networks: Vec<NetworkSection>, live: true, example: "[[admission.networks]]\nname = \"acme\"\nverify_url = \"https://headscale.acme.example/verify\"";
     }
 }

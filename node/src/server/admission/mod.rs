@@ -67,10 +67,29 @@ pub enum Decision {
     Deny(Denial),
 }
 
-impl Decision {
+/// What a network, or one of its sources, says about a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// A source has approved this client.
+    Approved,
+    /// Any stranger would be admitted too: the network has at most a deny list, or `fail_open` applies.
+    Unchecked,
+    Denied(Denial),
+}
+
+impl Verdict {
     /// Whether this is a denial that an outage did not cause.
     const fn is_refusal(self) -> bool {
-        matches!(self, Self::Deny(denial) if !denial.is_outage())
+        matches!(self, Self::Denied(denial) if !denial.is_outage())
+    }
+}
+
+impl From<Decision> for Verdict {
+    fn from(decision: Decision) -> Self {
+        match decision {
+            Decision::Allow => Self::Approved,
+            Decision::Deny(denial) => Self::Denied(denial),
+        }
     }
 }
 
@@ -99,11 +118,13 @@ pub enum Denial {
     DaemonUnreachable,
     /// The local Tailscale daemon is not connected to its network, and so knows no peers.
     DaemonNotRunning,
+    /// The network's link reports that the machine's login has expired.
+    Expired,
 }
 
 impl Denial {
     /// Every reason, in the order of their metric labels.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NotListed,
         Self::Listed,
         Self::UrlDenied,
@@ -115,6 +136,7 @@ impl Denial {
         Self::DaemonStatus,
         Self::DaemonUnreachable,
         Self::DaemonNotRunning,
+        Self::Expired,
     ];
 
     /// The metric label.
@@ -132,6 +154,7 @@ impl Denial {
             Self::DaemonStatus => "daemon_status",
             Self::DaemonUnreachable => "daemon_unreachable",
             Self::DaemonNotRunning => "daemon_not_running",
+            Self::Expired => "expired",
         }
     }
 
@@ -149,13 +172,14 @@ impl Denial {
             Self::DaemonStatus => "tailscaled returned an error; see `causeway cluster status`",
             Self::DaemonUnreachable => "tailscaled was unreachable; see `causeway cluster status`",
             Self::DaemonNotRunning => "tailscaled was not connected to its tailnet; see `causeway cluster status`",
+            Self::Expired => "the machine's login has expired in Headscale; log in again on the machine",
         }
     }
 
     /// Whether the source failed to give an answer. Only an explicit denial disconnects a connected client; an outage does not.
     #[must_use]
     pub const fn is_outage(self) -> bool {
-        !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown)
+        !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown | Self::Expired)
     }
 }
 

@@ -110,14 +110,27 @@ impl Policy {
     /// Builds the rules for `config`. Sources that are unchanged are shared with the current rules.
     pub(super) fn build(&self, config: &config::Admission, approvals: &Arc<Approvals>) -> Rules {
         let (networks_in_use, lists_in_use) = (&self.rules().all().cloned().collect::<Vec<_>>(), &self.lists());
-        let (Self { metrics, runtime, tasks, .. }, list) = (self, &config.networks);
-        let parts = RuleParts { lifetimes: config.lifetimes, lists_in_use, networks_in_use, approvals, metrics, runtime, tasks };
+        let (Self { networks, metrics, runtime, tasks, .. }, list) = (self, &config.networks);
+        let (lifetimes, has_named_networks) = (config.lifetimes, !list.named.is_empty());
+        let parts = RuleParts {
+            lifetimes,
+            lists_in_use,
+            networks_in_use,
+            approvals,
+            networks,
+            has_named_networks,
+            metrics,
+            runtime,
+            tasks,
+        };
         let rules = |settings, sources, definition| Arc::new(NetworkRules::new(settings, sources, definition, &parts));
         let default = rules(&list.default, (&config.sources[..], config.fail_open), list.definition.as_ref());
         let named = list.named.iter().map(|named| rules(&named.settings, (&named.sources[..], false), Some(&named.definition)));
-        let networks =
-            named.filter(|network| network.has_sources()).chain((!list.is_default_closed).then(|| Arc::clone(&default)));
-        Rules { networks: networks.collect(), default: Some(default), recheck: config.recheck }
+        let mut networks: Vec<_> = named.filter(|network| network.has_sources()).collect();
+        if !list.is_default_closed {
+            networks.insert(if default.is_private() { 0 } else { networks.len() }, Arc::clone(&default));
+        }
+        Rules { networks, default: Some(default), recheck: config.recheck }
     }
 
     /// The networks that admit DERP clients, in order.
@@ -209,13 +222,21 @@ impl Policy {
         if rules.bans(&applicant.key) {
             return Err(Denial::Listed.into());
         }
-        let member_of = rules.networks.iter().find(|network| network.has_member(applicant)).map(|network| network.id);
-        let previous = member_of.or_else(|| self.assigned.lock().find(&applicant.key));
-        let network = place(&rules.networks, applicant, app_name, previous).await?;
-        if rules.networks.len() > 1 {
-            self.assign(applicant.key, network);
+        if rules.networks.len() <= 1 {
+            return place(&rules.networks, applicant, app_name, None).await;
         }
+        let network = place(&rules.networks, applicant, app_name, self.previous_network(&rules, applicant)).await?;
+        self.assign(applicant.key, network);
         Ok(network)
+    }
+
+    /// The network that the client belongs to, as far as that is known before any is asked.
+    fn previous_network(&self, rules: &Rules, applicant: Applicant) -> Option<NetworkId> {
+        let member_of = rules.networks.iter().find(|network| network.has_member(applicant));
+        let known_to = member_of.or_else(|| rules.private().filter(|default| default.knows(applicant)));
+        // A client that the private network does not know was assigned to it unchecked, or has been refused since.
+        let counts = |assigned: &NetworkId| rules.private().is_none_or(|default| default.id != *assigned);
+        known_to.map(|network| network.id).or_else(|| self.assigned.lock().find(&applicant.key).filter(counts))
     }
 
     /// Signals that earlier decisions may be outdated.
@@ -253,6 +274,11 @@ impl Rules {
     /// Iterates over the named networks that have sources, and then the default network, even if that is closed.
     fn all(&self) -> impl Iterator<Item = &Arc<NetworkRules>> {
         self.networks.iter().filter(|network| network.id != NetworkId::DEFAULT).chain(&self.default)
+    }
+
+    /// The default network, if it is asked first: see [`NetworkRules::is_private`].
+    pub(super) fn private(&self) -> Option<&Arc<NetworkRules>> {
+        self.networks.first().filter(|network| network.is_private())
     }
 
     pub(super) fn digests(&self) -> Vec<NetworkDigest> {
@@ -296,7 +322,7 @@ impl Admission for Policy {
         Box::pin(async move {
             self.choose_network(applicant, app_name).await.inspect_err(|Denied { denial, network }| {
                 self.metrics.refused(*denial);
-                let machine = self.networks.all().iter().find_map(|network| network.machine(&applicant.key));
+                let machine = self.networks.machine(&applicant.key, *network);
                 self.log_refusal(
                     &applicant.key,
                     *network,

@@ -15,9 +15,9 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::timeout;
 
 use super::policy::{Policy, Rules};
-use super::rules::Occasion;
+use super::rules::{NetworkRules, Occasion};
 use super::watch::{RECHECKS_MAX, applicant, name_of};
-use super::{Decision, STRANGER, config};
+use super::{STRANGER, Verdict, config};
 use crate::dataplane::clients::ClientConnection;
 
 /// Time limit for querying the sources. Clients without an answer by then count as undecided.
@@ -77,21 +77,21 @@ impl Policy {
         let work = async {
             // The probes also wait for the first device list from Tailscale's API.
             faults = probes.await.concat();
-            drop(timeout(DEADLINE, count(&new, clients, &mut tally)).await);
+            drop(timeout(DEADLINE, count(&old, &new, clients, &mut tally)).await);
         };
         futures::future::select(pin!(work), pin!(join(fetches, std::future::pending::<()>()))).await;
         Effect { opens, faults, ..tally.into_effect() }
     }
 }
 
-async fn count(rules: &Rules, clients: &[Arc<ClientConnection>], tally: &mut Tally) {
+async fn count(old: &Rules, rules: &Rules, clients: &[Arc<ClientConnection>], tally: &mut Tally) {
     let failing = rules.networks.iter().filter(|network| network.findings().any(|finding| finding.severity == Severity::Failure));
     let failing: &Vec<NetworkId> = &failing.map(|network| network.id).collect();
     let (mut waiting, mut asked) = (clients.iter(), FuturesUnordered::new());
     tally.undecided = clients.iter().map(|client| (client.id(), id_of(client))).collect();
     loop {
         for client in waiting.by_ref().take(RECHECKS_MAX - asked.len()) {
-            asked.push(async move { (client, fate(rules, failing, client).await) });
+            asked.push(async move { (client, fate(old, rules, failing, client).await) });
         }
         let Some((client, fate)) = asked.next().await else { return };
         match fate {
@@ -112,22 +112,36 @@ async fn count(rules: &Rules, clients: &[Arc<ClientConnection>], tally: &mut Tal
 }
 
 /// Predicts the outcome for one client. A network in `failing` is asked only about its own clients.
-async fn fate(rules: &Rules, failing: &[NetworkId], client: &ClientConnection) -> Fate {
+async fn fate(old: &Rules, rules: &Rules, failing: &[NetworkId], client: &ClientConnection) -> Fate {
     let (applicant, app_name, mut fate) = (applicant(client), &client.software.app_name, Fate::Refused);
     if rules.bans(&applicant.key) || rules.bans_app(app_name) {
         return fate;
     }
+    let private = old.private().filter(|default| default.id == client.network);
     for network in &rules.networks {
         let is_own = network.id == client.network;
         if !is_own && failing.contains(&network.id) {
             continue;
         }
+        // The proposal may never be applied, so it must not reveal the default network's clients.
+        if !is_own && private.is_some_and(|default| has_other_url(network, default)) {
+            if network.is_known_to_admit(&applicant.key) {
+                return Fate::Admitted(network.id);
+            }
+            continue;
+        }
         match network.judge(applicant, app_name, Occasion::Recheck).await {
-            Decision::Allow => return Fate::Admitted(network.id),
-            decision if decision.is_refusal() => {}
-            Decision::Deny(_) if is_own => return Fate::Undecided,
-            Decision::Deny(_) => fate = Fate::Undecided,
+            Verdict::Unchecked if !is_own => fate = Fate::Admitted(network.id),
+            Verdict::Approved | Verdict::Unchecked => return Fate::Admitted(network.id),
+            verdict if verdict.is_refusal() => {}
+            Verdict::Denied(_) if is_own => return Fate::Undecided,
+            Verdict::Denied(_) => fate = Fate::Undecided,
         }
     }
     fate
+}
+
+/// Whether `network` sends keys to a URL that `default` does not use.
+fn has_other_url(network: &NetworkRules, default: &NetworkRules) -> bool {
+    network.urls().any(|url| default.urls().all(|own| own.url() != url.url()))
 }

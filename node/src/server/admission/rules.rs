@@ -22,10 +22,11 @@ use super::metrics::AdmissionMetrics;
 use super::source::Failure;
 use super::tailscaled::Tailscaled;
 use super::verify_url::VerifyUrl;
-use super::{Applicant, Decision, Denial, digest};
+use super::{Applicant, Decision, Denial, Verdict, digest};
 use crate::base::config::Problem;
+use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
-use crate::dataplane::networks::{NetworkSettings, SharedRoster};
+use crate::dataplane::networks::{LinkReport, NetworkSettings, Networks, SharedRoster};
 
 /// The most keys in [`NetworkRules::undecided`]. The periodic recheck covers any others.
 const UNDECIDED_MAX: usize = 131_072;
@@ -60,6 +61,8 @@ pub(super) struct RuleParts<'a> {
     /// The current networks. One whose settings are unchanged keeps its admission services and their caches.
     pub(super) networks_in_use: &'a [Arc<NetworkRules>],
     pub(super) approvals: &'a Arc<Approvals>,
+    pub(super) networks: &'a Arc<Networks>,
+    pub(super) has_named_networks: bool,
     pub(super) metrics: &'a AdmissionMetrics,
     pub(super) runtime: &'a Handle,
     pub(super) tasks: &'a Tasks,
@@ -73,13 +76,16 @@ pub(super) struct NetworkRules {
     definition: Option<Definition>,
     /// Whether this network reuses the services of the previous rules.
     pub(super) is_continued: bool,
-    /// Whether an approval shows that the client belongs to this network. An open network approves every client.
-    pub(super) identifies_clients: bool,
+    /// Whether some source refuses strangers even during an outage.
+    fails_closed: bool,
     sources: Vec<Rule>,
+    /// Holds the reports of the links.
+    networks: Arc<Networks>,
     /// Clients that were assigned to a later network before this one had decided.
     undecided: Mutex<HashSet<NodePublic>>,
     /// The keys that this network has admitted and not refused since. These records outlast approvals, but do not admit a client.
-    members: SourceAnswers,
+    /// They keep a client from moving to another network during an outage, so a lone network has none.
+    members: Option<SourceAnswers>,
     /// For each later network that admits clients of this one, the name of one such client.
     pub(super) overlaps: Mutex<BTreeMap<String, String>>,
 }
@@ -103,7 +109,7 @@ impl NetworkRules {
             Some(old) => (old.sources.clone(), old.definition.clone()),
             None => (sources.iter().map(rule).collect(), definition.cloned()),
         };
-        let identifies = |rule: &Rule| match rule {
+        let fails_closed = |rule: &Rule| match rule {
             Rule::List(kind, _) => *kind == ListKind::Allow,
             Rule::VerifyUrl(_) => !fail_open,
             Rule::Tailscaled(_) | Rule::Devices(_) => true,
@@ -114,10 +120,11 @@ impl NetworkRules {
             peers: settings.peers.clone(),
             definition,
             is_continued: old.is_some(),
-            identifies_clients: sources.iter().any(identifies),
+            fails_closed: sources.iter().any(fails_closed),
             sources,
+            networks: Arc::clone(parts.networks),
             undecided: Mutex::default(),
-            members: parts.approvals.of(&["members", &settings.key], MEMBERSHIP_LIFETIME),
+            members: parts.has_named_networks.then(|| parts.approvals.of(&["members", &settings.key], MEMBERSHIP_LIFETIME)),
             overlaps: Mutex::default(),
         }
     }
@@ -135,6 +142,12 @@ impl NetworkRules {
         self.deny_lists().count() == self.sources.len() && self.unusable_file().is_none()
     }
 
+    /// Whether this is the default network, and a source other than a deny list restricts it. It is then asked first, and its
+    /// clients are kept from the sources of other networks.
+    pub(super) fn is_private(&self) -> bool {
+        self.id == NetworkId::DEFAULT && !self.admits_strangers()
+    }
+
     /// A digest that is equal on nodes that admit the same clients to this network. Paths and credentials may differ.
     pub(super) fn digest(&self) -> u64 {
         let url = self.definition.as_ref().and_then(|definition| definition.section.verify_url.split('?').next());
@@ -150,50 +163,92 @@ impl NetworkRules {
 
     /// Whether this network has admitted the client, on any node, and not refused it since.
     pub(super) fn has_member(&self, applicant: Applicant) -> bool {
-        self.members.approval(applicant.anywhere()).is_some()
+        self.members.as_ref().is_some_and(|members| members.approval(applicant.anywhere()).is_some())
     }
 
-    /// Whether this network may admit the client, as far as that is known without asking a service.
+    /// Whether anything shows that the client belongs to this network, without asking a service. The link's last list counts even
+    /// if it is old, because a link cannot confirm it while Headscale is down.
     pub(super) fn knows(&self, applicant: Applicant) -> bool {
-        let lists = |rule: &Rule| match rule {
-            Rule::List(kind, list) => *kind == ListKind::Allow && list.contains(&applicant.key),
-            Rule::Devices(api) => api.source().decide_by_list(&applicant.key) == Decision::Allow,
-            Rule::VerifyUrl(_) | Rule::Tailscaled(_) => false,
+        self.has_member(applicant)
+            || self.sources.iter().any(|rule| rule.has_approved(&applicant.key))
+            || self.was_reported(&applicant.key) == Some(true)
+    }
+
+    fn was_reported(&self, key: &NodePublic) -> Option<bool> {
+        self.networks.get(self.id)?.was_reported(key)
+    }
+
+    /// Whether every source is known to admit the key, without asking a service. The link's list stands in for a service.
+    pub(super) fn is_known_to_admit(&self, key: &NodePublic) -> bool {
+        let is_reported = self.link_report().is_some_and(|report| report.machines.contains_key(key));
+        let admits = |rule: &Rule| match rule {
+            Rule::List(ListKind::Deny, list) => !list.contains(key),
+            Rule::List(ListKind::Allow, _) | Rule::Devices(_) => rule.has_approved(key),
+            Rule::VerifyUrl(_) | Rule::Tailscaled(_) => is_reported || rule.has_approved(key),
         };
-        self.has_member(applicant) || self.sources.iter().any(lists)
+        !self.admits_strangers() && self.unusable_file().is_none() && !self.has_expired(key) && self.sources.iter().all(admits)
+    }
+
+    /// The list of this network's link, while the link keeps confirming it.
+    pub(super) fn link_report(&self) -> Option<LinkReport> {
+        self.networks.get(self.id)?.link_report()
+    }
+
+    fn has_expired(&self, key: &NodePublic) -> bool {
+        self.link_report().is_some_and(|report| report.has_expired(key, wall_clock_us()))
     }
 
     /// Decides on a client, and records its membership.
-    pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
-        let (decision, member) = (self.ask_sources(applicant, app_name, occasion).await, applicant.anywhere());
-        // Membership keeps a client from moving to a later network during an outage. The default network is last, so it needs no
-        // record.
-        if self.id == NetworkId::DEFAULT {
-            return decision;
-        }
-        match (decision, self.members.approval(member)) {
-            (Decision::Allow, age) if age.is_none_or(|age| age > MEMBERSHIP_RENEWAL) => self.members.approve(member),
-            (_, Some(_)) if decision.is_refusal() => self.members.deny(member.key),
+    pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Verdict {
+        let (verdict, member) = (self.ask_sources(applicant, app_name, occasion).await, applicant.anywhere());
+        let Some(members) = &self.members else { return verdict };
+        match (verdict, members.approval(member)) {
+            (Verdict::Approved, age) if age.is_none_or(|age| age > MEMBERSHIP_RENEWAL) => members.approve(member),
+            (_, Some(_)) if verdict.is_refusal() => members.deny(member.key),
             _ => {}
         }
-        decision
+        verdict
     }
 
     /// Asks every source in order until one denies. An outage is a denial too, but only if no other source denies.
-    async fn ask_sources(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
+    async fn ask_sources(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Verdict {
         if self.denies_app(app_name) {
-            return Decision::Deny(Denial::Listed);
+            return Verdict::Denied(Denial::Listed);
         }
-        let mut decision = self.unusable_file().map_or(Decision::Allow, |_| Decision::Deny(Denial::UrlUnreachable));
+        // Headscale's `/verify` still approves a machine whose login has expired.
+        if self.has_expired(&applicant.key) {
+            return Verdict::Denied(Denial::Expired);
+        }
+        let mut verdict = self.unusable_file().map_or(Verdict::Unchecked, |_| Verdict::Denied(Denial::UrlUnreachable));
         for rule in &self.sources {
-            match rule.decide(applicant, occasion).await {
-                Decision::Allow => {}
-                outage @ Decision::Deny(denial) if denial.is_outage() => {
-                    if decision == Decision::Allow {
-                        decision = outage;
-                    }
-                }
-                denied @ Decision::Deny(_) => return denied,
+            match (verdict, rule.judge(applicant, occasion).await) {
+                (_, refusal) if refusal.is_refusal() => return refusal,
+                (Verdict::Denied(_), _) | (_, Verdict::Unchecked) => {}
+                (_, other) => verdict = other,
+            }
+        }
+        verdict
+    }
+
+    /// The clients that the network's services have approved, and that `is_wanted` selects.
+    pub(super) fn approved(&self, is_wanted: impl Fn(&NodePublic) -> bool) -> Vec<Applicant> {
+        self.sources.iter().filter_map(Rule::cached_answers).flat_map(|answers| answers.approved(&is_wanted)).collect()
+    }
+
+    /// Asks the network's services about a client, although their approvals may be cached. Returns `None` if none denies it and
+    /// one fails to decide.
+    pub(super) async fn reconsider(&self, applicant: Applicant) -> Option<Decision> {
+        let mut decision = Some(Decision::Allow);
+        for rule in &self.sources {
+            let answer = match rule {
+                Rule::VerifyUrl(url) => url.reconsider(applicant).await,
+                Rule::Tailscaled(daemon) => daemon.reconsider(applicant.anywhere()).await,
+                Rule::List(..) | Rule::Devices(_) => continue,
+            };
+            match answer {
+                Ok(Decision::Allow) => {}
+                Ok(denied) => return Some(denied),
+                Err(_) => decision = None,
             }
         }
         decision
@@ -309,19 +364,39 @@ impl Rule {
         }
     }
 
-    async fn decide(&self, applicant: Applicant, occasion: Occasion) -> Decision {
+    async fn judge(&self, applicant: Applicant, occasion: Occasion) -> Verdict {
         match self {
             Self::List(kind, list) => match (kind, list.contains(&applicant.key)) {
-                (ListKind::Allow, true) | (ListKind::Deny, false) => Decision::Allow,
-                (ListKind::Allow, false) => Decision::Deny(Denial::NotListed),
-                (ListKind::Deny, true) => Decision::Deny(Denial::Listed),
+                (ListKind::Allow, true) => Verdict::Approved,
+                (ListKind::Allow, false) => Verdict::Denied(Denial::NotListed),
+                (ListKind::Deny, true) => Verdict::Denied(Denial::Listed),
+                (ListKind::Deny, false) => Verdict::Unchecked,
             },
-            Self::VerifyUrl(source) => source.decide(applicant).await,
-            Self::Tailscaled(source) => source.decide(applicant.anywhere()).await,
+            Self::VerifyUrl(source) => source.judge(applicant).await,
+            Self::Tailscaled(source) => source.judge(applicant.anywhere()).await,
             Self::Devices(api) => match (api.source().decide_by_list(&applicant.key), occasion) {
-                (Decision::Deny(_), Occasion::Login) => api.decide(applicant.anywhere()).await,
-                (decision, _) => decision,
+                (Decision::Deny(_), Occasion::Login) => api.judge(applicant.anywhere()).await,
+                (decision, _) => decision.into(),
             },
+        }
+    }
+
+    /// The stored answers of a service whose approvals are cached.
+    fn cached_answers(&self) -> Option<&SourceAnswers> {
+        match self {
+            Self::VerifyUrl(url) => Some(url.stored()),
+            Self::Tailscaled(daemon) => Some(daemon.stored()),
+            Self::List(..) | Self::Devices(_) => None,
+        }
+    }
+
+    /// Whether the source lists the key, or approved it when it was last asked.
+    fn has_approved(&self, key: &NodePublic) -> bool {
+        match self {
+            Self::List(kind, list) => *kind == ListKind::Allow && list.contains(key),
+            Self::VerifyUrl(url) => url.stored().has_approved(key),
+            Self::Tailscaled(daemon) => daemon.stored().has_approved(key),
+            Self::Devices(api) => api.stored().has_approved(key),
         }
     }
 

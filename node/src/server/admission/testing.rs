@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use causeway_proto::key::NodePublic;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -26,6 +27,8 @@ pub(crate) enum Behaviour {
     TailscaleApi(String),
     /// A control server that serves its key, and approves every client, or only those at this address.
     ControlServer { only_from: Option<&'static str> },
+    /// Admits these keys, and denies all others.
+    Members(Vec<NodePublic>),
     /// Answers with these bytes and closes.
     Raw(Vec<u8>),
     /// Never answers.
@@ -65,6 +68,7 @@ impl Behaviour {
                 Self::Answer(200, format!(r#"{{"publicKey":"mkey:{}"}}"#, "0a".repeat(32)))
             }
             Self::ControlServer { only_from } => Self::allow(only_from.is_none_or(|address| request.contains(address))),
+            Self::Members(keys) => Self::allow(keys.iter().any(|key| request.contains(&key.to_text()))),
             other => other,
         }
     }
@@ -174,9 +178,11 @@ impl Server {
                         told.notified().await;
                         io.write_all(ALLOWED).await
                     }
-                    Behaviour::Silence | Behaviour::Daemon(..) | Behaviour::TailscaleApi(_) | Behaviour::ControlServer { .. } => {
-                        std::future::pending().await
-                    }
+                    Behaviour::Silence
+                    | Behaviour::Members(_)
+                    | Behaviour::Daemon(..)
+                    | Behaviour::TailscaleApi(_)
+                    | Behaviour::ControlServer { .. } => std::future::pending().await,
                     Behaviour::Hangup if !is_used => io.write_all(ALLOWED).await,
                     Behaviour::Close | Behaviour::Hangup => return,
                 };

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod link;
+mod order;
 mod outages;
 
 use std::fs;
@@ -10,7 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_proto::checks::Finding;
 use causeway_proto::key::NodePrivate;
+use causeway_rpc::wire::networks::{Machine, NameList};
 use causeway_secret_file::atomic_file::{self, Mode};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -25,13 +29,16 @@ use crate::base::config::{Check, Files};
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::clients::{ClientFacts, Registration, Registry, Software};
 use crate::dataplane::networks::Client;
+use crate::dataplane::networks::pushed::PushedNames;
 use crate::testing::LoneNode;
 
 /// Below the deadline of an admission URL, so a login that waits for a silent one fails the test.
 const NOT_DELAYED: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The default network is open unless `text` restricts or closes it.
 fn settings(text: &str) -> Result<config::Admission, String> {
+    let text = &format!("open = true\n{text}");
     let mut check = Check::new(Files::Here);
     let settings = check.section("admission", &toml::from_str::<AdmissionSection>(text).map_err(|error| error.to_string())?);
     check.problems.first().map_or(Ok(settings), |problem| Err(problem.to_string()))
@@ -45,6 +52,15 @@ fn by_url(name: &str, address: SocketAddr) -> String {
     format!("[[networks]]\nname = '{name}'\nverify_url = 'http://{address}/'\n")
 }
 
+/// Restricts the default network. It must precede the named ones.
+fn default_by_url(address: SocketAddr) -> String {
+    format!("sources = ['verify_url']\nverify_url = 'http://{address}/'\n")
+}
+
+fn times_asked(server: &Server, key: NodePublic) -> usize {
+    server.requests().iter().filter(|request| request.contains(&key.to_text())).count()
+}
+
 fn by_list(name: &str, dir: &Path, keys: &[NodePublic]) -> String {
     fs::write(dir.join(name), keys.iter().map(|key| format!("{} {name}-laptop, ann\n", key.to_text())).collect::<String>())
         .unwrap();
@@ -54,6 +70,7 @@ fn by_list(name: &str, dir: &Path, keys: &[NodePublic]) -> String {
 struct Node {
     policy: Arc<Policy>,
     registry: Arc<Registry>,
+    data_dir: tempfile::TempDir,
 }
 
 impl Node {
@@ -63,7 +80,7 @@ impl Node {
             Policy::with_networks(&settings(text).unwrap(), Arc::clone(registry.networks()), runtime.clone(), tasks.clone());
         tasks.spawn_on(&runtime, watch::services(Arc::clone(&policy), tasks.cancel.clone()));
         tasks.spawn_on(&runtime, watch::clients(Arc::clone(&policy), Arc::clone(&registry), tasks.cancel.clone()));
-        Self { policy, registry }
+        Self { policy, registry, data_dir: tempfile::tempdir().unwrap() }
     }
 
     async fn network_of(&self, key: NodePublic) -> Result<String, Denial> {
@@ -84,6 +101,28 @@ impl Node {
         let membership = networks.join(networks.find(network).unwrap(), Client::Derp(key), false).unwrap();
         let (facts, now) = (ClientFacts::ordinary(key, (Ipv4Addr::LOCALHOST, 1).into()), Instant::now().into_std());
         self.registry.register_with(facts, Software::default(), membership, CancellationToken::new(), now).unwrap()
+    }
+
+    /// Reports these machines as the link of `network` would, each with its expiry time or 0.
+    fn report(&self, network: &str, machines: &[(NodePublic, u64)]) {
+        let machine = |(key, at_us): &(NodePublic, u64)| Machine {
+            key: key.as_bytes().to_vec().into(),
+            expires_us: Some(*at_us),
+            ..Machine::default()
+        };
+        let list = NameList { machines: machines.iter().map(machine).collect(), ..NameList::default() };
+        PushedNames::new(self.data_dir.path()).replace(&self.registry.networks().find(network).unwrap(), &list).1.unwrap();
+    }
+
+    async fn findings(&self, count: usize) -> Vec<Finding> {
+        let (started, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(50)));
+        loop {
+            let findings = self.policy.findings();
+            if findings.len() == count {
+                return findings;
+            }
+            assert!(ticks.tick().await < started + DEADLINE, "{findings:#?}");
+        }
     }
 
     fn name_of(&self, key: NodePublic, network: &str) -> Option<[String; 3]> {

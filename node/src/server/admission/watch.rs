@@ -1,10 +1,12 @@
 //! Background tasks of admission control: they reload changed lists, probe the sources and recheck connected clients.
 
+mod link;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::network::NetworkId;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, join4};
 use futures::{StreamExt, stream};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -12,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::list::KeyList;
 use super::policy::{Policy, Rules};
 use super::rules::{NetworkRules, Occasion};
-use super::{Admission, Applicant, Decision, Denial};
+use super::{Admission, Applicant, Denial, Verdict};
 use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
 
@@ -173,50 +175,75 @@ impl Recheck<'_> {
                 // The keys stay marked as undecided until there is a decision, because every change of the rules cancels this
                 // future.
                 let connected = network.undecided(|key| self.registry.with_active(key, Arc::clone).filter(is_later));
-                stream::iter(connected).for_each_concurrent(RECHECKS_MAX, |other| self.recheck_candidate(network, other)).await;
+                let recheck = |other: Arc<ClientConnection>| async move {
+                    if self.may_ask(network, &other).await {
+                        self.recheck_candidate(network, &other).await;
+                    }
+                };
+                stream::iter(connected).for_each_concurrent(RECHECKS_MAX, recheck).await;
             }
         };
-        join(members, candidates).await;
+        join4(members, candidates, self.follow_expiries(network), self.follow_deletions(network)).await;
+    }
+
+    /// Whether `network` may be asked about a connected client. If a restricted default network knows the client, that network is
+    /// asked first, and must refuse it.
+    async fn may_ask(&self, network: &NetworkRules, connection: &ClientConnection) -> bool {
+        match self.rules.private().filter(|default| default.id != network.id && default.knows(applicant(connection))) {
+            Some(default) => self.recheck_candidate(default, connection).await.is_refusal(),
+            None => true,
+        }
     }
 
     async fn recheck_member(&self, network: &NetworkRules, connection: Arc<ClientConnection>) {
+        if !self.may_ask(network, &connection).await {
+            return;
+        }
         match self.judge(network, &connection).await {
+            Verdict::Denied(denial) if !denial.is_outage() => self.disconnect(&connection, denial.label()),
+            Verdict::Approved => self.note_overlaps(network, &connection).await,
             // Connected clients stay while no source can be queried.
-            Decision::Deny(denial) if !denial.is_outage() => self.disconnect(&connection, denial.label()),
-            Decision::Allow => self.note_overlaps(network, &connection).await,
-            Decision::Deny(_) => {}
+            Verdict::Denied(_) | Verdict::Unchecked => {}
         }
     }
 
     /// Records the later networks that also admit this client of `network`, but that it cannot reach because the two networks are
-    /// not peers.
+    /// not peers. A service is asked only about its own members, and never about a client of the default network.
     async fn note_overlaps(&self, network: &NetworkRules, connection: &ClientConnection) {
+        let client = applicant(connection);
         for other in self.rules.networks.iter().skip_while(|other| other.id != network.id).skip(1) {
             let is_connected = network.peers.contains(&other.name) || other.peers.contains(&network.name);
-            let is_news = !is_connected && !network.overlaps.lock().contains_key(&other.name);
-            let may_admit = other.identifies_clients && (other.id == connection.network || other.knows(applicant(connection)));
-            if is_news && may_admit && self.judge(other, connection).await == Decision::Allow {
+            if is_connected || network.overlaps.lock().contains_key(&other.name) {
+                continue;
+            }
+            let admits = if !network.is_private() && other.has_member(client) {
+                self.judge(other, connection).await == Verdict::Approved
+            } else {
+                other.is_known_to_admit(&client.key)
+            };
+            if admits {
                 network.overlaps.lock().insert(other.name.clone(), name_of(connection));
             }
         }
     }
 
     /// Moves a client of a later network to `network` if that admits it.
-    async fn recheck_candidate(&self, network: &NetworkRules, connection: Arc<ClientConnection>) {
-        let (key, decision) = (connection.facts().key, self.judge(network, &connection).await);
-        if decision == Decision::Allow {
+    async fn recheck_candidate(&self, network: &NetworkRules, connection: &ClientConnection) -> Verdict {
+        let (key, verdict) = (connection.facts().key, self.judge(network, connection).await);
+        if verdict == Verdict::Approved {
             self.policy.assign(key, network.id);
-            self.disconnect(&connection, "network_changed");
-            self.note_overlaps(network, &connection).await;
-        } else if decision.is_refusal() {
+            self.disconnect(connection, "network_changed");
+            self.note_overlaps(network, connection).await;
+        } else if verdict.is_refusal() {
             network.note_decided(&key);
         } else {
             // Paces the retries while the source is failing.
             sleep(UNDECIDED_PERIOD).await;
         }
+        verdict
     }
 
-    async fn judge(&self, network: &NetworkRules, connection: &ClientConnection) -> Decision {
+    async fn judge(&self, network: &NetworkRules, connection: &ClientConnection) -> Verdict {
         self.policy.metrics().rechecked.inc();
         network.judge(applicant(connection), &connection.software.app_name, Occasion::Recheck).await
     }

@@ -1,7 +1,8 @@
 //! Detects an admission source that responds but refuses the clients that it used to approve, as a control server with an
 //! empty database does.
 //!
-//! Only keys that the source once approved count as evidence, so unknown clients cannot trigger the health finding.
+//! Only keys that the source once approved count as evidence, so unknown clients cannot trigger the health finding. Nor do
+//! keys that the link's list lacks: their machines were deleted, as ephemeral ones are all day.
 
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ mod tests {
     }
 
     async fn judge(source: &SourceAnswers, allowed: Range<u8>) -> Option<Withdrawal> {
-        source.tally().judge(|client| std::future::ready(Some(allowed.contains(&client.key.as_bytes()[0])))).await
+        source.tally(|_| false).judge(|client| std::future::ready(Some(allowed.contains(&client.key.as_bytes()[0])))).await
     }
 
     #[tokio::test(start_paused = true)]
@@ -104,6 +105,15 @@ mod tests {
         answer(&source, 0..2, true).await;
         answer(&source, 2..12, false).await;
         assert_eq!(judge(&source, 0..2).await, None, "the removed machines keep retrying");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deleted_machines_are_no_finding() {
+        let source = SourceAnswers::detached(WINDOW);
+        answer(&source, 0..12, true).await;
+        answer(&source, 0..12, false).await;
+        assert_eq!(judge(&source, 0..0).await, Some(Withdrawal::All));
+        assert_eq!(source.tally(|_| true).judge(|_| std::future::ready(Some(false))).await, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -44,10 +44,12 @@ impl Evidence<'_> {
         answers
     }
 
-    /// A caveat if the fleet cannot tell whether the machine's login has expired. This matters because an expired machine can
-    /// stay connected.
+    /// A caveat if the fleet cannot tell whether the machine's login has expired. An expired machine can then stay
+    /// connected.
     pub(super) fn doubt_about_login(&self) -> Option<Answer> {
-        if self.links().any(|link| link.server == "tailscale") {
+        // A machine that Headscale does not know has no login that could expire.
+        let is_unregistered = !self.is_connected && self.refusals.iter().any(|refusal| refusal.reason == "url_denied");
+        if is_unregistered || self.links().any(|link| link.server == "tailscale") {
             return None;
         }
         let is_followed = self.links().any(|link| link.state == "alive");
@@ -76,9 +78,13 @@ impl Evidence<'_> {
         let mut nodes: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
         for refusal in self.refusals {
             let has_connected = self.is_connected || self.last_seen.is_some_and(|seen| seen.at_us > refusal.last_us);
-            // With Tailscale's API as the admission source, an expired device is refused as `not_listed`. The expiry is already
-            // reported.
-            let is_for_expiry = matches!(self.login, Login::ExpiredIn(_)) && refusal.reason == "not_listed";
+            // An expiry is already reported. With Tailscale's API as the admission source, its refusal is `not_listed`.
+            let is_for_expiry = match (self.login, &*refusal.reason) {
+                (Login::ExpiredIn(_), "expired" | "not_listed") => true,
+                // The machine has been renewed since.
+                (Login::Valid, "expired") => self.is_connected,
+                _ => false,
+            };
             if (refusal.retrying || !has_connected) && !is_for_expiry {
                 nodes.entry((&refusal.reason, &refusal.cause)).or_default().push(&refusal.node);
             }
@@ -109,7 +115,10 @@ impl Evidence<'_> {
             let message = format!("It is not connected to any node that answered, but these did not: {nodes}.");
             return Answer::new(Cause::NodeUnanswered, &message, "Run `causeway status`.");
         }
-        let next_step = if self.health.state == "healthy" {
+        let next_step = if self.last_seen.is_some_and(|seen| seen.reason == "not_admitted") {
+            "Check that it has not been deleted from its control server (`headscale nodes list`), or blocked by a key list."
+                .to_owned()
+        } else if self.health.state == "healthy" {
             CHECK_MACHINE.to_owned()
         } else {
             format!("Run `causeway status` first: the fleet's state is `{}`. {CHECK_MACHINE}", self.health.state)
@@ -140,6 +149,7 @@ fn after_refusal(reason: &str) -> &'static str {
         "url_denied" => {
             "If `headscale nodes list` lacks the machine, log in again on it. Otherwise check that `verify_url` names that Headscale."
         }
+        "expired" => "Log in again on the machine, unless it has been renewed since. The client retries by itself.",
         "daemon_unknown" => "Log in again on the machine, or change the tailnet's ACLs.",
         "network_full" => "Raise `connections` of its network, in the policy or in the node's configuration.",
         _ => "Run `causeway status`. The client retries by itself.",

@@ -20,14 +20,14 @@ const NODES: [&str; 2] = ["a-1", "b-1"];
 const TRANSFER_LEN: usize = 10_000_000;
 
 /// A Headscale server with the user `ann`, and the `derpmap sync` that serves it.
-struct Headscale {
+pub(super) struct Headscale {
     login: [String; 2],
-    server: Launcher,
-    _sync: Child,
+    pub(super) server: Launcher,
+    pub(super) sync: Child,
 }
 
 impl Headscale {
-    async fn start(cluster: &Cluster, (network, port): (&str, u16)) -> anyhow::Result<Self> {
+    pub(super) async fn start(cluster: &Cluster, (network, port): (&str, u16), interval: &str) -> anyhow::Result<Self> {
         let (dir, url) = (cluster.dir().join(network), format!("http://{}:{port}", netns::address(1)));
         let map = dir.join("derp.yaml");
         let settings = Config::example()?.in_dir(&dir).at(&url, &format!("0.0.0.0:{port}"))?.without_metrics()?;
@@ -46,13 +46,13 @@ impl Headscale {
         server.run("users create ann")?;
         let auth_key = server.run("preauthkeys create --user=1 --reusable")?;
         let mut watch = sync();
-        watch.args(["--watch", "--interval=1s", "--network", network, "--names", &format!("http://127.0.0.1:{port}")]);
+        watch.args(["--watch", "--interval", interval, "--network", network, "--names", &format!("http://127.0.0.1:{port}")]);
         watch.env("HEADSCALE_API_KEY", server.run("apikeys create")?).stderr(fs::File::create(dir.join("sync.log"))?);
         let login = [format!("--login-server={url}"), format!("--auth-key={}", auth_key.trim())];
-        Ok(Self { login, server, _sync: tokio::process::Command::from(watch).kill_on_drop(true).spawn()? })
+        Ok(Self { login, server, sync: tokio::process::Command::from(watch).kill_on_drop(true).spawn()? })
     }
 
-    async fn join(&self, cluster: &Cluster, host: &Host, name: &str) -> anyhow::Result<Tailscaled> {
+    pub(super) async fn join(&self, cluster: &Cluster, host: &Host, name: &str) -> anyhow::Result<Tailscaled> {
         let up = [&self.login[0], &self.login[1], "--hostname", name];
         Tailscaled::start(host, "userspace-networking", Some(&cluster.ready().ca_file), &up).await
     }
@@ -106,8 +106,8 @@ fn two_headscale_servers_share_one_fleet() -> anyhow::Result<()> {
         let tables = NETWORKS.map(|(name, port)| format!("{{ name = '{name}', verify_url = 'http://127.0.0.1:{port}/verify' }}"));
         let arguments = ["--regions=2", "--nodes-per-region=1", &format!("--bind={}", netns::address(1))];
         let cluster = Cluster::start_with(&arguments.map(str::to_owned)).await?;
-        let acme = Headscale::start(&cluster, NETWORKS[0]).await?;
-        let home = Headscale::start(&cluster, NETWORKS[1]).await?;
+        let acme = Headscale::start(&cluster, NETWORKS[0], "1s").await?;
+        let home = Headscale::start(&cluster, NETWORKS[1], "1s").await?;
 
         // Admission.
         let policy = cluster.dir().join("policy.toml");

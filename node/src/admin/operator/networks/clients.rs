@@ -4,14 +4,17 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 
 use super::NetworksService;
 use crate::admin::usage::LastSeen;
-use crate::base::lifecycle::clock::{now, wall_clock_us};
-use crate::dataplane::networks::{Machine, Network};
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::dataplane::networks::{Expiry, Machine, Network};
+use crate::server::admission::Admission;
 
 fn is_same(typed: &str, name: &str) -> bool {
     typed.eq_ignore_ascii_case(name) || !typed.is_ascii() && typed.to_lowercase() == name.to_lowercase()
@@ -91,7 +94,8 @@ impl NetworksService {
         }
         let networks = self.registry.networks();
         let Some((node, seen)) = request.with_last_seen.then(|| self.usage.last_seen(key)).flatten() else {
-            return networks.all().iter().find_map(|network| Some(self.describe(key, network, &network.machine(key)?)));
+            let mut all = std::iter::once(Arc::clone(networks.default_network())).chain(networks.all());
+            return all.find_map(|network| Some(self.describe(key, &network, &network.machine(key)?)));
         };
         Some(self.recorded(node, seen))
     }
@@ -109,8 +113,19 @@ impl NetworksService {
         }
     }
 
-    fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user, expiry }: &Machine) -> Client {
-        let expiry = if self.pushed.is_stale(network, now()) { None } else { *expiry };
+    /// When the machine's login expires, if that is known. An open default network admits the machines that have expired in other
+    /// networks, so their expiry explains why they are there.
+    fn expiry(&self, key: &NodePublic, network: &Network, machine: &Machine) -> Option<Expiry> {
+        let reported = |network: &Network| network.link_report()?.machines.get(key)?.expiry;
+        let own = if network.was_reported(key) == Some(true) { reported(network) } else { machine.expiry };
+        if own.is_some() || network.id != NetworkId::DEFAULT || !self.admission.admits_strangers() {
+            return own;
+        }
+        self.registry.networks().all().iter().find_map(|other| reported(other))
+    }
+
+    fn describe(&self, key: &NodePublic, network: &Network, machine @ Machine { id, name, user, .. }: &Machine) -> Client {
+        let expiry = self.expiry(key, network, machine);
         let key = key.as_bytes().to_vec().into();
         Client {
             machine: Some(networks::Machine {

@@ -4,6 +4,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::peer::{Admission, Admits};
 use futures::future::{join_all, join3};
 
@@ -19,16 +20,17 @@ use crate::server::admission::{Applicant, Decision, Denial, STRANGER, headscale}
 const REVIEW_PAUSE: Duration = Duration::from_secs(5);
 
 impl Rule {
-    async fn keep_reviewing_approvals(&self) {
+    async fn keep_reviewing_approvals(&self, network: &NetworkRules) {
+        let is_deleted = |key: &NodePublic| network.was_reported(key) == Some(false);
         loop {
             match self {
                 Self::List(..) => return,
-                Self::VerifyUrl(url) => url.review_approvals(|client| url.allows_now(client)).await,
-                Self::Tailscaled(daemon) => daemon.review_approvals(|client| daemon.allows_now(client)).await,
+                Self::VerifyUrl(url) => url.review_approvals(is_deleted, |client| url.allows_now(client)).await,
+                Self::Tailscaled(daemon) => daemon.review_approvals(is_deleted, |client| daemon.allows_now(client)).await,
                 Self::Devices(api) => {
                     let devices = api.source();
                     let is_listed = |client: Applicant| devices.decide_by_list(&client.key) == Decision::Allow;
-                    api.review_approvals(|client| ready(devices.has_list().then(|| is_listed(client)))).await;
+                    api.review_approvals(is_deleted, |client| ready(devices.has_list().then(|| is_listed(client)))).await;
                 }
             }
             tokio::time::sleep(REVIEW_PAUSE).await;
@@ -60,7 +62,7 @@ impl NetworkRules {
                 }
             }
         });
-        let reviews = self.sources.iter().map(Rule::keep_reviewing_approvals);
+        let reviews = self.sources.iter().map(|rule| rule.keep_reviewing_approvals(self));
         let recognitions = self.sources.iter().map(|rule| async move {
             if let Rule::VerifyUrl(url) = rule {
                 headscale::keep_recognising(url).await;
@@ -82,6 +84,16 @@ impl NetworkRules {
             }
         });
         self.admits() > Admits::None && !join_all(probes).await.contains(&true)
+    }
+
+    /// Whether the probes have found an outage of one of the network's services.
+    pub(in crate::server::admission) fn has_outage(&self) -> bool {
+        self.sources.iter().any(|rule| match rule {
+            Rule::List(..) => false,
+            Rule::VerifyUrl(url) => url.outage().is_some(),
+            Rule::Tailscaled(daemon) => daemon.outage().is_some(),
+            Rule::Devices(api) => api.outage().is_some(),
+        })
     }
 
     pub(in crate::server::admission) fn urls(&self) -> impl Iterator<Item = &VerifyUrl> {
@@ -161,9 +173,7 @@ impl NetworkRules {
             Rule::VerifyUrl(url) => {
                 let Failure { otherwise, why } = url.outage()?;
                 let effect = match otherwise {
-                    Decision::Allow if self.identifies_clients => {
-                        "ALL clients that its other sources allow are admitted (`fail_open`)"
-                    }
+                    Decision::Allow if self.fails_closed => "ALL clients that its other sources allow are admitted (`fail_open`)",
                     Decision::Allow => "ALL clients are admitted (`fail_open`)",
                     Decision::Deny(_) => refusal(url),
                 };

@@ -1,6 +1,6 @@
 //! The finding `admission_unavailable`, for each kind of source.
 
-use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::checks::{Code, Severity};
 use causeway_rpc::wire::peer;
 
 use super::*;
@@ -11,17 +11,6 @@ impl Node {
         tasks.spawn_on(&Handle::current(), watch::outages(Arc::clone(&node.policy), tasks.cancel.clone()));
         tasks.spawn_on(&Handle::current(), watch::lists(Arc::clone(&node.policy), tasks.cancel.clone()));
         node
-    }
-
-    async fn findings(&self, count: usize) -> Vec<Finding> {
-        let (started, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(50)));
-        loop {
-            let findings = self.policy.findings();
-            if findings.len() == count {
-                return findings;
-            }
-            assert!(ticks.tick().await < started + DEADLINE, "{findings:#?}");
-        }
     }
 }
 
