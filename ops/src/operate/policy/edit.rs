@@ -26,6 +26,12 @@ pub(crate) fn verify_url(typed: &str, allows_http: bool, option: &str) -> Result
     Ok(if url.path().ends_with("/verify") { url } else { web::below(&url, ["verify"]) })
 }
 
+/// Whether the query of `old`, which may hold a token, may be sent to `new`: the host is the same, and HTTPS is not given up.
+fn may_share_query(old: &str, new: &str) -> bool {
+    let (Ok(old), Ok(new)) = (Url::parse(old), Url::parse(new)) else { return false };
+    old.host() == new.host() && (old.scheme() == "http" || new.scheme() == "https")
+}
+
 impl Document {
     /// Whether the policy admits everybody: it has only the default network, and no admission source.
     pub(crate) fn is_open(&self) -> bool {
@@ -55,7 +61,8 @@ impl Document {
         !self.networks_asking(url).is_empty()
     }
 
-    /// Sets `verify_url` of the default network, or of the only network that has one. A URL without a query keeps the old query.
+    /// Sets `verify_url` of the default network, or of the only network that has one. A URL without a query keeps the old query
+    /// if it is on the same host.
     ///
     /// Returns the old URL without its query, or `None` if there is no such network.
     pub(crate) fn set_verify_url(&mut self, url: &str, allows_http: bool) -> Option<String> {
@@ -74,7 +81,9 @@ impl Document {
             }
             text_of(table, VERIFY_URL).clone_into(&mut old);
             match old.split_once('?') {
-                Some((_, query)) if !url.contains('?') => set_text(table, VERIFY_URL, format!("{url}?{query}")),
+                Some((base, query)) if !url.contains('?') && may_share_query(base, url) => {
+                    set_text(table, VERIFY_URL, format!("{url}?{query}"))
+                }
                 _ => set_text(table, VERIFY_URL, url.to_owned()),
             }
             if allows_http {
@@ -126,4 +135,25 @@ impl Document {
 
 pub(super) fn sources(network: &dyn TableLike) -> Vec<&str> {
     network.get("sources").and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_stays_with_its_host() {
+        for (url, is_kept) in [
+            ("https://hs.example/other/verify", true),
+            ("https://HS.example:8443/verify", true),
+            ("http://hs.example/verify", false),
+            ("https://hs.example.org/verify", false),
+            ("https://hs.example/verify?new", false),
+        ] {
+            let text = "[admission]\nsources = ['verify_url']\nverify_url = 'https://hs.example/verify?fleet:default.query'";
+            let mut document = Document::parse(text).expect("valid");
+            document.set_verify_url(url, true);
+            assert_eq!(document.bundle().contains("default.query"), is_kept, "{url}");
+        }
+    }
 }
