@@ -12,6 +12,7 @@ mod row;
 
 use std::borrow::Cow;
 
+use crate::derp::info::is_app_name;
 use crate::key::{NodePublic, TypedKeyError};
 use crate::text::{self, NotText};
 pub use remarks::Remarks;
@@ -82,6 +83,17 @@ pub struct Row<'a> {
     pub names: [String; 2],
     /// Whether the row ends the text without a line break.
     pub is_last: bool,
+}
+
+impl Row<'_> {
+    /// The name in a row `app:NAME`, which only a deny list may have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn app(&self) -> Option<&str> {
+        // Strip the quotes and empty cells that a spreadsheet's export adds.
+        let entry = self.text.split('#').next()?.trim().trim_matches(['"', ',', ';']);
+        entry.strip_prefix("app:").map(str::trim).filter(|name| is_app_name(name))
+    }
 }
 
 /// As [`text::decode`], but reads a line that is not UTF-8 as Windows-1252, in which Excel saves CSV.

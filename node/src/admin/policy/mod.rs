@@ -8,7 +8,7 @@ pub(crate) mod document;
 mod peers;
 mod sections;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -148,6 +148,7 @@ pub(crate) struct Enforcer {
     /// Set later, because usage recording needs the enforced limits to start.
     pub(crate) usage: OnceLock<Arc<Usage>>,
     status: Status,
+    data_dir: PathBuf,
     clients: Arc<Registry>,
     enforced: watch::Sender<Arc<Enforced>>,
     /// Held from reading `enforced` until it is replaced.
@@ -171,6 +172,7 @@ impl Enforcer {
         let store = control.admin.policy_store();
         let stored = store.load().and_then(|revision| Enforced::new(revision, local.clone()));
         let enforced = stored.unwrap_or_else(|why| Enforced::lost(why, local));
+        enforced.rules.admission.keep_deny_lists(data_dir);
         let enforcer = Arc::new(Self {
             admission: Policy::with_networks(
                 &enforced.rules.admission,
@@ -182,6 +184,7 @@ impl Enforcer {
             others: OtherNodes::new(control),
             usage: OnceLock::new(),
             status: control.status.clone(),
+            data_dir: data_dir.to_owned(),
             clients: Arc::clone(clients),
             enforced: watch::Sender::new(Arc::new(enforced)),
             changing: Mutex::default(),
@@ -209,6 +212,7 @@ impl Enforcer {
     }
 
     fn enforce(&self, new: Enforced) {
+        new.rules.admission.keep_deny_lists(&self.data_dir);
         self.admission.set(&new.rules.admission);
         self.publish(new);
         self.admission.approvals.announce();
@@ -369,7 +373,10 @@ impl Enforcer {
         let enforced = self.enforced();
         match &enforced.revision.content {
             Some(content) if !content.toml.is_empty() => Ok(content.clone()),
-            _ => enforced.local.section.to_policy(),
+            _ => match self.admission.faulty_deny_list() {
+                Some(fault) => anyhow::bail!("correct the deny list first: {fault}"),
+                None => enforced.local.section.to_policy(),
+            },
         }
     }
 

@@ -4,16 +4,16 @@
 //! a warning.
 
 mod bad_lines;
+mod stored;
 
 use std::collections::HashSet;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
 use causeway_proto::key_list::{self, Purpose, Remarks, Row};
 use causeway_proto::text::NotText;
@@ -118,6 +118,10 @@ pub struct KeyList {
     remarks: Mutex<Remarks>,
     /// When to read the file again. Set only while it is unreadable.
     retry_at: Mutex<Option<Instant>>,
+    /// Whether the file had neither a key nor a comment when it was loaded.
+    was_vacant: bool,
+    /// Where the node keeps its copy of a deny file.
+    copy: OnceLock<PathBuf>,
 }
 
 impl fmt::Debug for KeyList {
@@ -176,6 +180,8 @@ impl KeyList {
             warning: Mutex::new(warning),
             remarks: Mutex::new(remarks),
             retry_at: Mutex::default(),
+            was_vacant: !has_content,
+            copy: OnceLock::new(),
         })
     }
 
@@ -255,12 +261,20 @@ impl KeyList {
     /// Reads the file again; returns whether that changed the list, and what is wrong with the file. Blocks.
     pub(super) fn reload(&self) -> (bool, Result<(), ListError>) {
         let (has_changed, kept, result) = self.apply_file();
+        if has_changed {
+            self.store_copy();
+        }
+        self.set_warning(&result, kept);
+        *self.retry_at.lock() = matches!(result, Err(ListError::Read { .. })).then(|| Instant::now() + RETRY_PAUSE);
+        (has_changed, result)
+    }
+
+    /// Records the `result` of reading the file. `kept` keys stay listed only because of its error.
+    fn set_warning(&self, result: &Result<(), ListError>, kept: usize) {
         let kept =
             if kept == 0 { String::new() } else { format!(", of which {kept} are not in the file and stay until it is valid") };
         *self.warning.lock() =
             result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}{kept}", self.len()));
-        *self.retry_at.lock() = matches!(result, Err(ListError::Read { .. })).then(|| Instant::now() + RETRY_PAUSE);
-        (has_changed, result)
     }
 
     /// As [`Self::reload`], and also returns how many keys stay listed only because of the error.
@@ -286,12 +300,16 @@ impl KeyList {
             apps.extend(apps_before.iter().cloned());
         }
         let has_changed = keys != *before || apps != *apps_before;
-        *self.digest.lock() = digest_of(&keys, &apps);
-        self.keys.store(Arc::new(keys));
-        self.apps.store(Arc::new(apps));
+        self.set_entries(keys, apps);
         self.names.replace(roster);
         *self.remarks.lock() = remarks;
         (has_changed, self.len() - in_file, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
+    }
+
+    fn set_entries(&self, keys: HashSet<NodePublic>, apps: HashSet<String>) {
+        *self.digest.lock() = digest_of(&keys, &apps);
+        self.keys.store(Arc::new(keys));
+        self.apps.store(Arc::new(apps));
     }
 }
 
@@ -326,12 +344,12 @@ fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> 
     let mut content = Content { has_content: !key_list::is_vacant(text), ..Content::default() };
     for entry in key_list::entries(text, if kind == ListKind::Allow { Purpose::Allow } else { Purpose::Deny }) {
         content.remarks.add(&entry);
-        let Some(Row { line, text, key, names: [name, user], is_last }) = entry.into_row() else { continue };
+        let Some(row) = entry.into_row() else { continue };
+        let app = row.app().filter(|_| kind == ListKind::Deny).map(str::to_owned);
+        let Row { line, text, key, names: [name, user], is_last } = row;
         let entry = text.split('#').next().unwrap_or_default().trim();
-        // Strip the quotes and empty cells that a spreadsheet's export adds.
-        let app = entry.trim_matches(['"', ',', ';']).strip_prefix("app:").map(str::trim);
-        match (app.filter(|name| kind == ListKind::Deny && is_app_name(name)), key) {
-            (Some(name), _) => drop(content.apps.insert(name.to_owned())),
+        match (app, key) {
+            (Some(name), _) => drop(content.apps.insert(name)),
             (None, Ok(key)) => {
                 content.keys.insert(key);
                 // Text beside a denied key is a reason rather than a name.

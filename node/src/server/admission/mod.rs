@@ -9,6 +9,7 @@ pub(crate) mod approvals;
 mod availability;
 pub mod cache;
 pub(crate) mod config;
+mod deny_files;
 mod devices;
 mod generations;
 mod headscale;
