@@ -101,6 +101,8 @@ pub use fleet::error::{AdminError, Fatal, StartError};
 #[doc(hidden)]
 pub use fleet::records::tunnels::{Invited, TunnelSettings, TunnelWatch};
 #[doc(hidden)]
+pub use fleet::removals::Resolution;
+#[doc(hidden)]
 pub use fleet::verdict::readdress_step;
 pub use released::paths::*;
 

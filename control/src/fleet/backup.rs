@@ -12,7 +12,9 @@ use zeroize::Zeroizing;
 
 use super::Fleet;
 use super::change::{Proposed, interrupted};
+use super::removals::Ledger;
 use crate::base::identity::SealingKey;
+use crate::base::platform::on_disk;
 use crate::fleet::error::AdminError;
 
 impl Fleet {
@@ -34,9 +36,9 @@ impl Fleet {
     pub(crate) fn export(&self) -> Exported {
         let mut items = Vec::new();
         let mut missing = Vec::new();
-        match self.policy(0).map(|revision| revision.content.unwrap_or_default()) {
-            Ok(content) if content.toml.is_empty() => {}
-            Ok(content) => items.push(self.seal_item(POLICY_ITEM, "", &content.encode_to_vec())),
+        match on_disk(|| self.policy_with_ledger()) {
+            Ok((content, _)) if content.toml.is_empty() => {}
+            Ok((content, ledger)) => items.push(self.seal_item(POLICY_ITEM, "", &ledger.encode_after(&content))),
             Err(why) => missing.push(why),
         }
         let tunnels = self.records.export_tunnels(&mut missing);
@@ -58,10 +60,14 @@ impl Fleet {
             let proposed = match item.kind.as_str() {
                 POLICY_ITEM => {
                     let content = Some(Content::decode(&value[..]).map_err(|_| invalid())?);
-                    self.commit_policy(&Draft { base: self.policy_number(), content }).await
+                    let draft = Draft { base: self.policy_number(), content, keep_removals: true, ..Draft::default() };
+                    self.commit_policy(&draft, Ledger::decode(&value).unwrap_or_default()).await
                 }
                 TUNNELS_ITEM | LINKS_ITEM => {
-                    let Records { records } = Records::decode(&value[..]).map_err(|_| invalid())?;
+                    let Records { mut records } = Records::decode(&value[..]).map_err(|_| invalid())?;
+                    if item.kind == TUNNELS_ITEM {
+                        self.records.take_invitations_once(&mut records);
+                    }
                     self.commit_all(records.into_iter().filter_map(|record| self.records.command_to_restore(record))).await
                 }
                 _ => return Err(invalid()),

@@ -20,6 +20,7 @@ use tonic::Code;
 
 use super::checked::Objection;
 use super::orders::Order;
+use super::removals::Ledger;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::base::level::Feature;
 use crate::base::peers::ChannelUse;
@@ -250,7 +251,7 @@ impl Fleet {
             let proposed = match mechanism(change.clone()) {
                 Mechanism::Command(command) => self.commit(&against, *command).await,
                 Mechanism::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
-                Mechanism::Policy(draft) => self.commit_policy(&draft).await,
+                Mechanism::Policy(draft) => self.commit_policy(&draft, Ledger::default()).await,
                 Mechanism::Restore(restoration) => self.commit_restoration(&restoration).await,
                 Mechanism::Tokens(change) => self.commit_tokens(change).await,
             };

@@ -38,6 +38,7 @@ pub(crate) mod records;
 mod recovery;
 pub(crate) mod rejoin;
 mod relay;
+pub(crate) mod removals;
 mod replacement;
 mod service;
 mod splits;

@@ -287,7 +287,8 @@ impl Operator {
     }
 
     pub(crate) fn policy_client(&self) -> Result<PolicyClient<Channel>, Status> {
-        Ok(PolicyClient::new(self.channel()?).max_decoding_message_size(MESSAGE_LEN_MAX))
+        // A plan can name every key of the deny lists, and every earlier removal.
+        Ok(PolicyClient::new(self.channel()?).max_decoding_message_size(3 * MESSAGE_LEN_MAX))
     }
 
     /// The current revision of the policy, or the `previous` one.

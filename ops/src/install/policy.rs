@@ -36,6 +36,12 @@ pub(crate) struct InstallPolicyArgs {
     /// Time to wait for the fleet to accept the policy.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) wait: Duration,
+    /// Undo this removal: a key, another name that `policy diff` lists, or @FILE with one per line. Repeatable.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub(crate) readmit: Vec<String>,
+    /// Apply the file as Terraform's declaration, which undoes any removal that it lacks.
+    #[arg(long, hide = true, conflicts_with = "readmit")]
+    pub(crate) declared: bool,
 }
 
 /// Calls `submit` to apply the policy through a voter among `nodes`. Retries transient failures for up to `args.wait`.
@@ -66,7 +72,7 @@ pub(super) async fn retry<T>(wait: Duration, mut attempt: impl AsyncFnMut() -> R
             Ok(value) => return Ok(Polled::Done(value)),
             Err(failure) => failure,
         };
-        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() {
+        if matches!(failure, Failure::Usage(_) | Failure::Other { .. }) || failure.is_unauthorised() {
             return Err(failure);
         }
         let notice = format!("{failure}; retrying");

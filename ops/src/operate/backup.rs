@@ -345,7 +345,7 @@ pub(crate) async fn restore(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let backup = read(file)?;
+    let mut backup = read(file)?;
     let sealed = if selection.settings_only { &[][..] } else { &backup.sealed };
     // The fleet usually has the key, so this asks for no passphrase.
     let is_key_given = selection.key.mesh_key_file.is_some() || selection.key.passphrase_file.is_some();
@@ -355,6 +355,10 @@ pub(crate) async fn restore(
     let mut operator = settings.open().await?;
     let fleet = operator.cluster_status().await?;
     let is_whole = selection.node.is_none();
+    let keeps_joining = is_closed(&fleet) && backup.join != JoinPolicy::Closed;
+    if keeps_joining {
+        backup.join = JoinPolicy::Closed;
+    }
     // The backup's CA may have been retired since, so it never replaces a CA that the fleet already has.
     let new_ca = Some(&ca[..]).filter(|ca| is_whole && !ca.is_empty() && fleet.operator_ca_der.is_empty());
     let has_other_ca = !ca.is_empty() && new_ca.is_none() && fleet.operator_ca_der != ca;
@@ -367,6 +371,9 @@ pub(crate) async fn restore(
     }
     restorer.run(settings, may_sign, backup.fleet_id == fleet.fleet_id, &mut outcome).await?;
 
+    if keeps_joining && is_whole {
+        note("the fleet keeps its join policy, which is stricter than the backup's; `causeway cluster access --join` changes it");
+    }
     if has_other_ca && is_whole {
         note(&format!(
             "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \

@@ -10,6 +10,7 @@ pub(crate) mod edit;
 mod identity;
 pub(crate) mod plan;
 pub(crate) mod preview;
+pub(crate) mod readmission;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};

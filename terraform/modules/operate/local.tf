@@ -49,7 +49,7 @@ resource "terraform_data" "policy" {
   triggers_replace = [terraform_data.initialise[0].id, var.policy.digest]
 
   provisioner "local-exec" {
-    interpreter = concat(local.local_command, ["policy"], local.local_options, ["--if-supported", "--file"])
+    interpreter = concat(local.local_command, ["policy"], local.local_options, ["--declared", "--if-supported", "--file"])
     command     = var.policy.file
   }
 }
@@ -72,7 +72,7 @@ resource "terraform_data" "first_policy" {
   depends_on = [terraform_data.policy, terraform_data.rollout]
 
   provisioner "local-exec" {
-    interpreter = concat(local.local_command, ["policy"], local.local_options, ["--file"])
+    interpreter = concat(local.local_command, ["policy"], local.local_options, ["--declared", "--file"])
     command     = var.policy.file
   }
 }

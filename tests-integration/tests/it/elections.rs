@@ -34,7 +34,9 @@ async fn change_everything(cluster: &Cluster, node: &str) -> anyhow::Result<()> 
         &["cluster", "access", "--join", "closed"],
     ];
     for output in futures::future::try_join_all(commands.map(|command| cluster.causeway(node, command))).await? {
-        ensure!(output.status.success(), "{output:?}");
+        // The lost leader cannot confirm the policy.
+        let is_unconfirmed = output.status.code() == Some(4) && String::from_utf8_lossy(&output.stderr).contains("is committed");
+        ensure!(output.status.success() || is_unconfirmed, "{output:?}");
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod outage;
+mod removals;
 mod typed;
 
 use std::fs;
@@ -118,7 +119,8 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
     write(&copy, "acme.allow", &list(&[("laptop", &laptop)]))?;
     expect(&policy("c-1", &["apply", "--yes", file.trim()]).await?, 0, "would be refused, such as nas")?;
     ensure!(!admits(&cluster, "a-1", &nas).await);
-    expect(&policy("a-1", &["undo"]).await?, 0, "revision 4 is in force")?;
+    expect(&policy("a-1", &["undo", "--yes"]).await?, 1, &format!("would readmit {}", nas.public().to_text()))?;
+    expect(&policy("a-1", &["undo", "--readmit", &nas.public().to_untyped_hex()]).await?, 0, "revision 4 is in force")?;
     ensure!(admits(&cluster, "c-1", &nas).await);
     expect(&cluster.causeway("a-1", &["events"]).await?, 0, "undo policy: revision=4")?;
 

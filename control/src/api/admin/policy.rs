@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use causeway_rpc::wire::policy::{Content, Draft, Revision};
+use causeway_rpc::wire::policy::{Draft, Revision};
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_secret_file::input;
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use crate::base::durable::write_durably;
 use crate::base::level::Feature;
 use crate::fleet::Fleet;
 use crate::fleet::error::AdminError;
+use crate::fleet::removals::Resolution;
 
 /// The prefix that identifies the file's format: a sealed [`Revision`].
 const MAGIC: &str = "CWPOLICY1";
@@ -65,11 +66,12 @@ impl PolicyStore {
         self.fleet.policy_number()
     }
 
-    /// Resolves `draft` to the full policy content, filling in what it references from committed revisions.
+    /// Resolves `draft` to the full policy content, filling in what it references from committed revisions, and finds
+    /// the removals that it would undo. Blocks.
     ///
     /// # Errors
     /// The draft is out of date, too large, or refers to an unknown file.
-    pub fn resolve(&self, draft: &Draft) -> Result<Content, AdminError> {
+    pub fn resolve(&self, draft: &Draft) -> Result<Resolution, AdminError> {
         self.fleet.resolve_policy(draft)
     }
 

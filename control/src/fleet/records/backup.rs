@@ -8,6 +8,10 @@ use super::record::{self, INVITATION, Record, TOKEN, TUNNEL_SETTING, TX3};
 use super::store::RecordStore;
 use super::tokens::is_join_token;
 
+/// The kind of the record that notes a restore. Its name is the kind that was restored, and its value a version.
+const RESTORED: &str = "restored";
+const RESTORED_VERSION: u8 = 1;
+
 impl RecordStore {
     /// Exports the relay keys, the invitations, and the record that enables tunnels. Adds a message to `missing` for each key
     /// that cannot be decrypted.
@@ -40,6 +44,16 @@ impl RecordStore {
     pub(crate) fn export_link_tokens(&self) -> Vec<Record> {
         let links = self.tokens().into_iter().filter(|token| !is_join_token(token));
         links.map(|token| record::new(TOKEN, &token.id, token.encode_to_vec().into())).collect()
+    }
+
+    /// Lets a fleet take invitations from a backup only once, since any that it lacks afterwards were revoked. The first time, this
+    /// appends the record that notes it. Later it removes the invitations, and the record that enables tunnels.
+    pub(crate) fn take_invitations_once(&self, exported: &mut Vec<Record>) {
+        if record::find(&self.state(), RESTORED, INVITATION).is_some() {
+            exported.retain(|record| record.kind != INVITATION && record.kind != TUNNEL_SETTING);
+        } else if exported.iter().any(|record| record.kind == INVITATION) {
+            exported.push(record::new(RESTORED, INVITATION, vec![RESTORED_VERSION].into()));
+        }
     }
 
     /// The command that restores an exported record. Returns `None` for a token that this fleet already has, or has revoked.

@@ -10,7 +10,7 @@ use causeway_rpc::policy::{CERTIFICATE_ITEM, MESSAGE_LEN_MAX, POLICY_ITEM, SETUP
 use causeway_rpc::wire::backup::backup_client::BackupClient;
 use causeway_rpc::wire::backup::backup_server::{Backup, BackupServer};
 use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration, RestoreRequest, Restored, Setup};
-use causeway_rpc::wire::policy::{Content, Missing};
+use causeway_rpc::wire::policy::{Content, Draft, Missing};
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use prost::Message;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::policy::sort_out;
+use super::policy::{check_removals, sort_out};
 use super::server::Caller;
 use super::{OperatorParts, audit, caller_with_signer};
 use crate::admin::fanout::{BULK, OtherNodes};
@@ -166,27 +166,30 @@ impl Serving {
         if !replaced.is_empty() {
             self.files.replaced.cancel();
         }
-        done.map(|()| Restored { replaced }).map_err(Status::failed_precondition)
+        done.map(|()| Restored { replaced, kept_out: 0 }).map_err(Status::failed_precondition)
     }
 
-    /// Refuses a policy that this release cannot use, or that would admit every client although the current policy does not.
-    async fn check_policy(&self, encoded: &[u8]) -> Result<(), Status> {
+    /// Refuses a policy that this release cannot use, that would admit every client although the current policy does not, or
+    /// that would undo a removal. Returns how many removed keys and apps the leader will add to its deny lists.
+    async fn check_policy(&self, encoded: &[u8]) -> Result<u64, Status> {
         let (Some(enforcer), Ok(content)) = (self.parts.handles.get::<Arc<Enforcer>>(), Content::decode(encoded)) else {
             return Err(Status::invalid_argument("this node cannot read it"));
         };
-        match enforcer.preview(content).await {
+        let draft = Draft { base: enforcer.store.number(), content: Some(content), keep_removals: true, ..Draft::default() };
+        let resolution = on_disk(|| enforcer.store.resolve(&draft))?;
+        match enforcer.preview(resolution.content.clone()).await {
             effect if !effect.invalid.is_empty() => Err(Status::failed_precondition(effect.invalid)),
             effect if effect.opens && enforcer.store.number() > 0 => Err(Status::failed_precondition(
                 "it would open the relay to everybody; if you want that, first apply a policy with an empty [admission]",
             )),
-            _ => Ok(()),
+            _ => check_removals(&self.parts, &draft, &resolution).map(|()| resolution.kept_out.len() as u64),
         }
     }
 
     /// Restores the items of the node of this name, or of the fleet if that is empty.
     async fn restore_at(&self, node: &str, request: RestoreRequest) -> Result<Restored, Status> {
         if node.is_empty() {
-            let restoration = request.restoration.unwrap_or_default();
+            let (restoration, mut kept_out) = (request.restoration.unwrap_or_default(), 0);
             for (_, value) in restoration
                 .items
                 .iter()
@@ -194,10 +197,10 @@ impl Serving {
                 .filter(|(item, _)| item.kind == POLICY_ITEM)
                 .collect::<Vec<_>>()
             {
-                self.check_policy(&value).await?;
+                kept_out += self.check_policy(&value).await?;
             }
             self.parts.admin.signed(request.signed).restore(restoration).await?;
-            return Ok(Restored::default());
+            return Ok(Restored { kept_out, ..Restored::default() });
         }
         let (own, nodes) = (self.parts.status.own(), self.others.all());
         if node == self.parts.name_of("") {

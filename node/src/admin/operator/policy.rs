@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use causeway_control::NodeEntry;
+use causeway_control::{NodeEntry, Resolution, on_disk};
 use causeway_proto::network::NetworkId;
 use causeway_rpc::invitations::name_some;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
@@ -27,6 +27,8 @@ use crate::admin::policy::{Enforcer, sync_client};
 const PREVIEW: Pace = (BULK.0, Duration::from_secs(60));
 /// The connection and time limit for a node to enforce a committed revision.
 const SPREAD: Pace = (LOOKUP.0, Duration::from_secs(20));
+/// The same for a revision that was committed earlier.
+const CONFIRM: Pace = (LOOKUP.0, Duration::from_secs(5));
 
 pub(super) struct PolicyService {
     pub(super) parts: Arc<OperatorParts>,
@@ -87,8 +89,43 @@ impl PolicyService {
 
     async fn commit(&self, ApplyPolicyRequest { draft, signed }: ApplyPolicyRequest) -> Result<(), Status> {
         let draft = draft.ok_or_else(|| Status::invalid_argument("field draft: must be set"))?;
-        self.enforcer.interpret(self.enforcer.store.resolve(&draft)?).await.map_err(Status::invalid_argument)?;
+        let resolution = on_disk(|| self.enforcer.store.resolve(&draft))?;
+        self.enforcer.interpret(resolution.content.clone()).await.map_err(Status::invalid_argument)?;
+        check_removals(&self.parts, &draft, &resolution)?;
         Ok(self.parts.admin.signed(signed).apply_policy(draft).await?)
+    }
+
+    /// Waits until each member enforces revision `number`. Returns the names of those that do, and the others.
+    async fn confirmations(&self, number: u64, pace: Pace) -> (Vec<String>, Vec<Missing>) {
+        let here = async {
+            self.enforcer.reach(number).await;
+            Ok(Response::new(Default::default()))
+        };
+        let ask = |_, channel| async move { sync_client(channel).await_revision(AwaitRevisionRequest { number }).await };
+        let (own, mut answers) = tokio::join!(answer_within(pace.1, here), self.enforcer.others.ask_members(pace, ask));
+        let nodes = self.enforcer.others.all();
+        answers.extend(nodes.get(nodes.own()).map(|node| (node.clone(), own)));
+        let (answered, missing) = sort_out(answers);
+        (answered.into_iter().map(|(node, _)| node).collect(), missing)
+    }
+}
+
+/// Refuses a draft that would undo a removal without naming it. The leader checks that too, unless it runs a release before 0.7.0,
+/// which also ignores `keep_removals`.
+pub(super) fn check_removals(parts: &OperatorParts, draft: &Draft, resolution: &Resolution) -> Result<(), Status> {
+    resolution.check(draft)?;
+    if resolution.kept_out.is_empty() {
+        return Ok(());
+    }
+    let fleet = parts.status.cluster_status();
+    let mut nodes = fleet.nodes.iter().filter_map(|summary| summary.node.as_ref());
+    match nodes.find(|node| node.node_id == fleet.leader && node.version != crate::VERSION) {
+        Some(leader) => Err(Status::failed_precondition(format!(
+            "the change could readmit {}, because the leader {} runs another release: finish the upgrade first",
+            name_some(&resolution.kept_out),
+            leader.name
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -145,17 +182,23 @@ impl Policy for PolicyService {
         {
             return Err(Status::failed_precondition("the fleet has a policy already: `causeway policy get` shows it"));
         }
-        let exported = causeway_control::on_disk(|| self.enforcer.export());
+        let exported = on_disk(|| self.enforcer.export());
         let exported = audit::record(&caller_with_signer(&self.parts, &request, None), "export_rules", "", exported);
         exported.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
     async fn plan_policy(&self, request: Request<Draft>) -> Result<Response<Plan>, Status> {
         let Enforcer { store, others, .. } = &*self.enforcer;
-        let content = store.resolve(request.get_ref())?;
+        let resolution = on_disk(|| store.resolve(request.get_ref()))?;
+        let readmission = resolution.readmission();
+        let Resolution { content, readmitted, kept_out, .. } = resolution;
         let current = store.committed(0).map(|revision| revision.content.unwrap_or_default());
         if current.as_ref() == Ok(&content) {
-            return Ok(Response::new(Plan { unchanged: true, ..Plan::default() }));
+            let missing = match store.number() {
+                0 => Vec::new(),
+                number => self.confirmations(number, CONFIRM).await.1,
+            };
+            return Ok(Response::new(Plan { unchanged: true, missing, kept_out, ..Plan::default() }));
         }
         let (nodes, current) = (others.all(), current.unwrap_or_default());
         let document = Document::parse(&content).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -166,7 +209,7 @@ impl Policy for PolicyService {
                 .filter(|node| !node.admitted)
                 .map(|node| format!("{} gets the policy only once it has joined", node.record.name)),
         );
-        warnings.extend(causeway_control::on_disk(|| unportable_lists(&content)));
+        warnings.extend(on_disk(|| unportable_lists(&content)));
         let changed_files =
             content.files.iter().filter(|file| !current.files.contains(file)).map(|file| file.name.clone()).collect();
         let ask = |_, channel| {
@@ -192,12 +235,15 @@ impl Policy for PolicyService {
             warnings,
             raises_level: store.raises_level(),
             network_ids,
+            readmitted,
+            readmission,
+            kept_out,
         }))
     }
 
     async fn apply_policy(&self, request: Request<ApplyPolicyRequest>) -> Result<Response<Applied>, Status> {
         let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
-        let Draft { base, content } = request.get_ref().draft.clone().unwrap_or_default();
+        let Draft { base, content, .. } = request.get_ref().draft.clone().unwrap_or_default();
         let (number, action) = (base.saturating_add(1), if content.is_some() { "apply_policy" } else { "undo_policy" });
         let committed = self.commit(request.into_inner()).await;
         drop(audit::record(
@@ -207,15 +253,7 @@ impl Policy for PolicyService {
             committed.as_ref().map_err(|status| status.message().to_owned()),
         ));
         committed?;
-        let here = async {
-            self.enforcer.reach(number).await;
-            Ok(Response::new(Default::default()))
-        };
-        let ask = |_, channel| async move { sync_client(channel).await_revision(AwaitRevisionRequest { number }).await };
-        let (own, mut answers) = tokio::join!(answer_within(SPREAD.1, here), self.enforcer.others.ask_members(SPREAD, ask));
-        let nodes = self.enforcer.others.all();
-        answers.extend(nodes.get(nodes.own()).map(|node| (node.clone(), own)));
-        let (answered, missing) = sort_out(answers);
-        Ok(Response::new(Applied { revision: number, in_force: answered.into_iter().map(|(node, _)| node).collect(), missing }))
+        let (in_force, missing) = self.confirmations(number, SPREAD).await;
+        Ok(Response::new(Applied { revision: number, in_force, missing }))
     }
 }

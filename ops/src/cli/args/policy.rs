@@ -22,8 +22,8 @@ pub(crate) enum PolicyCommand {
     },
     /// Replace the fleet's policy.
     ///
-    /// Shows what changes, and waits until the reachable nodes enforce it. Connect to a voter, or sign the change. The first
-    /// policy raises the feature level to 7.
+    /// Shows what changes, and waits until the nodes enforce it. Exits with code 4 if a node has not confirmed it. Connect to a
+    /// voter, or sign the change. The first policy raises the feature level to 7.
     Apply {
         /// The policy, or - for standard input. The files that it names are relative to its directory.
         file: PathBuf,
@@ -45,4 +45,7 @@ pub(crate) struct Consent {
     /// Proceed even if connected clients are refused or moved, a new source does not answer, a limit is used up, or the relay opens to everybody.
     #[arg(long)]
     pub(crate) yes: bool,
+    /// Undo this removal, which --yes does not: a key, another name that `policy diff` lists, or @FILE with one per line. Repeatable.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub(crate) readmit: Vec<String>,
 }

@@ -25,6 +25,7 @@ use crate::install::machine::ssh::{Ssh, sharing_logins};
 use crate::install::machine::{remote, staging};
 use crate::observe::health::Summary;
 use crate::operate::formation::{self, Init};
+use crate::operate::policy::readmission::Readmit;
 use crate::operate::roster::Removals;
 use crate::operate::{members, rollout};
 use crate::publish::settings::MapSettings;
@@ -45,7 +46,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
 async fn apply(desired: &Desired, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     // Send the output of the individual steps to standard error, because it is progress information and not the result.
     let submit = async |file: &Path, voter: &Settings| {
-        super::policy::submit(file, voter, &mut Output::new(Format::Table, &mut stderr())).await
+        super::policy::submit(file, &Readmit::Declared, voter, &mut Output::new(Format::Table, &mut stderr())).await
     };
     let Converged { status, warnings } =
         converge::run(desired, settings, submit, &mut Output::new(Format::Table, &mut stderr())).await?;

@@ -111,7 +111,9 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         #[cfg(target_os = "linux")]
         Command::Container(args) => match &args.follow_policy {
             Some(file) => {
-                crate::install::policy::follow(file, &settings, async || policy::submit(file, &settings, output).await).await
+                let readmit = crate::operate::policy::readmission::Readmit::Nothing;
+                crate::install::policy::follow(file, &settings, async || policy::submit(file, &readmit, &settings, output).await)
+                    .await
             }
             None => container::run(&args.arguments),
         },

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
+use causeway_rpc::invitations::name_some;
 use causeway_rpc::wire::policy::{Applied, ExportRulesRequest, Missing, Revision};
 use serde::Serialize;
 
@@ -13,8 +14,9 @@ use crate::base::{prompt, quote};
 use crate::cli::args::{Consent, PolicyCommand};
 use crate::client::connection::Settings;
 use crate::operate::invitations::end_with_network;
-use crate::operate::policy::plan::plan;
+use crate::operate::policy::plan::plan_with;
 use crate::operate::policy::preview::Preview;
+use crate::operate::policy::readmission::Readmit;
 use crate::operate::policy::{self, Document};
 
 #[derive(Serialize)]
@@ -29,12 +31,28 @@ struct Outcome {
     revision: u64,
     #[serde(flatten)]
     preview: Preview,
-    /// The nodes that have confirmed a new revision, and those that have not.
+    /// The nodes that have confirmed a new revision, and those that have not confirmed the current one.
     in_force: Vec<String>,
     pending: Vec<String>,
 }
 
 pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let names = match &command {
+        PolicyCommand::Apply { consent, .. } | PolicyCommand::Undo(consent) | PolicyCommand::Adopt(consent) => {
+            &consent.readmit[..]
+        }
+        PolicyCommand::Get { .. } | PolicyCommand::Diff { .. } => &[],
+    };
+    let readmit = Readmit::named(names)?;
+    run_with(command, &readmit, settings, output).await
+}
+
+async fn run_with(
+    command: PolicyCommand,
+    readmit: &Readmit,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let (origin, document) = match &command {
         PolicyCommand::Diff { file } | PolicyCommand::Apply { file, .. } => {
             (file.display().to_string(), Some(policy::read(file)?))
@@ -54,7 +72,16 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
             (Some(Document::of_content(rules.get_ref()).map_err(Failure::Usage)?), Some(consent))
         }
     };
-    let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| failure.in_input(origin))?;
+    let (mut draft, mut preview) =
+        plan_with(&operator, current, document, readmit).await.map_err(|failure| failure.in_input(&origin))?;
+    if !preview.kept_out.is_empty() {
+        note(&one_line(&format!(
+            "warning: {origin} would readmit {}, which the fleet keeps out. To readmit one, run `causeway policy apply {origin} \
+             --readmit NAME`",
+            name_some(&preview.kept_out)
+        )));
+    }
+    let is_diff = consent.is_none();
     let Some(consent) = consent.filter(|_| preview.changed) else {
         if !preview.changed
             && let Some(warning) = operator.tunnels(false).await.unwrap_or_default().orphan_warning()
@@ -62,12 +89,15 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
             note(&format!("warning: {warning}"));
         }
         let text = if preview.changed { preview.text() } else { format!("revision {} is unchanged", draft.base) };
-        return Ok(output.one(&Outcome { revision: draft.base, preview, in_force: Vec::new(), pending: Vec::new() }, || text)?);
+        let missing = if is_diff { Vec::new() } else { std::mem::take(&mut preview.missing) };
+        output.one(&Outcome { revision: draft.base, preview, in_force: Vec::new(), pending: names_of(&missing) }, || text)?;
+        return check_confirmed(draft.base, &missing, readmit);
     };
     if output.format() == Format::Table {
         output.one(&(), || preview.text())?;
     }
-    confirm(&preview, &consent).await?;
+    confirm(&preview, &consent, readmit).await?;
+    draft.readmission = preview.readmission.clone();
     let Applied { revision, mut in_force, missing } = operator.apply_policy(draft).await?;
     end_with_network(&mut operator, &preview.ended_invitations).await.map_err(|failure| {
         anyhow!(
@@ -76,29 +106,47 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
         )
     })?;
     in_force.sort();
-    for Missing { node, why } in &missing {
-        note(&format!("warning: {node} has not confirmed revision {revision} ({why}), and keeps its rules until it catches up"));
-    }
-    if in_force.is_empty() {
-        return Err(
-            anyhow!("revision {revision} is committed, but no node has confirmed it: see `causeway cluster status`").into()
-        );
-    }
     let text = format!(
         "revision {revision} is in force on {} of {} nodes: {}",
         in_force.len(),
         in_force.len() + missing.len(),
         in_force.join(", ")
     );
-    Ok(output.one(
-        &Outcome { revision, preview, in_force, pending: missing.into_iter().map(|missing| missing.node).collect() },
-        || text,
-    )?)
+    let is_in_force = !in_force.is_empty();
+    output.one(&Outcome { revision, preview, in_force, pending: names_of(&missing) }, || text)?;
+    check_confirmed(revision, &missing, readmit)?;
+    if is_in_force {
+        return Ok(());
+    }
+    Err(anyhow!("revision {revision} is committed, but no node has confirmed it: see `causeway cluster status`").into())
+}
+
+fn names_of(missing: &[Missing]) -> Vec<String> {
+    missing.iter().map(|missing| missing.node.clone()).collect()
+}
+
+/// Fails with exit code 4 if a node may still enforce an earlier revision. Terraform and the chart only warn: they check the nodes'
+/// health themselves, and a dead server must not stop them.
+fn check_confirmed(revision: u64, missing: &[Missing], readmit: &Readmit) -> Result<(), Failure> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let nodes: Vec<String> = missing.iter().map(|Missing { node, why }| format!("{node} ({why})")).collect();
+    let text = one_line(&format!(
+        "revision {revision} is committed, but not confirmed by {}. A node keeps its rules until it catches up: see `causeway status`",
+        nodes.join(", ")
+    ));
+    if matches!(readmit, Readmit::Named(_)) {
+        return Err(Failure::Other { code: 4, text });
+    }
+    note(&format!("warning: {text}"));
+    Ok(())
 }
 
 /// Runs `causeway policy apply --yes`.
-pub(super) async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    run(PolicyCommand::Apply { file: file.to_owned(), consent: Consent { yes: true } }, settings, output).await
+pub(super) async fn submit(file: &Path, readmit: &Readmit, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let consent = Consent { yes: true, readmit: Vec::new() };
+    run_with(PolicyCommand::Apply { file: file.to_owned(), consent }, readmit, settings, output).await
 }
 
 fn no_policy() -> Failure {
@@ -129,10 +177,26 @@ fn get(Revision { number, content, .. }: Revision, dir: Option<&Path>, output: &
     Ok(output.one(&shown, || file.display().to_string())?)
 }
 
-async fn confirm(preview: &Preview, consent: &Consent) -> anyhow::Result<()> {
-    let risks = one_line(&preview.risks().join("; "));
-    if risks.is_empty() || consent.yes || (prompt::is_interactive() && prompt::confirm(&format!("{risks}. Apply it?")).await?) {
+/// Gets the operator's consent to the risks, and to each readmission that `readmit` does not name. `--yes` covers only the risks.
+async fn confirm(preview: &Preview, consent: &Consent, readmit: &Readmit) -> Result<(), Failure> {
+    let (mut concerns, mut remedies) = (if consent.yes { Vec::new() } else { preview.risks() }, Vec::new());
+    if !concerns.is_empty() {
+        remedies.push("add --yes".to_owned());
+    }
+    let unnamed = readmit.unnamed(&preview.readmitted);
+    if let Some(first) = unnamed.first() {
+        concerns.push(format!("it would readmit {}", name_some(&unnamed)));
+        remedies.push(format!(
+            "keep each removal in the policy, or name it, as in `--readmit {first}` (`causeway -o json policy diff FILE` lists all)"
+        ));
+    }
+    let concerns = one_line(&concerns.join("; "));
+    // With --yes, a script must not hang at a question because it happens to have a terminal.
+    if concerns.is_empty()
+        || (!consent.yes && prompt::is_interactive() && prompt::confirm(&format!("{concerns}. Apply it?")).await?)
+    {
         return Ok(());
     }
-    Err(anyhow!("the policy was not changed: {risks}. To proceed, add --yes"))
+    let text = format!("the policy was not changed: {concerns}. To proceed, {}", one_line(&remedies.join(", and ")));
+    Err(Failure::Other { code: 1, text })
 }

@@ -9,6 +9,7 @@ use crate::base::output::Output;
 use crate::base::text;
 use crate::client::connection::{Asked, Settings};
 use crate::install::policy::{self, InstallPolicyArgs};
+use crate::operate::policy::readmission::Readmit;
 
 /// The result of a command about one node.
 #[derive(Serialize)]
@@ -37,5 +38,6 @@ pub(super) async fn apply_policy(
     settings: &Settings,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    policy::apply(nodes, args, settings, async |voter| super::policy::submit(&args.file, voter, output).await).await
+    let readmit = if args.declared { Readmit::Declared } else { Readmit::named(&args.readmit)? };
+    policy::apply(nodes, args, settings, async |voter| super::policy::submit(&args.file, &readmit, voter, output).await).await
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use causeway_proto::key::MeshKey;
 use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, SETUP_ITEM};
-use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration};
+use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration, Restored};
 use causeway_rpc::wire::policy::Missing;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
@@ -93,7 +93,7 @@ pub(crate) struct Selection {
     pub(crate) node: Option<String>,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
-    /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
+    /// Also restore the policy and invitations where the fleet has its own. Whatever the fleet has removed stays removed.
     #[arg(long, conflicts_with = "node")]
     pub(crate) overwrite: bool,
     /// Restore only the DERP map settings, the join and signing policies and the operator CA, which need no mesh key.
@@ -160,11 +160,14 @@ impl<'a> Restorer<'a> {
                 ("the policy", operator.policy(false).await?.content.is_some())
             } else if item[0].kind == LINKS_ITEM {
                 ("the unrevoked link tokens", is_same_fleet)
+            } else if is_same_fleet {
+                // Whatever the fleet lacks of its own backup has been revoked or turned off since.
+                note("not restored, because the fleet's own are newer: the tunnel settings and invitations");
+                continue;
             } else {
                 (
-                    "the tunnel settings, invitations and relay key",
-                    is_same_fleet
-                        || operator.tunnels(false).await.map(|tunnels| tunnels.enabled || !tunnels.invitations.is_empty())?,
+                    "the tunnel settings, unrevoked invitations and relay key",
+                    operator.tunnels(false).await.map(|tunnels| tunnels.enabled || !tunnels.invitations.is_empty())?,
                 )
             };
             if has_own && !self.overwrite {
@@ -172,7 +175,10 @@ impl<'a> Restorer<'a> {
                 continue;
             }
             match operator.restore(restoration(item)).await {
-                Ok(_) => outcome.changed.push(what.to_owned()),
+                Ok(Restored { kept_out: 0, .. }) => outcome.changed.push(what.to_owned()),
+                Ok(Restored { kept_out, .. }) => {
+                    outcome.changed.push(format!("{what}, whose deny lists keep out {kept_out} that the fleet has removed"));
+                }
                 Err(status) => outcome.failed.push(format!("{what}: {}", explain(&status))),
             }
         }

@@ -1,5 +1,7 @@
 //! Has the fleet check a draft of the policy before it is applied.
 
+use std::collections::HashSet;
+
 use anyhow::anyhow;
 use causeway_proto::key_list::is_vacant;
 use causeway_rpc::policy::EMBEDDED;
@@ -8,6 +10,7 @@ use causeway_rpc::wire::tunnels::TunnelStatus;
 
 use super::Document;
 use super::preview::Preview;
+use super::readmission::Readmit;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 
@@ -17,10 +20,20 @@ pub(crate) async fn plan(
     current: Revision,
     document: Option<Document>,
 ) -> Result<(Draft, Preview), Failure> {
+    plan_with(operator, current, document, &Readmit::Named(HashSet::new())).await
+}
+
+/// As [`plan`]. The draft undoes no removal until it gets the preview's `readmission`, which [`Readmit::Declared`] gives it at once.
+pub(crate) async fn plan_with(
+    operator: &Operator,
+    current: Revision,
+    document: Option<Document>,
+    readmit: &Readmit,
+) -> Result<(Draft, Preview), Failure> {
     let (base, old) = (current.number, current.content.unwrap_or_default());
     let outdated = document.as_ref().and_then(|document| document.revision).filter(|revision| *revision != base);
     let (content, remarks) = document.clone().map(|document| document.into_draft(&old)).unzip();
-    let draft = Draft { base, content };
+    let mut draft = Draft { base, content, keep_removals: matches!(readmit, Readmit::Nothing), ..Draft::default() };
     let explain = |failure| match (failure, &document, &draft.content) {
         (Failure::Usage(why), Some(document), Some(content)) => Failure::Usage(document.with_own_names(content, why)),
         (failure, ..) => failure,
@@ -48,6 +61,11 @@ pub(crate) async fn plan(
         plan.warnings.push(format!("the invitations that would end are not listed: {}", status.message()));
         TunnelStatus::default()
     });
+    // A node of release 0.6.0 drops these fields, and then finds the signature wrong. So set them only where they have an effect.
+    draft.keep_removals &= !plan.kept_out.is_empty();
+    if matches!(readmit, Readmit::Declared) {
+        draft.readmission = plan.readmission.clone();
+    }
     Ok((draft, Preview::new(plan, (&old, &new), &tunnels, remarks.unwrap_or_default())))
 }
 
@@ -60,8 +78,7 @@ pub(crate) async fn apply_first(operator: &mut Operator, document: Document) -> 
     Ok(operator.apply_policy(draft).await.map(drop)?)
 }
 
-/// Fails if a file has become empty, which is probably the result of a failed script. An empty deny list would readmit every
-/// revoked key.
+/// Fails if a file has become empty, which is probably the result of a failed script.
 fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
     let is_blank = |file: &File| file.copy_of.is_empty() && is_vacant(&String::from_utf8_lossy(&file.data));
     match new.files.iter().find(|file| is_blank(file) && old.file(&file.name).is_some_and(|old| !is_blank(old))) {

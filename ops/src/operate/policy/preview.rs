@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use causeway_proto::key_list::Purpose;
 use causeway_rpc::invitations::{ENDED_WITH_NETWORK, invitation_holder, name_some};
-use causeway_rpc::wire::policy::{Content, Effect, Plan};
+use causeway_rpc::wire::policy::{Content, Effect, Missing, Plan};
 use causeway_rpc::wire::tunnels::TunnelStatus;
 use serde::Serialize;
 use similar::TextDiff;
@@ -37,11 +38,34 @@ pub(crate) struct Preview {
     /// New sources that do not work, and limits that are used up.
     pub(crate) faults: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// The removals that the change would undo, as `--readmit` names them.
+    pub(crate) readmitted: Vec<String>,
+    /// The fleet's token for exactly those removals.
+    #[serde(skip)]
+    pub(crate) readmission: Bytes,
+    /// The removed keys and apps that the fleet adds to the deny lists.
+    #[serde(skip)]
+    pub(crate) kept_out: Vec<String>,
+    /// The nodes that did not answer or, if nothing changes, have not confirmed the current revision.
+    #[serde(skip)]
+    pub(crate) missing: Vec<Missing>,
 }
 
 impl Preview {
     pub(crate) fn new(plan: Plan, (old, new): (&Content, &Content), tunnels: &TunnelStatus, remarks: Vec<String>) -> Self {
-        let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level, total, network_ids } = plan;
+        let Plan {
+            unchanged,
+            changed_files,
+            mut effects,
+            missing,
+            mut warnings,
+            raises_level,
+            total,
+            network_ids,
+            readmitted,
+            readmission,
+            kept_out,
+        } = plan;
         effects.sort_by(|a, b| a.node.cmp(&b.node));
         let sum = |count: fn(&Effect) -> u64| total.as_ref().map_or_else(|| effects.iter().map(count).sum(), count);
         let examples: BTreeSet<&String> = effects.iter().flat_map(|effect| &effect.examples).collect();
@@ -49,8 +73,12 @@ impl Preview {
         for effect in &effects {
             effect.faults.iter().for_each(|fault| faults.entry(fault).or_default().push(&effect.node));
         }
-        warnings
-            .extend(missing.iter().map(|missing| format!("the clients of {} are not counted: {}", missing.node, missing.why)));
+        warnings.extend(
+            missing
+                .iter()
+                .filter(|_| !unchanged)
+                .map(|missing| format!("the clients of {} are not counted: {}", missing.node, missing.why)),
+        );
         warnings.extend(
             raises_level
                 .then(|| "a policy raises the feature level to 7: releases before 0.3.0 can then no longer run".to_owned()),
@@ -69,10 +97,14 @@ impl Preview {
             opens: effects.iter().any(|effect| effect.opens),
             faults: faults.into_iter().map(|(fault, nodes)| format!("on {}: {fault}", nodes.join(", "))).collect(),
             warnings,
+            readmitted,
+            readmission,
+            kept_out,
+            missing,
         }
     }
 
-    /// What the operator must agree to.
+    /// What the operator must agree to, besides any readmission.
     pub(crate) fn risks(&self) -> Vec<String> {
         let Self { clients, refused, moved, undecided, .. } = *self;
         let risks = [
@@ -104,6 +136,7 @@ impl Preview {
             .cloned()
             .chain(harmless)
             .chain(self.risks())
+            .chain((!self.readmitted.is_empty()).then(|| format!("it would readmit {}", name_some(&self.readmitted))))
             .chain(warnings)
             .map(|line| one_line(&line))
             .collect();

@@ -2,13 +2,20 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"os/exec"
 	"strings"
 
 	"tailscale.com/types/key"
 )
 
 const policyFile = workDir + "/policy.toml"
+
+// The exit code of `policy apply` if a node has not confirmed the revision.
+const exitUnconfirmed = 4
+
+var deniedKeys string
 
 func applyPolicy(r *round, _ *node) bool {
 	inForce, err := r.revokeKey(r.console(nil))
@@ -27,7 +34,9 @@ func applyPolicy(r *round, _ *node) bool {
 // revokeKey applies a policy that denies a key that the admission service allows. No node that confirms the revision may serve it.
 func (r *round) revokeKey(console *node) (inForce []string, err error) {
 	revoked := r.site.newKey()
-	writeFile(workDir+"/deny", revoked.Public().String()+"\n")
+	// The list only grows, because the fleet refuses a policy that would readmit a key.
+	deniedKeys += revoked.Public().String() + "\n"
+	writeFile(workDir+"/deny", deniedKeys)
 	writeFile(policyFile, fmt.Sprintf(`[admission]
 sources = ["deny_file", "verify_url"]
 deny_file = "deny"
@@ -35,7 +44,8 @@ verify_url = "http://%v:%d/verify"
 verify_url_plain = true
 `, ipv4(siteHost), admissionPort))
 	output, err := console.cli("-o json policy apply --yes %s", policyFile)
-	if err != nil {
+	var exit *exec.ExitError
+	if err != nil && !(errors.As(err, &exit) && exit.ExitCode() == exitUnconfirmed && len(output) > 0) {
 		return nil, err
 	}
 	var applied struct {

@@ -208,8 +208,6 @@ func (s *soak) operations() []*activity {
 		return errors.Join(get(ctx, "fleet", `"n3"`), get(ctx, view.query, view.expected))
 	}
 	changePolicy := func(context.Context) error {
-		// The new policy admits the key that the last one has revoked.
-		clear(s.revoked)
 		inForce, err := s.revokeKey(oneOf(s.nodes))
 		if err == nil && len(inForce) != len(s.nodes) {
 			err = fmt.Errorf("in force only on %v", inForce)

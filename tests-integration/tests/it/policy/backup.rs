@@ -64,6 +64,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.said(&["token", "revoke", link_token.trim()]).await?;
     expect(&node.causeway(&restore).await?, 0, "restored: the unrevoked link tokens")?;
     ensure!(node.said(&["token", "ls", "-o", "jsonl"]).await?.is_empty());
+    expect(&node.causeway(&[&restore[..], &["--overwrite"]].concat()).await?, 0, "restored: the policy")?;
     ensure!(!node.said(&["tunnel", "status"]).await?.contains("ann"));
     expect(&node.causeway(&["cluster", "restore", &open, "--overwrite"]).await?, 1, "would open the relay")?;
     node.stop().await

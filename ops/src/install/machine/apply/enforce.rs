@@ -88,7 +88,8 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
             }
         }
         if let Some(file) = policy {
-            let args = InstallPolicyArgs { file: file.clone(), if_supported: false, wait: *wait };
+            let args =
+                InstallPolicyArgs { file: file.clone(), if_supported: false, wait: *wait, readmit: Vec::new(), declared: true };
             policy::apply(nodes, &args, self.settings, async |voter| (self.submit)(file, voter).await).await?;
         } else if let Some(headscale) = headscale {
             settings::admit_only(&mut self.voter(nodes).await?, headscale).await?;

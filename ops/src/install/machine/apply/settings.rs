@@ -11,8 +11,9 @@ use crate::client::api::Operator;
 use crate::install::policy as installed;
 use crate::operate::policy::access::Access;
 use crate::operate::policy::edit::{verify_url, without_query};
-use crate::operate::policy::plan::plan;
+use crate::operate::policy::plan::{plan, plan_with};
 use crate::operate::policy::preview::Preview;
+use crate::operate::policy::readmission::Readmit;
 use crate::operate::policy::{self, Document};
 use crate::publish::settings::MapSettings;
 
@@ -64,7 +65,7 @@ async fn plan_admission(operator: &Operator, headscale: &Headscale) -> Result<Op
     if document.bundle() == unedited.bundle() {
         return Ok(None);
     }
-    let (draft, preview) = plan(operator, current, Some(document)).await?;
+    let (draft, preview) = plan_with(operator, current, Some(document), &Readmit::Declared).await?;
     Ok(preview.changed.then_some((draft, preview)))
 }
 

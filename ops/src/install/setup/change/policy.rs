@@ -1,6 +1,7 @@
 //! The part of a change that is in the fleet's policy: Headscale's URL, and the limits of a region whose code changes.
 
 use anyhow::anyhow;
+use causeway_rpc::invitations::name_some;
 use causeway_rpc::wire::policy::{Draft, Revision};
 
 use super::Request;
@@ -68,7 +69,8 @@ impl PolicyChange {
         }
         let is_first = current.number == 0;
         let (draft, mut preview) = plan(operator, current, Some(document)).await?;
-        let risks = if is_first { preview.faults.clone() } else { preview.risks() };
+        let mut risks = if is_first { preview.faults.clone() } else { preview.risks() };
+        risks.extend((!preview.readmitted.is_empty()).then(|| format!("it would readmit {}", name_some(&preview.readmitted))));
         if !risks.is_empty() {
             let risks = one_line(&risks.join("; "));
             return Err(anyhow!("the policy was not changed: {risks}. Check --headscale. To change it anyway, {BY_HAND}").into());
@@ -132,7 +134,10 @@ impl PolicyChange {
         let undo = async {
             let mut operator = installation.start().await?;
             await_fleet(&mut operator, |_| true).await?;
-            Ok::<_, Failure>(operator.apply_policy(Draft { base, content: None }).await?)
+            // This undoes only what the change itself has restricted.
+            let draft = Draft { base, ..Draft::default() };
+            let readmission = operator.policy_client()?.plan_policy(draft.clone()).await?.into_inner().readmission;
+            Ok::<_, Failure>(operator.apply_policy(Draft { readmission, ..draft }).await?)
         };
         undo.await.map_err(|failure| anyhow!("{failure}; `causeway policy undo` reverts revision {base} of the policy"))?;
         Ok(())
