@@ -6,6 +6,7 @@ mod advice;
 pub(crate) mod change;
 mod check;
 pub(crate) mod container;
+pub(crate) mod departure;
 pub(crate) mod embedded_relay;
 mod hairpin;
 pub(crate) mod init;

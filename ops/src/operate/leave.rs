@@ -1,5 +1,7 @@
 //! `causeway node drain`, `undrain` and `leave`.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod stopped;
 mod votes;
 
 use std::fmt;
@@ -154,6 +156,16 @@ pub(crate) fn is_teardown() -> bool {
     std::env::var_os(TEARDOWN_VARIABLE).is_some_and(|value| value == "1")
 }
 
+/// Fails if the fleet is closed, because a successor of `node` that has only the mesh key could not join.
+pub(crate) async fn check_successor_may_join(node: &str, settings: &Settings) -> Result<(), Failure> {
+    let settings = Settings { timeout: settings.timeout.min(DEFAULT_TIMEOUT), ..settings.clone() };
+    let fleet = async { settings.open().await.ok()?.cluster_status().await.ok() };
+    if !is_teardown() && fleet.await.is_some_and(|fleet| members::is_closed(&fleet)) {
+        return Err(members::kept_out(&format!("the successor of {node}")).into());
+    }
+    Ok(())
+}
+
 /// Returns once the node behind `socket` may be stopped permanently.
 pub(crate) async fn go(name: &str, socket: PathBuf, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
     let (successor, unreachable) = (how.successor, Some(Unreachable::Continue));
@@ -208,10 +220,13 @@ async fn try_to_leave(
 ) -> Result<Left, Failure> {
     let mut operator = settings.open().await?;
     let asked = operator.node_status().await?;
-    *answered = Instant::now();
+    // The leader may have admitted a node that has not received the log yet, so such a node's answer proves nothing.
     if asked.fleet_id.is_empty() {
-        return Ok(Left::Already);
+        return Err(Failure::Unreachable(format!(
+            "nothing was changed: the connected node is in no fleet yet, so it cannot remove {node}; run the command at a voter"
+        )));
     }
+    *answered = Instant::now();
     let names = Names::fetch(&mut operator).await?;
     let wanted = machine.id.as_deref().unwrap_or(node);
     let summary = match names.find(wanted) {
@@ -219,7 +234,7 @@ async fn try_to_leave(
         // An unknown name is not a typo with --unreachable: a script that passes it also removes machines that never joined.
         Err(unknown @ Failure::NotFound(_)) => {
             let is_typo = machine.unreachable.is_none() && was_never_member(&mut operator, wanted).await;
-            return if is_typo { Err(unknown) } else { Ok(Left::Already) };
+            return if is_typo { Err(unknown) } else { confirm_absence(&mut operator, wanted).await };
         }
         Err(other) => return Err(other),
     };
@@ -242,9 +257,6 @@ async fn try_to_leave(
         is_unattended: machine.unreachable.is_some(),
     };
     let fleet = operator.cluster_status().await?;
-    if machine.successor && members::is_closed(&fleet) {
-        return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
-    }
     if summary.heard && (machine.successor || machine.ends) {
         end_abandoned(&mut operator).await;
         let drained = drain_to_leave(&mut operator, &record, reason, &how, patience).await;
@@ -278,6 +290,22 @@ async fn try_to_leave(
         }
     }
     removed.map(|()| Left::Now)
+}
+
+/// Succeeds once the connected node has a quorum and still does not know `node`. Without a quorum, it may have missed the
+/// node's admission.
+async fn confirm_absence(operator: &mut Operator, node: &str) -> Result<Left, Failure> {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    poll(ASK_INTERVAL, async || {
+        let fleet = operator.cluster_status().await?;
+        if fleet.quorum && matches!(Names(fleet.nodes).find(node), Err(Failure::NotFound(_))) {
+            return Ok(Polled::Done(Left::Already));
+        }
+        let text = format!("no voter has confirmed that {node} is not in the fleet: see `causeway cluster status`");
+        // With `Failure::Unreachable`, --unreachable would assume that the fleet is gone.
+        Ok(Polled::pending_until(deadline, Err(Failure::Other { code: 4, text })))
+    })
+    .await
 }
 
 /// Hands over the node's Raft vote and evicts it. This runs after the drain, so that a refused or undone drain leaves the voters

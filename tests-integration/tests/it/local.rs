@@ -176,3 +176,38 @@ fn forming_a_fleet_says_which_nodes_are_missing_or_kept_out() -> anyhow::Result<
     ensure!(said(&kept_out).contains("join policy is `closed`, so c-1 cannot join"), "{}", said(&kept_out));
     Ok(())
 }
+
+#[test]
+fn a_node_is_reported_as_removed_only_once_the_leader_has_confirmed_it() -> anyhow::Result<()> {
+    let local = Local::new()?;
+    let first = local.start("a-1", 901)?;
+    let socket = first["operator_socket"].as_str().context("a socket")?;
+    local.start("b-1", 902)?;
+    local.run("init", &["--voters", "a-1"])?;
+    let is_listed = |name: &str| {
+        let listed = Command::new(local.programs.causeway()).args(["--socket", socket, "node", "ls"]).output()?;
+        ensure!(listed.status.success(), "{}", said(&listed));
+        anyhow::Ok(String::from_utf8_lossy(&listed.stdout).contains(name))
+    };
+    // The node may be admitted without knowing it yet.
+    local.start("c-1", 903)?;
+    local.run("leave", &["--node", "c-1"])?;
+    ensure!(!is_listed("c-1")?);
+
+    local.start("d-1", 904)?;
+    local.run("stop", &["--node", "c-1", "--remove"])?;
+    local.run("init", &["--voters", "a-1"])?;
+    for node in ["d-1", "a-1"] {
+        local.run("stop", &["--node", node])?;
+    }
+    let unconfirmed = local.command("leave", &["--node", "d-1", "--after", "1s"]).output()?;
+    ensure!(
+        unconfirmed.status.code() == Some(4) && said(&unconfirmed).contains("may still be a member"),
+        "{}",
+        said(&unconfirmed)
+    );
+    local.start("a-1", 901)?;
+    local.run("leave", &["--node", "d-1"])?;
+    ensure!(!is_listed("d-1")?);
+    Ok(())
+}

@@ -152,8 +152,8 @@ pub(crate) enum LocalCommand {
     },
     /// Drain a node, remove it from the fleet and stop it.
     ///
-    /// Waits for the maintenance lease. With CAUSEWAY_TEARDOWN=1 in the environment, or after `local teardown`, stops
-    /// the node immediately.
+    /// Waits for the maintenance lease, and then until the leader confirms the removal. With CAUSEWAY_TEARDOWN=1 in the
+    /// environment, or after `local teardown`, stops the node immediately.
     Leave {
         /// The state directory.
         #[command(flatten)]

@@ -10,14 +10,15 @@ use crate::base::files::write_atomically;
 use crate::base::layout::FleetDir;
 use crate::base::output::{Output, Table, yes_no};
 use crate::cli::args::{LocalCommand, StatusArgs};
-use crate::client::connection::Settings;
+use crate::client::connection::{Settings, Target};
 use crate::install::local::background::{self, LocalNode};
 use crate::install::local::spec::NodeSpec;
 use crate::install::local::{node, prepare};
 use crate::install::machine::spec::parse;
+use crate::install::ready::NodeReady;
 use crate::observe::health::Summary;
-use crate::operate::leave::{self, GoArgs};
-use crate::operate::{formation, mesh_key, rollout};
+use crate::operate::leave::{self, GoArgs, Left};
+use crate::operate::{formation, members, mesh_key, rollout};
 use crate::publish::settings::MapSettings;
 
 /// The polling interval of `local status --wait`.
@@ -51,8 +52,8 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             Ok(output.one(&Named { node: &node }, || format!("{node} is stopped"))?)
         }
         LocalCommand::Leave { state, node, how } => {
-            leave(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
-            Ok(output.one(&Named { node: &node }, || format!("{node} is removed"))?)
+            let outcome = leave(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
+            Ok(output.one(&Named { node: &node }, || format!("{node} {outcome}"))?)
         }
         LocalCommand::Teardown { state } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -117,12 +118,26 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
     }
 }
 
-async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
-    let dir = fleet.node(name)?;
-    if node::running(&dir).is_some() && !fleet.teardown().exists() {
+/// Returns what has become of the node, as the end of a sentence.
+async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) -> Result<&'static str, Failure> {
+    let (dir, nodes) = (fleet.node(name)?, background::asked(fleet)?);
+    let is_teardown = fleet.teardown().exists() || leave::is_teardown();
+    let id = NodeReady::read(&dir.ready())?.and_then(|ready| ready.node_id.parse().ok());
+    if !is_teardown && node::running(&dir).is_some() && members::is_formed(&nodes).await {
+        if how.successor {
+            leave::check_successor_may_join(name, &Settings { target: Ok(Target::Socket(dir.socket())), ..settings.clone() })
+                .await?;
+        }
         leave::go(name, dir.socket(), how, settings).await?;
     }
-    Ok(background::stop(&dir).await?)
+    background::stop(&dir).await?;
+    if is_teardown || how.successor {
+        return Ok("is stopped");
+    }
+    Ok(match leave::stopped::remove(name, id, &nodes, how.after).await? {
+        Left::NoFleet => "is stopped, and no running node is in a fleet",
+        _ => "is removed",
+    })
 }
 
 fn read_config(config: &str) -> Result<NodeSpec, Failure> {

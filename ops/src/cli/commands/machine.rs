@@ -96,7 +96,7 @@ async fn run_command(command: MachineCommand, settings: &Settings, output: &mut 
         MachineCommand::Remove { machine, how } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             let outcome = match removal::remove(&machine, &removal::ports_of_environment(), how).await? {
-                Removal::Uninstalled => "is removed",
+                Removal::Uninstalled => "is uninstalled",
                 Removal::Skipped => "was not reached, so nothing was uninstalled there",
                 Removal::Foreign => "is not the node on that server, so nothing was uninstalled there",
             };

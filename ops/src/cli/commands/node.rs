@@ -329,6 +329,12 @@ pub(crate) async fn leave(
     settings: &Settings,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
+    if machine.successor {
+        leave::check_successor_may_join(&node, settings).await?;
+    }
+    #[cfg(target_os = "linux")]
+    let how = crate::install::setup::departure::leave(&node, how, machine, settings).await?;
+    #[cfg(not(target_os = "linux"))]
     let how = leave::leave(&node, how, machine, settings).await?;
     let left = Left { name: node, already: matches!(how, leave::Left::Already | leave::Left::NoFleet), how };
     Ok(output.one(&left, || format!("{} {how}", left.name))?)

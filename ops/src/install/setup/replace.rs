@@ -124,7 +124,7 @@ pub(super) async fn is_evicted_unawares(fleet: &TokenClient, installation: &Inst
     matches!(answer, Ok(Ok(answer)) if answer.is_evicted)
 }
 
-fn installed_id(installation: &Installation) -> Option<NodeId> {
+pub(super) fn installed_id(installation: &Installation) -> Option<NodeId> {
     let seed = Zeroizing::new(input::read(installation.data_dir.join("identity/node.key"), input::SMALL).ok()?);
     let key = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
     Some(NodeId::of_public_key(key.public_key().as_ref().try_into().ok()?))

@@ -32,8 +32,12 @@ async fn a_learner_and_the_only_voter_remove_themselves() -> anyhow::Result<()> 
     sin.shell.run("causeway node leave nyc-1", 4, "run the command at fra-1").await?;
     sin.shell.run("causeway node leave sin-1", 0, "has left").await?;
     tokio::time::timeout(DEADLINE, sin.process.wait()).await??;
+    sin.shell.run("test ! -e node/mesh.key", 0, "").await?;
     fra.shell.run("causeway node leave fra-1", 0, "change the fleet at nyc-1").await?;
     tokio::time::timeout(DEADLINE, fra.process.wait()).await??;
+    // `init` wrote the first of these keys, and the second is a member's.
+    fra.shell.run("causeway node leave fra-1; test -s node/mesh.key", 0, "is not in the fleet").await?;
+    nyc.shell.run("causeway node leave sin-1; test -s node/mesh.key", 0, "is not in the fleet").await?;
     nyc.shell.run("causeway token join", 0, "cwj1:").await?;
     nyc.shell.until("causeway status", 0, "1 of 1").await?;
     nyc.shell.stop(nyc.process).await
@@ -44,7 +48,9 @@ async fn three_voters_become_one_and_grow_again() -> anyhow::Result<()> {
     let [fra, mut nyc, mut sin] = three_servers("--set raft.settle_seconds=5").await?;
     fra.shell.until(VOTERS, 0, "sin-1").await?;
     sin.shell.run("causeway node leave sin-1", 0, "has left").await?;
-    fra.shell.run("causeway node leave nyc-1", 0, "has left").await?;
+    let printed = fra.shell.run("causeway node leave nyc-1", 0, "has left").await?;
+    let on_its_server = printed.split('`').find(|part| part.starts_with("causeway node leave")).context("no remedy")?;
+    nyc.shell.until(&format!("{on_its_server}; test ! -e node/mesh.key"), 0, "is not in the fleet").await?;
     fra.shell.run(VOTERS, 0, "voters fra-1\n").await?;
     for server in [&mut nyc, &mut sin] {
         tokio::time::timeout(DEADLINE, server.process.wait()).await??;
@@ -64,5 +70,6 @@ async fn a_voter_leaves_while_a_third_is_down() -> anyhow::Result<()> {
     let _returned = sin.shell.start(&sin.command, "foreground").await?;
     nyc.shell.until("causeway status", 0, "2 of 2").await?;
     nyc.shell.stop(nyc.process).await?;
-    sin.shell.until("causeway node leave nyc-1", 4, "causeway raft recover").await.map(drop)
+    sin.shell.until("causeway node leave nyc-1", 4, "causeway raft recover").await?;
+    sin.shell.run("if causeway node leave sin-1 --timeout 2s; then exit 1; fi; test -s node/mesh.key", 0, "").await.map(drop)
 }
