@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use rand::RngCore;
 use tokio::sync::watch;
 use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 
 use crate::Handles;
 use crate::api::admin::Admin;
@@ -271,10 +272,12 @@ fn handles(
     let refused = metrics.calls_refused.clone();
     let known = Arc::clone(&fleet);
     let is_newest = Arc::new(move |node, epoch, boot_id| known.incarnations.is_newest(node, Incarnation { epoch, boot_id }));
+    let reader = Arc::clone(&fleet);
+    let check_reader = move |request: tonic::Request<()>| reader.check_presence_reader(&request).map(|()| request);
     let routes = Routes::new(FleetService::new(Arc::clone(&fleet), refused.clone()).into_server())
         .add_service(fleet.consensus.service(refused, is_newest, deps.cancel.clone()).into_server())
         .add_service(PeerService::server(Arc::clone(&fleet)))
-        .add_service(watch_service.into_live_server());
+        .add_service(InterceptedService::new(watch_service.into_live_server(), check_reader));
     Handles {
         identity: fleet.own.identity,
         epoch: fleet.own.epoch,

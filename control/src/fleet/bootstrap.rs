@@ -23,6 +23,7 @@ use super::{CALL_TIMEOUT, Fleet, conflicts, within};
 use crate::base::discovery::{NodeEntry, NodeSet};
 use crate::base::level::{LEVEL_FIRST, LEVEL_KNOWN, level_told};
 use crate::fleet::error::AdminError;
+use crate::fleet::records::tokens::is_join_token;
 use crate::fleet::verdict::Reach;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
@@ -195,6 +196,9 @@ async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> R
         return change_access(fleet, &request).await;
     }
     if !fleet.fleet_id().is_empty() {
+        // A fleet that has issued join tokens is closed on purpose, so only an explicit request opens it.
+        let uses_tokens = fleet.records.state().join_closed && fleet.records.tokens().iter().any(is_join_token);
+        let join_closed = join_closed || (request.join_policy.is_empty() && uses_tokens);
         let operator_ca_der = request.operator_ca_der.clone();
         grow(fleet, v1::GrowFleet { join_closed, operator_ca_der, ..v1::GrowFleet::default() }).await?;
     }

@@ -12,6 +12,7 @@ use super::{Fleet, PROPOSE_TIMEOUT};
 use crate::base::level::{Feature, LEVEL_KNOWN, level_of, level_told};
 use crate::fleet::records::record;
 use crate::raft::NotDone;
+use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
 
@@ -32,13 +33,19 @@ impl ChangeLock {
 /// again.
 ///
 /// At feature level 1 the original rules apply as well, because nodes of that level enforce them when they apply an entry. At
-/// higher levels, a fleet of any size may change its access settings.
+/// higher levels, a fleet of any size may change its access settings, and a closed one admits a node that `is_approved`.
 ///
 /// # Errors
 /// The reason for the refusal, worded for the requester.
-fn check(state: &Replicated, command: &Kind) -> Result<(), String> {
-    if matches!(command, Kind::GrowFleet(_)) && state.fleet.level() >= Feature::RulesBeforeLog.level() {
-        return Ok(());
+fn check(state: &Replicated, command: &Kind, is_approved: bool) -> Result<(), String> {
+    if state.fleet.level() >= Feature::RulesBeforeLog.level() {
+        if matches!(command, Kind::GrowFleet(_)) {
+            return Ok(());
+        }
+        if is_approved {
+            let open = FleetState { join_closed: false, ..FleetState::clone(&state.fleet) };
+            return open.check_by_first_rules(command, |node| state.is_fenced(node));
+        }
     }
     if let Kind::PutSecret(put) = command {
         record::check(&state.fleet, put)?;
@@ -105,7 +112,11 @@ impl Fleet {
                 let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level });
                 self.consensus.propose(Command::new(raise)).await?;
             }
-            match self.consensus.machine().read(|state| check(state, &command)) {
+            let is_approved = match &command {
+                Kind::PutNode(v1::PutNode { record: Some(record) }) => self.records.is_approved(NodeId(record.node_id)),
+                _ => false,
+            };
+            match self.consensus.machine().read(|state| check(state, &command, is_approved)) {
                 Ok(()) if matches!(command, Kind::RaiseLevel(_)) => Ok(Reply::Applied { seq: 0 }),
                 Ok(()) => self.consensus.propose(Command::new(command)).await,
                 Err(reason) => Ok(Reply::Refused(reason)),

@@ -10,11 +10,13 @@ use causeway_rpc::wire::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status};
 
 use super::change::interrupted;
 use super::conflicts::other_region;
 use super::votes::{Member, Steadiness, next_voters};
 use super::{Fleet, now};
+use crate::base::identity::PeerIdentity;
 use crate::fleet::error::AdminError;
 use crate::fleet::verdict::{Liveness, Log, Reach};
 use crate::raft::{Group, NotDone};
@@ -25,6 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time within which all nodes notice and report that a node has become unreachable.
 const SILENCE_AGREED: Duration = Duration::from_secs(5);
+
+const NEEDS_TOKEN: &str = "joining is closed, so it needs a token: create one with `causeway token join` on a voter, and run \
+                           `causeway node rejoin --accept-loss --token -` on this node";
 
 /// The leader's state for changing Raft's members.
 #[derive(Debug)]
@@ -159,6 +164,21 @@ impl Fleet {
         Ok(behind)
     }
 
+    /// Whether the fleet is closed to `node`: it was never a member, and no join token was used for it.
+    pub(crate) fn lacks_token(&self, node: NodeId) -> bool {
+        let state = self.records.state();
+        let is_known = state.nodes.contains_key(&node) || state.evicted.contains_key(&node);
+        state.join_closed && !is_known && !self.records.is_approved(node)
+    }
+
+    /// Refuses to reveal presence to a caller that has only the mesh key of a closed fleet.
+    pub(crate) fn check_presence_reader<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        match request.extensions().get::<PeerIdentity>() {
+            Some(peer) if self.lacks_token(peer.node_id) => Err(Status::permission_denied(NEEDS_TOKEN)),
+            _ => Ok(()),
+        }
+    }
+
     /// Why the leader refuses to admit a new node. These checks do not apply to existing members.
     pub(super) fn admission_refusal(&self, record: &v1::NodeRecord) -> Option<String> {
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
@@ -166,8 +186,8 @@ impl Fleet {
         if !self.consensus.is_leader() || nodes.contains_key(&NodeId(record.node_id)) {
             return None;
         }
-        if view.fleet.join_closed {
-            return Some("joining is closed (`causeway cluster access --join open` at a voter opens it)".to_owned());
+        if self.lacks_token(NodeId(record.node_id)) {
+            return Some(NEEDS_TOKEN.to_owned());
         }
         // The regions of fenced nodes do not count as conflicts.
         other_region(record, nodes.iter().filter(|(id, _)| !view.fenced.contains(id)).map(|(_, known)| known))

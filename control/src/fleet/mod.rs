@@ -245,6 +245,7 @@ impl Fleet {
             // recognises it.
             members: if has_settings || members > 1 { members as u64 } else { 0 },
             has_settings: Some(has_settings),
+            join_closed: Some(state.join_closed),
             ..introduction
         }
     }

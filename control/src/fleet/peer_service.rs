@@ -47,6 +47,7 @@ impl Peer for PeerService {
 
     async fn pull_claims(&self, request: Request<PullClaimsRequest>) -> Result<Response<PulledClaims>, Status> {
         caller(&request)?;
+        self.0.check_presence_reader(&request)?;
         relay::answer(&self.0, request.into_inner()).await.map(Response::new)
     }
 }

@@ -8,8 +8,10 @@ use std::path::Path;
 
 use causeway_rpc::wire::peer::Rejoin;
 use causeway_secret_file::input;
+use futures::future::join_all;
 use prost::Message;
 
+use super::join::introduce;
 use super::splits::Rift;
 use super::{Fleet, now};
 use crate::base::durable::{remove_durably, write_durably};
@@ -42,6 +44,31 @@ impl Fleet {
             .map_err(|error| AdminError::Unavailable(format!("failed to write {}: {error}", file.display())))?;
         self.fatal.raise(Fatal::Rejoining);
         Ok(())
+    }
+
+    /// Fails if a rejoin would leave this node outside a closed fleet. The operator has a join token of `token_fleet_id`, unless
+    /// that is empty.
+    pub(crate) async fn check_rejoin_token(&self, token_fleet_id: &str) -> Result<(), AdminError> {
+        let request = self.plan_rejoin().map_err(|reason| AdminError::Refused(reason.to_owned()))?;
+        if !needs_new_identity(&request, self.dir.path()) && !self.is_fleet_replaced() {
+            return Ok(());
+        }
+        let ask = |address: &String| introduce(self.peers.seed_channel(address), self.introduction(), &self.clock.0);
+        let answers = join_all(request.through.iter().map(ask)).await;
+        // A side that has evicted this node does not answer, but it has the same fleet ID and most likely the same join policy.
+        let theirs = answers.into_iter().find_map(|met| met.ok()?.answer.node).unwrap_or_else(|| self.introduction());
+        let own = self.records.state();
+        let is_closed = theirs.join_closed.unwrap_or(own.join_closed && own.fleet_id == theirs.fleet_id);
+        if !is_closed || theirs.fleet_id == token_fleet_id {
+            return Ok(());
+        }
+        let problem =
+            if token_fleet_id.is_empty() { "this node would join as a new one" } else { "the token is of another fleet" };
+        Err(AdminError::Refused(format!(
+            "nothing was changed: {problem}, and the fleet at {} admits a new node only with a token. Create one with `causeway \
+             token join` on a voter there, and run `causeway node rejoin --accept-loss --token -` here",
+            request.through.join(", ")
+        )))
     }
 
     fn plan_rejoin(&self) -> Result<Rejoin, &'static str> {
@@ -102,11 +129,15 @@ pub(crate) fn requested(data_dir: &Path) -> Result<Option<Rejoin>, DataDirError>
     request.map(Some).ok_or_else(|| DataDirError::io(&file)(invalid()))
 }
 
+fn needs_new_identity(request: &Rejoin, data_dir: &Path) -> bool {
+    !request.keep_identity || [VOTER_FILE, EVICTED_FILE].iter().any(|file| data_dir.join(file).exists())
+}
+
 /// Carries out a stored request, if there is one, and returns the mesh addresses to join through. Safe to rerun after a crash.
 pub(crate) fn prepare(dir: &DataDir) -> Result<Vec<String>, DataDirError> {
     let Some(request) = requested(dir.path())? else { return Ok(Vec::new()) };
     let [voter, evicted, stored_request] = [VOTER_FILE, EVICTED_FILE, REJOIN_FILE].map(|file| dir.path().join(file));
-    let new_identity = !request.keep_identity || voter.exists() || evicted.exists();
+    let new_identity = needs_new_identity(&request, dir.path());
     tracing::warn!(new_identity, through = ?request.through, "discarding this node's copy of the fleet's state to rejoin");
     // Remove the key before the marker files that call for a new identity, and the request last, so that a rerun
     // completes the job.

@@ -244,6 +244,7 @@ impl FleetApi for FleetService {
         request: Request<v1::ReadPresenceRequest>,
     ) -> Result<Response<v1::ReadPresenceResponse>, Status> {
         self.identity_of(&request)?;
+        self.fleet.check_presence_reader(&request)?;
         let request = request.into_inner();
         let key = convert::claim_key("key", request.space, &request.key)?;
         self.fleet.consensus.ensure_linearizable().await.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -24,7 +24,7 @@ const ADDR_LEN_MAX: usize = 300;
 pub(crate) struct FleetState {
     /// A random ID that is set when the fleet is formed, and empty until then.
     pub(crate) fleet_id: String,
-    /// Whether new nodes are refused.
+    /// Whether a new node needs a join token, and not only the mesh key.
     pub(crate) join_closed: bool,
     /// Certificate of the operators' CA; empty if there is none.
     pub(crate) operator_ca: Bytes,

@@ -1,23 +1,27 @@
 //! Calls a fleet with a join or link token, through any of its DERP ports.
 
-use std::io;
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use causeway_client::{Endpoint, token};
 use causeway_proto::derpmap::NodeAddress;
+use causeway_proto::text::decode;
 use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
-use causeway_rpc::wire::tokens::{Answer, GetMap, Host, MapReport, Request, request};
+use causeway_rpc::wire::tokens::{Answer, Approval, GetMap, Host, MapReport, Request, Use, request};
+use causeway_rpc::wire::v1::NodeRecord;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use zeroize::Zeroizing;
 
 use super::retry::{Refusal, until_applied};
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::base::text;
 
 /// The environment variable that holds the link token for `causeway derpmap sync`.
@@ -53,12 +57,12 @@ impl Refusal for Unanswered {
 }
 
 impl TokenClient {
-    /// Parses a token, or reads it: `@FILE` from that file, and `-` from standard input.
+    /// Parses a token, or reads it: `@FILE` from that file, and `-` from standard input, with a prompt on a terminal.
     pub(crate) fn new(kind: Kind, typed: &str) -> Result<Self, Failure> {
         let ticket = if let Some(file) = typed.strip_prefix('@') {
             read_file(kind, Path::new(file))?
         } else if typed == "-" {
-            parse(kind, &text::read_stdin(INPUT_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)?
+            ask(kind)?
         } else {
             parse(kind, typed)?
         };
@@ -108,6 +112,16 @@ impl TokenClient {
 
     pub(crate) async fn get_map(&self, report: Option<MapReport>) -> Result<Answer, Failure> {
         self.call(|| request::Kind::GetMap(GetMap { report: report.clone(), host: local_host() })).await
+    }
+
+    /// Lets the fleet admit the running node `record`, or unless `redeem` is set, checks that this token could. Returns the
+    /// fleet's ID.
+    pub(crate) async fn approve(&self, record: &NodeRecord, redeem: bool, timeout: Duration) -> Result<String, Failure> {
+        let host = record.relay.as_ref().map(|relay| relay.host_name.clone()).unwrap_or_default();
+        let wanted = Use { node_id: record.node_id, node: record.name.clone(), host, ..Use::default() };
+        let answer = self.write(timeout, || request::Kind::Approve(Approval { wanted: Some(wanted.clone()), redeem })).await?;
+        let fleet_id = answer.offer.map(|offer| offer.fleet_id).filter(|id| self.ticket.is_of_fleet(id));
+        Ok(fleet_id.context("the answer is from another fleet than the token")?)
     }
 
     /// Sends a request to one relay after another, until one answers for the fleet. Calls `request` once for each attempt.
@@ -165,6 +179,32 @@ impl TokenClient {
             "no node of the fleet can answer ({failures}): check its DERP port, and `causeway status` there"
         ));
         Err(Unanswered { failure, not_applied: (is_known && is_not_applied).then_some(failures) })
+    }
+}
+
+/// Reads a token from standard input. It may be wrapped, and the lines after it are left for later questions.
+fn ask(kind: Kind) -> Result<Ticket, Failure> {
+    let failed = |error: &dyn std::fmt::Display| Failure::Usage(format!("standard input: {error}"));
+    let command = if kind == Kind::Join { "causeway token join" } else { "causeway token link" };
+    let is_terminal = io::stdin().is_terminal();
+    if is_terminal {
+        note(&format!("enter the token, from `causeway init` or `{command}`:"));
+    }
+    let (mut input, mut bytes) = (io::stdin().lock().take(INPUT_LEN_MAX as u64), Zeroizing::new(Vec::new()));
+    loop {
+        let start = bytes.len();
+        let is_over = input.read_until(b'\n', &mut bytes).map_err(|error| failed(&error))? == 0
+            || (is_terminal && bytes[start..].trim_ascii().is_empty());
+        if is_over && bytes.trim_ascii().is_empty() {
+            return Err(failed(&format!("no token: enter one from `{command}`, or name its file as @FILE")));
+        }
+        let parsed = decode(&bytes).map_err(|error| failed(&error)).and_then(|text| parse(kind, &text));
+        if is_over || parsed.is_ok() {
+            return parsed;
+        }
+        if is_terminal {
+            note("that is incomplete or mistyped: enter the rest, or an empty line");
+        }
     }
 }
 

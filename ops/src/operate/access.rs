@@ -13,7 +13,7 @@ use crate::client::api::Operator;
 pub enum JoinPolicy {
     /// Any node that has the mesh key may join.
     Open,
-    /// No new node may join.
+    /// Only a node that has a join token may join.
     Closed,
 }
 

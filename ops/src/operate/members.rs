@@ -70,7 +70,7 @@ async fn statuses(nodes: &[Asked]) -> Vec<(&Asked, v1::ClusterStatus)> {
     nodes.iter().zip(answers).filter_map(|(node, status)| Some((node, status?))).collect()
 }
 
-/// Whether the fleet admits no new nodes.
+/// Whether the fleet admits a new node only with a token.
 pub(crate) fn is_closed(fleet: &v1::ClusterStatus) -> bool {
     v1::JoinPolicy::told(fleet.joining, &fleet.join_policy) == v1::JoinPolicy::Closed.word()
 }
@@ -78,8 +78,8 @@ pub(crate) fn is_closed(fleet: &v1::ClusterStatus) -> bool {
 /// The error for `nodes` that a closed fleet would not admit.
 pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "the fleet's join policy is `closed`, so {nodes} cannot join: run `causeway cluster access --join open`, try again, \
-         and close it afterwards"
+        "the fleet's join policy is `closed`, so {nodes} cannot join without a token: run `causeway cluster access --join open`, \
+         try again, and close it afterwards"
     )
 }
 

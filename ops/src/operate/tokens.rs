@@ -6,8 +6,9 @@ use anyhow::Context;
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{Kind, SECRET_LEN, Ticket, secret_hash, token_id};
 use causeway_proto::tx3::CertDigest;
-use causeway_rpc::wire::tokens::Token;
 use causeway_rpc::wire::tokens::token_change::Action;
+use causeway_rpc::wire::tokens::{Token, Use};
+use causeway_rpc::wire::v1::NodeRecord;
 use serde::Serialize;
 
 use super::invitations::derp_ports;
@@ -20,6 +21,8 @@ use crate::client::api::Operator;
 pub(crate) const JOIN_TTL: &str = "1h";
 pub(crate) const JOIN_USES: u32 = 5;
 
+/// How long `causeway token ls` shows the token of [`approve`].
+const APPROVAL_TTL: Duration = Duration::from_hours(1);
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Serialize)]
@@ -35,6 +38,15 @@ pub(crate) async fn create_join(operator: &mut Operator, ttl: Duration, uses_max
     // Compute the expiry from the fleet's clock, not from this machine's.
     let expires_at_us = operator.tokens().await?.now_us + whole_us(ttl);
     create(operator, Kind::Join, Token { expires_at_us, uses_max, ..Token::default() }).await
+}
+
+/// Lets a closed fleet admit the running node `record`, with a join token whose only use is recorded for it from the start.
+pub(crate) async fn approve(operator: &mut Operator, record: &NodeRecord) -> Result<(), Failure> {
+    let now_us = operator.tokens().await?.now_us;
+    let host = record.relay.as_ref().map(|relay| relay.host_name.clone()).unwrap_or_default();
+    let used = Use { node_id: record.node_id, node: record.name.clone(), host, at_us: now_us, ..Use::default() };
+    let token = Token { expires_at_us: now_us + whole_us(APPROVAL_TTL), uses_max: 1, uses: vec![used], ..Token::default() };
+    store(operator, &rand::random(), token).await.map(drop)
 }
 
 pub(crate) async fn create_link(operator: &mut Operator, network: &str) -> Result<Created, Failure> {
@@ -53,19 +65,19 @@ async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Cre
             "warning: the token works only on this machine: set `advertise.host_name`, or a container's DERP_HOST, to a public address",
         );
     }
-    let hash = secret_hash(&secret);
+    Ok(Created { id: store(operator, &secret, token).await?, token: ticket.expose_text() })
+}
+
+/// Adds `token` to the fleet, and returns its ID.
+async fn store(operator: &mut Operator, secret: &[u8; SECRET_LEN], token: Token) -> Result<String, Failure> {
+    let hash = secret_hash(secret);
     let id = token_id(&hash);
     operator.change_tokens(Action::Create(Token { id: id.clone(), secret_hash: hash.to_vec().into(), ..token })).await?;
-    Ok(Created { id, token: ticket.expose_text() })
+    Ok(id)
 }
 
 /// A token with this secret, and the fleet's current addresses.
 pub(crate) async fn ticket(operator: &mut Operator, kind: Kind, secret: [u8; SECRET_LEN]) -> Result<Ticket, Failure> {
     let fleet = CertDigest::of(operator.cluster_status().await?.fleet_id.as_bytes());
     Ok(Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?)
-}
-
-/// Quotes a token if it has an IPv6 address, whose brackets a shell would expand.
-pub(crate) fn quote(token: &str) -> String {
-    if token.contains('[') { format!("'{token}'") } else { token.to_owned() }
 }

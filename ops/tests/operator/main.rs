@@ -70,7 +70,8 @@ async fn tables_are_aligned_and_complete() {
         ),
         (&["ping", "b-1"], "b-1 (0000000000000b01) answered in 1.25 ms\n"),
         (&["cluster", "init", "--voters", "a-1"], "fleet f1 existed already, voters a-1\n"),
-        (&["cluster", "access", "--join", "open"], "joining is open\n"),
+        (&["cluster", "access", "--join", "open"], "joining is open: any node that has the mesh key can join, without a token\n"),
+        (&["cluster", "access"], "joining is open: any node that has the mesh key can join, without a token\n"),
         (&["cluster", "raise-level"], "the fleet uses feature level 2\n"),
     ];
     for (arguments, expected) in cases {
@@ -176,7 +177,6 @@ async fn every_failure_has_its_exit_code_and_says_why() {
         (&["ping", "nowhere"], 3, "nowhere"),
         (&["ping", "cut"], 4, "no connection to cut"),
         (&["cluster", "init", "--voters", "a-1,b-1"], 2, "even number"),
-        (&["cluster", "access"], 2, "--join"),
         (&["backup"], 2, "`causeway cluster backup`"),
         (&["cluster", "access", "--join", "closed"], 1, "nothing was changed: this node runs an older release"),
         (&["cluster", "status", "--wait", "healthy=1ms"], 1, "b-1 is not heard"),

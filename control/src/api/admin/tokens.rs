@@ -1,5 +1,6 @@
 //! Reads, changes and redeems tokens: join tokens for new nodes, and link tokens for `causeway link`.
 
+use causeway_proto::id::NodeId;
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};
 use causeway_rpc::wire::v1::change_request::Change;
@@ -54,6 +55,21 @@ impl Admin {
         self.change_tokens(&Action::Redeem(redemption.clone())).await?;
         let place = self.fleet.records.recorded_use(redemption);
         place.ok_or_else(|| AdminError::Unavailable("this node lags behind the fleet's log".to_owned()))
+    }
+
+    /// Whether the fleet would refuse `node` for want of a join token.
+    #[must_use]
+    pub fn lacks_token(&self, node: NodeId) -> bool {
+        self.fleet.lacks_token(node)
+    }
+
+    /// Checks that this node could return after [`Self::rejoin`]. The operator has a join token of `token_fleet_id`, unless that
+    /// is empty.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] if there is nothing to rejoin, or that side needs a token.
+    pub async fn check_rejoin_token(&self, token_fleet_id: &str) -> Result<(), AdminError> {
+        self.fleet.check_rejoin_token(token_fleet_id).await
     }
 
     /// Publishes the address of a mesh port that was opened after the start.

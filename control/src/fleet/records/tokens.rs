@@ -1,15 +1,17 @@
 //! Stores join tokens (for new nodes) and link tokens (for `causeway link`). Each token's record holds its hash and its uses,
 //! encrypted.
 //!
+//! A closed fleet admits a new node only if a use names its ID. Nodes before 0.7.0 ignore that field, and admit no node.
+//!
 //! A revoked token leaves a record without a hash, so that a backup cannot restore it. The record is dropped when the list is full.
 
 use std::time::Duration;
 
+use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};
-use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command;
 use prost::Message;
 
@@ -22,7 +24,6 @@ use crate::fleet::error::AdminError;
 pub(crate) const USES_MAX: u32 = 32;
 /// How long a use reserves its name and region ID for a node that has not joined yet.
 const RESERVATION: Duration = Duration::from_secs(600);
-const CLOSED: &str = "joining is closed: run `causeway cluster access --join open` on the fleet";
 
 /// Whether the change is authorised by a token's secret rather than by an operator.
 pub(crate) const fn is_redemption(change: &TokenChange) -> bool {
@@ -35,8 +36,22 @@ pub(crate) const fn has_expired(token: &Token, now_us: u64) -> bool {
 }
 
 /// Whether this is a join token. Only the tokens of `causeway link` name a network.
-pub(super) const fn is_join_token(token: &Token) -> bool {
+pub(crate) const fn is_join_token(token: &Token) -> bool {
     token.network.is_empty()
+}
+
+fn check_usable(token: &Token, now_us: u64) -> Result<(), AdminError> {
+    if has_expired(token, now_us) {
+        return Err(refusal("the token has expired"));
+    }
+    if token.uses.len() >= token.uses_max as usize {
+        return Err(refusal("the token is used up"));
+    }
+    Ok(())
+}
+
+fn refusal(why: &str) -> AdminError {
+    AdminError::Refused(format!("{why}: create another with `causeway token join` on the fleet"))
 }
 
 impl RecordStore {
@@ -65,20 +80,36 @@ impl RecordStore {
         self.tokens().into_iter().flat_map(|token| token.uses)
     }
 
+    /// Whether a use of a join token names this node.
+    pub(crate) fn is_approved(&self, node: NodeId) -> bool {
+        self.token_uses().any(|used| used.node_id == node.0)
+    }
+
     /// The name and region that a committed redemption was assigned.
     pub(crate) fn recorded_use(&self, redemption: &Redemption) -> Option<Use> {
         let attempt = redemption.wanted.as_ref()?.attempt;
         self.token_uses().find(|place| place.attempt == attempt)
     }
 
-    /// The token, and the name and region that the redemption would be assigned now.
+    /// The use that the redemption would record now, and the token to add it to.
+    ///
+    /// A redemption without a node ID is assigned a name and a region. One with an ID approves that node, and takes the place of
+    /// the use that has just reserved its name, if there is one.
     pub(crate) fn plan_redemption(&self, redemption: &Redemption, now_us: u64) -> Result<(Token, Use), AdminError> {
-        let token = self.usable_join_token(redemption, now_us)?;
-        let state = self.state();
-        if state.join_closed {
-            return Err(AdminError::Refused(CLOSED.to_owned()));
-        }
+        let mut token = self.join_token(redemption)?;
         let wanted = Use { at_us: now_us, ..redemption.wanted.clone().unwrap_or_default() };
+        let is_recent = |used: &Use| now_us.abs_diff(used.at_us) < whole_us(RESERVATION);
+        if wanted.node_id == 0 {
+            check_usable(&token, now_us)?;
+        } else {
+            let is_reservation = |used: &Use| used.node_id == 0 && used.node == wanted.node && is_recent(used);
+            let Some(index) = token.uses.iter().rposition(is_reservation) else {
+                return check_usable(&token, now_us).map(|()| (token, wanted));
+            };
+            let reserved = token.uses.remove(index);
+            return Ok((token, Use { attempt: wanted.attempt, node_id: wanted.node_id, ..reserved }));
+        }
+        let state = self.state();
         let mut taken = Vec::new();
         for member in state.nodes.values() {
             let mut place = place_of(member);
@@ -90,27 +121,17 @@ impl RecordStore {
         for other in self.token_uses() {
             let has_joined = state.nodes.values().chain(state.evicted.values()).any(|record| record.name == other.node);
             // Ignore reservations by the same host, so that a machine that retries gets the same name and region.
-            if !has_joined && other.host != wanted.host && now_us.abs_diff(other.at_us) < whole_us(RESERVATION) {
+            if !has_joined && other.region_id != 0 && other.host != wanted.host && is_recent(&other) {
                 taken.push(other);
             }
         }
         Ok((token, assign(wanted, &taken, &redemption.avoided_region_ids, &Past::of(&state))?))
     }
 
-    fn usable_join_token(&self, redemption: &Redemption, now_us: u64) -> Result<Token, AdminError> {
-        let refuse = |why: &str| AdminError::Refused(format!("{why}: create another with `causeway token join` on the fleet"));
+    fn join_token(&self, redemption: &Redemption) -> Result<Token, AdminError> {
         let hash = secret_hash(&redemption.secret);
-        let token = match self.token(&token_id(&hash)) {
-            Some(token) if token.secret_hash == hash[..] && is_join_token(&token) => token,
-            _ => return Err(refuse("this is not one of the fleet's join tokens")),
-        };
-        if has_expired(&token, now_us) {
-            return Err(refuse("the token has expired"));
-        }
-        if token.uses.len() >= token.uses_max as usize {
-            return Err(refuse("the token is used up"));
-        }
-        Ok(token)
+        let token = self.token(&token_id(&hash)).filter(|token| token.secret_hash == hash[..] && is_join_token(token));
+        token.ok_or_else(|| refusal("this is not one of the fleet's join tokens"))
     }
 
     pub(crate) fn commands_to_create(&self, token: &Token, now_us: u64) -> Result<Vec<Command>, AdminError> {
@@ -127,13 +148,6 @@ impl RecordStore {
             }
         }
         commands.push(self.put_token(token));
-        if is_join_token(token) && state.join_closed {
-            if state.nodes.len() != 1 {
-                return Err(AdminError::Refused(CLOSED.to_owned()));
-            }
-            // A standalone node forms its fleet with joining closed. Creating a join token opens it.
-            commands.push(Command::GrowFleet(v1::GrowFleet::default()));
-        }
         Ok(commands)
     }
 

@@ -53,6 +53,32 @@ async fn concurrent_redemptions_get_different_names_until_the_token_is_used_up()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_closed_fleet_admits_only_the_node_that_a_use_names() {
+    let mut fleet = TestFleet::new();
+    let first = standalone_with(&fleet, "a1", &[Token { uses_max: 1, ..token("join") }]).await;
+    let admin = &first.handles.admin;
+    admin.form_fleet(v1::InitClusterRequest::default()).await.unwrap();
+    assert_eq!(first.cluster().join_policy, "closed");
+    fleet.seeds = vec![first.addr.to_string()];
+    let named = |attempt, node_id| {
+        let wanted = Use { attempt, node_id, node: "b1".to_owned(), region_code: "r2".to_owned(), ..Use::default() };
+        Redemption { wanted: Some(wanted), ..redemption("join", attempt) }
+    };
+    admin.redeem(&named(1, 0)).await.unwrap();
+
+    // It has the mesh key and the reserved name.
+    let second = fleet.start("b1", 2).await;
+    eventually("a refusal", async || second.cluster().problems.concat().contains("needs a token")).await;
+    assert!(!second.handles.view.hears(first.id()), "it follows the presence of a member");
+
+    admin.redeem(&named(2, second.id().0)).await.unwrap();
+    assert!(admin.redeem(&named(3, 7)).await.unwrap_err().to_string().contains("used up"));
+    let nodes = [first, second];
+    all_healthy(&nodes).await;
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_backup_restores_only_the_link_tokens_that_are_not_revoked() {
     let fleet = TestFleet::new();
     let source = standalone_with(&fleet, "a1", &[token("join"), link_token("kept"), link_token("revoked")]).await;

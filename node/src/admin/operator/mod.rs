@@ -290,8 +290,10 @@ impl Operator for OperatorService {
     }
 
     async fn rejoin_node(&self, request: Request<v1::RejoinNodeRequest>) -> Result<Response<v1::RejoinNodeResponse>, Status> {
-        let (caller, accepted) = (Caller::of(&request), request.into_inner().accept_loss);
-        audit::record(&caller, "rejoin_node", &format!("accept_loss={accepted}"), self.parts.admin.rejoin(accepted))?;
+        let (caller, v1::RejoinNodeRequest { accept_loss, token_fleet_id }) = (Caller::of(&request), request.into_inner());
+        let checked = if accept_loss { self.parts.admin.check_rejoin_token(&token_fleet_id).await } else { Ok(()) };
+        let done = checked.and_then(|()| self.parts.admin.rejoin(accept_loss));
+        audit::record(&caller, "rejoin_node", &format!("accept_loss={accept_loss}"), done)?;
         Ok(Response::new(v1::RejoinNodeResponse {}))
     }
 

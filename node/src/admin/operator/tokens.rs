@@ -66,6 +66,10 @@ impl Tokens for TokensService {
         let action =
             change.and_then(|change| change.action).ok_or_else(|| Status::invalid_argument("field change: must be set"))?;
         let (name, details) = match &action {
+            Action::Create(token) if token.network.is_empty() && !token.uses.is_empty() => {
+                let nodes: Vec<&str> = token.uses.iter().map(|used| used.node.as_str()).collect();
+                ("create_join_token", format!("id={:?} uses={} for={nodes:?}", token.id, token.uses_max))
+            }
             Action::Create(token) if token.network.is_empty() => {
                 self.0.has_policy_for_new_nodes()?;
                 ("create_join_token", format!("id={:?} uses={}", token.id, token.uses_max))

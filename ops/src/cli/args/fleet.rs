@@ -26,7 +26,7 @@ pub(crate) enum ClusterCommand {
         /// Comma-separated names or IDs of an odd number of Raft voters [default: one eligible node per region].
         #[arg(long, value_delimiter = ',')]
         voters: Vec<String>,
-        /// Whether new nodes may join; with `open`, a stolen mesh key can add nodes until it is rotated
+        /// Which new nodes may join; with `open`, a stolen mesh key can add nodes until it is rotated
         /// [default: open].
         #[arg(long, value_enum, value_name = "POLICY")]
         join: Option<JoinPolicy>,
@@ -49,22 +49,21 @@ pub(crate) enum ClusterCommand {
         #[arg(value_delimiter = ',', required = true)]
         voters: Vec<String>,
     },
-    /// Change who may join and operate the fleet.
+    /// Show or change who may join and operate the fleet.
     ///
-    /// Connect to a voter, or sign the change with --cert and --key.
-    #[command(group = clap::ArgGroup::new("access").required(true).multiple(true))]
+    /// For a change, connect to a voter, or sign it with --cert and --key.
     Access {
-        /// Whether new nodes may join.
-        #[arg(long, value_enum, value_name = "POLICY", group = "access")]
+        /// Which new nodes may join.
+        #[arg(long, value_enum, value_name = "POLICY")]
         join: Option<JoinPolicy>,
         /// New operator CA certificate (PEM); certificates from the previous CA are then rejected.
-        #[arg(long, value_name = "FILE", group = "access")]
+        #[arg(long, value_name = "FILE")]
         operator_ca: Option<PathBuf>,
         /// Also trust the current CA, until --operator-ca is next used without this flag.
         #[arg(long, requires = "operator_ca")]
         keep_operator_ca: bool,
         /// Which changes the fleet accepts; `signed` requires an operator's signature (--cert and --key).
-        #[arg(long, value_enum, group = "access")]
+        #[arg(long, value_enum)]
         changes: Option<Changes>,
     },
     /// Save the fleet's settings to a file.

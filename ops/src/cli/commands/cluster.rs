@@ -239,7 +239,9 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                 ..joining(join)
             };
             let mut operator = settings.open().await?;
-            change_access(&mut operator, request).await?;
+            if join.is_some() || ca_given || wanted.is_some() {
+                change_access(&mut operator, request).await?;
+            }
             let status = operator.cluster_status().await?;
             let join_policy = v1::JoinPolicy::told(status.joining, &status.join_policy);
             let access = Access { join_policy, operator_ca_changed: ca_given, changes: changes(status.signed_changes) };
@@ -250,7 +252,12 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                     (true, true) => "; operators need certificates from the given CA or the previous one",
                 };
                 let changes = if access.changes == Changes::Signed { "; changes need an operator's signature" } else { "" };
-                format!("joining is {}{ca}{changes}", access.join_policy)
+                let who = if members::is_closed(&status) {
+                    "a new node needs a token"
+                } else {
+                    "any node that has the mesh key can join, without a token"
+                };
+                format!("joining is {}: {who}{ca}{changes}", access.join_policy)
             })?)
         }
         ClusterCommand::Backup { file, contents } => backup::save(&file, &contents, settings, output).await,

@@ -123,7 +123,9 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Cluster(command) => cluster::run(command, &settings, output).await,
         Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
         Command::Node(AnyNodeCommand::Leave { node, how, machine }) => node::leave(node, how, &machine, &settings, output).await,
-        Command::Node(AnyNodeCommand::Rejoin { accept_loss }) => rejoin::run(accept_loss, &settings, output).await,
+        Command::Node(AnyNodeCommand::Rejoin { accept_loss, token }) => {
+            rejoin::run(accept_loss, token.as_deref(), &settings, output).await
+        }
         Command::Node(AnyNodeCommand::OfFleet(command)) => node::run(command, &settings, output).await,
         Command::Rollout(args) => rollout::run(args, &settings, output).await,
         Command::Region(command) => node::run_region(command, &settings, output).await,

@@ -7,6 +7,7 @@ use anyhow::{Context, anyhow};
 use causeway_client::is_private;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
+use causeway_rpc::wire::v1::NodeRecord;
 use futures::future::try_join_all;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -23,11 +24,12 @@ use super::{addresses, hairpin, ipv6, own_port, regions, replace};
 use crate::base::failure::Failure;
 use crate::base::output::{note, one_line};
 use crate::base::values::OwnPort;
+use crate::client::api::Operator;
 use crate::client::token::TokenClient;
 use crate::install::config::{Config, key};
 
 /// The prefix of the recorded command. The fleet's ID follows it.
-const ORIGIN: &str = "causeway join, for the fleet ";
+pub(super) const ORIGIN: &str = "causeway join, for the fleet ";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) struct Request {
@@ -123,7 +125,11 @@ impl<'a> Candidate<'a> {
             let mut operator = installation.install(&plan).await?;
             let _step =
                 Step::begin(&installation.host.socket, "`join` is waiting for the fleet to admit this node: see its output");
-            await_fleet(&mut operator, |id| id == offer.fleet_id).await
+            let record = NodeRecord {
+                name: offer.place.unwrap_or_default().node,
+                ..operator.node_status().await?.node.unwrap_or_default()
+            };
+            await_admission(self.request, &mut operator, &record).await
         };
         let joined = join.await;
         snapshot.settle(installation, Some(joined)).await
@@ -157,6 +163,25 @@ impl<'a> Candidate<'a> {
         }
         installation.render(config, &self.request.node.set, &format!("{ORIGIN}{}", offer.fleet_id))
     }
+}
+
+/// Uses the token for the running node `record`, and waits until that is in the fleet.
+async fn await_admission(request: &Request, operator: &mut Operator, record: &NodeRecord) -> Result<(), Failure> {
+    let approved = request.fleet.approve(record, true, request.timeout).await;
+    // An open fleet admits the node even if the approval has failed.
+    let admitted = await_fleet(operator, |id| request.fleet.ticket.is_of_fleet(id)).await;
+    admitted.or_else(|late| approved.and(Err(late)))
+}
+
+/// Starts an installed node, and has the fleet admit it if it is outside: its data directory was emptied, or an earlier run was
+/// killed. Returns whether it was outside.
+pub(crate) async fn return_if_outside(request: &Request, installation: &mut Installation) -> Result<bool, Failure> {
+    let mut operator = installation.start().await?;
+    let status = operator.node_status().await?;
+    if !status.fleet_id.is_empty() {
+        return Ok(false);
+    }
+    await_admission(request, &mut operator, &status.node.unwrap_or_default()).await.map(|()| true)
 }
 
 /// Starts a member unless it runs, and waits until it works for clients.

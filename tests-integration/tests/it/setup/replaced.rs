@@ -57,6 +57,10 @@ impl Server {
         Ok(format!("join {}", word(&self.shell.run("causeway token join --uses 9", 0, "").await?, "cwj1:")?))
     }
 
+    async fn token(&self) -> anyhow::Result<String> {
+        word(&self.shell.until("causeway token join --uses 1", 0, "").await?, "cwj1:")
+    }
+
     async fn pins(&self) -> anyhow::Result<String> {
         self.shell.run(PINS, 0, "").await
     }
@@ -64,6 +68,7 @@ impl Server {
 
 const PINS: &str = "causeway derpmap -o json | grep -o 'sha256-raw:[0-9a-f]*'";
 const INIT: &str = "init --open --region fra";
+const REJOIN: &str = "causeway node rejoin --accept-loss --token -";
 const LIMIT: &str = "[nodes.nyc-1.limits]";
 
 /// fra-1, and nyc-1 with a budget in the policy; and the command that joins them.
@@ -185,10 +190,42 @@ async fn the_remedy_works_for_a_node_that_starts_without_its_data() -> anyhow::R
         let _empty = nyc.shell.command("exec causewayd --config node/causewayd.toml")?.stdout(Stdio::null()).spawn()?;
         let advised = format!("causeway status | grep 'another node has its name' | grep -o 'causeway {remedy}[^`]*'");
         fra.shell.until(&fra.shell.until(&advised, 0, remedy).await?, 0, "").await?;
+        nyc.shell.until("causeway status", 1, "needs a token").await?;
+        nyc.shell.run(&answering(REJOIN, &fra.token().await?), 0, "joined the fleet").await?;
         nyc.shell.until("causeway status; causeway policy get", 0, LIMIT).await?;
         fra.stop().await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_server_returns_only_with_a_token() -> anyhow::Result<()> {
+    let (mut fra, nyc) = (Server::new()?, Server::new()?);
+    let printed = fra.start(INIT).await?;
+    let mut commands = printed.lines().filter(|line| line.trim().starts_with("causeway "));
+    ensure!(commands.all(|line| !line.contains("cwj1:") && !line.contains("cwl1:")), "{printed}");
+    let join = format!("causeway join --region nyc {}", nyc.ports.options());
+    nyc.shell.run(&join, 2, "no token").await?;
+    let first_token = word(&printed, "cwj1:")?;
+    let (mut node, _) = nyc.shell.start(&answering(&join, &first_token), VERIFIED).await?;
+    fra.shell.run(&format!("causeway token revoke {first_token}; causeway cluster access"), 0, "needs a token").await?;
+
+    for way_back in ["rm -r node/data", "touch node/data/identity/rejoin"] {
+        fra.shell.run("causeway node evict nyc-1 --even-if-alive", 0, "").await?;
+        tokio::time::timeout(DEADLINE, node.wait()).await??;
+        nyc.shell.run(way_back, 0, "").await?;
+        let (outside, _) = nyc.shell.start("causewayd --config node/causewayd.toml", "serving").await?;
+        nyc.shell.until("causeway status", 1, "needs a token").await?;
+        nyc.shell.run("causeway node leave nyc-1", 4, "in no fleet").await?;
+        nyc.shell.run(&answering(REJOIN, &first_token), 1, "revoked").await?;
+        fra.shell.run("causeway node ls | grep -E '^nyc-1 .* (learner|voter) '", 1, "").await?;
+        nyc.shell.stop(outside).await?;
+        let printed;
+        (node, printed) = nyc.shell.start(&answering(&join, &fra.token().await?), "foreground").await?;
+        ensure!(printed.contains("has joined the fleet again") && printed.contains(VERIFIED), "{printed}");
+    }
+    nyc.shell.stop(node).await?;
+    fra.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +239,8 @@ async fn the_first_server_without_its_data_loses_the_split() -> anyhow::Result<(
         server.shell.until("causeway status", 1, "`causeway node rejoin --accept-loss` on node `fra-1`").await?;
     }
     nyc.shell.run("causeway node rejoin --accept-loss", 1, "the other fleet is empty").await?;
-    fra.shell.run("causeway node rejoin --accept-loss", 0, "").await?;
+    fra.shell.run("causeway node rejoin --accept-loss", 1, REJOIN).await?;
+    fra.shell.run(&answering(REJOIN, &nyc.token().await?), 0, "joined the fleet").await?;
     fra.shell.until("causeway status; causeway policy get", 0, LIMIT).await?;
     nyc.stop().await
 }

@@ -46,6 +46,8 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
     Site::run(LIMIT, async |site| {
         let Some(mut fleet) = describe(site, &["fra-1", "sin-1"])? else { return Ok(()) };
         fleet.root.apply(&[])?;
+        // As in an adopted fleet of `causeway init`, every new node needs a token from here on.
+        fleet.machines["fra-1"].run("causeway cluster access --join closed")?;
         let before = identities(&fleet)?;
         let spare = fleet.site.boot()?;
         let (old, swapped) =
@@ -90,6 +92,7 @@ async fn a_region_is_swapped_from_any_checkout_and_the_old_one_goes_last() -> an
             ["fra-1 is uninstalled", "ams-1: installing a new node", "hkg-1 is uninstalled", "tyo-1: installing a new node"];
         ensure_order(&fleet.root.apply(&[])?, &steps)?;
         ensure!(members(&fleet, "fra-1")? == ["ams-1", "tyo-1"] && fleet.ask("fra-1", "cluster status")?["fleet_id"] == id);
+        ensure!(fleet.ask("fra-1", "cluster access")?["join_policy"] == "closed");
 
         // A destroy also finds the server that only the other one still lists.
         declare(&mut fleet, &[("ams-1", 901, "fra-1")]);

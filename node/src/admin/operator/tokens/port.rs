@@ -17,7 +17,7 @@ use causeway_proto::tunnel::ticket::{secret_hash, token_id};
 use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::wire::networks::NameList;
 use causeway_rpc::wire::tokens::request::Kind;
-use causeway_rpc::wire::tokens::{Answer, Join, Offer, Redemption, Request, Use};
+use causeway_rpc::wire::tokens::{Answer, Approval, Join, Offer, Redemption, Request, Use};
 use causeway_rpc::wire::v1::DerpMapMode;
 use futures::future::try_join_all;
 use prost::Message;
@@ -46,6 +46,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The most ports of a joining server that are dialled back: its DERP port and its mesh port.
 const PORTS_MAX: usize = 2;
 const NAME_LEN_MAX: usize = 63;
+/// The longest name that a node's configuration may give it.
+const NODE_NAME_LEN_MAX: usize = 64;
 
 pub(crate) struct TokenPort {
     parts: OperatorParts,
@@ -117,7 +119,7 @@ impl TokenPort {
         {
             return Ok(Answer { is_evicted: self.parts.admin.is_evicted_by_name(NodeId(node)), ..Answer::default() });
         }
-        let is_join = matches!(request.kind, Some(Kind::Join(_)));
+        let is_join = matches!(request.kind, Some(Kind::Join(_) | Kind::Approve(_)));
         if is_join && !self.parts.site.health.has_quorum() {
             self.parts.admin.await_leader().await;
         }
@@ -131,13 +133,18 @@ impl TokenPort {
         let caller = Caller { role: Role::Operator, local: false, who: format!("token {} from {address}", token.id).into() };
         match (request.kind, token.network.as_str()) {
             (Some(Kind::Join(join)), "") => {
-                let mut wanted = Use { attempt: rand::random(), ..join.wanted.clone().unwrap_or_default() };
+                let mut wanted = Use { attempt: rand::random(), node_id: 0, ..join.wanted.clone().unwrap_or_default() };
                 if wanted.host.is_empty() {
                     wanted.host = self.host_of(client)?;
                 }
                 Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller, address).await?), ..Answer::default() })
             }
-            (_, "") | (Some(Kind::Join(_) | Kind::IsEvicted(_)) | None, _) => {
+            (Some(Kind::Approve(approval)), "") => {
+                self.approve(approval, secret, &caller).await?;
+                let offer = Offer { fleet_id: self.parts.status.fleet_id(), ..Offer::default() };
+                Ok(Answer { offer: Some(offer), ..Answer::default() })
+            }
+            (_, "") | (Some(Kind::Join(_) | Kind::Approve(_) | Kind::IsEvicted(_)) | None, _) => {
                 Err(Status::permission_denied("this token does not allow the request"))
             }
             (Some(Kind::GetMap(get_map)), network) => {
@@ -159,6 +166,24 @@ impl TokenPort {
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
         }
+    }
+
+    /// Lets a closed fleet admit a running node. No use is recorded for a node that needs none.
+    async fn approve(&self, Approval { wanted, redeem }: Approval, secret: &[u8], caller: &Caller) -> Result<(), Status> {
+        let Use { node_id, node, host, .. } = wanted.unwrap_or_default();
+        if node_id == 0 || node.len() > NODE_NAME_LEN_MAX || !(host.is_empty() || is_host_name(&host)) {
+            return Err(Status::invalid_argument("field wanted: invalid node ID, name or host"));
+        }
+        let details = format!("node={node:?} id={}", NodeId(node_id));
+        let wanted = Use { attempt: rand::random(), node_id, node, host, ..Use::default() };
+        let redemption = Redemption { secret: secret.to_vec().into(), wanted: Some(wanted), ..Redemption::default() };
+        let admin = &self.parts.admin;
+        if !redeem {
+            admin.plan_redemption(&redemption)?;
+        } else if admin.lacks_token(NodeId(node_id)) {
+            audit::record(caller, "approve_node", &details, admin.redeem(&redemption).await)?;
+        }
+        Ok(())
     }
 
     /// The address of a joining server that has given none.

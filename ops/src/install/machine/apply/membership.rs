@@ -1,19 +1,33 @@
-//! Forms the fleet, evicts the nodes that are gone, and makes the declared nodes Raft voters.
+//! Forms the fleet, lets the declared nodes join it, evicts the nodes that are gone, and sets the Raft voters.
 
 use std::collections::BTreeSet;
 
 use anyhow::anyhow;
 use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
+use semver::Version;
+use tokio::time::Instant;
 
 use super::desired::Desired;
 use crate::base::failure::Failure;
 use crate::base::output::note;
+use crate::base::poll::{Polled, poll};
+use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::install::machine::fleet::Fleet;
-use crate::operate::formation::Init;
-use crate::operate::members;
+use crate::operate::formation::{ASK_INTERVAL, Init};
+use crate::operate::{members, tokens};
 
 /// The fleet promotes nodes to voters by itself until it has this many.
 const AUTOMATIC_VOTERS: usize = 3;
+/// From this release on, a closed fleet admits the nodes that a token names.
+const APPROVAL_RELEASE: (u64, u64) = (0, 7);
+
+/// Whether the fleet is closed, and has a node that would admit nobody if it led.
+pub(super) fn refuses_approvals(fleet: &v1::ClusterStatus) -> bool {
+    let is_recent = |version: Version| (version.major, version.minor) >= APPROVAL_RELEASE;
+    let mut running = fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| summary.node.as_ref());
+    members::is_closed(fleet) && !running.all(|node| Version::parse(&node.version).is_ok_and(is_recent))
+}
 
 pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), Failure> {
     let cluster = members::formed(&fleet.asked).await;
@@ -29,6 +43,9 @@ pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), F
         let request = Init { voters, nodes: fleet.asked.len(), operator_ca_der: Vec::new(), wait: desired.wait };
         return members::provision(&fleet.asked, &present, fleet, request, true).await;
     }
+    if cluster.as_ref().is_some_and(|cluster| members::is_closed(cluster) && !refuses_approvals(cluster)) {
+        admit(desired, fleet).await?;
+    }
     // Keep the voters that the fleet has promoted by itself. If they were demoted, it would promote them again.
     let is_automatic = voting.len() == AUTOMATIC_VOTERS && voting.is_superset(&present.voters);
     if is_automatic && voting.is_subset(&present.present) {
@@ -42,6 +59,31 @@ pub(super) async fn settle(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), F
         }
     }
     Err(failure)
+}
+
+/// Creates a token for each of these nodes that is outside the closed fleet, and waits until it has joined.
+async fn admit(desired: &Desired, fleet: &Fleet<'_>) -> Result<(), Failure> {
+    for node in &fleet.asked {
+        let mut operator = node.open(DEFAULT_TIMEOUT).await?;
+        let status = operator.node_status().await?;
+        if !status.fleet_id.is_empty() {
+            continue;
+        }
+        note(&format!("{}: creating a join token for the node", node.name));
+        let mut voter = members::voter(&fleet.asked).await?.open(DEFAULT_TIMEOUT).await?;
+        tokens::approve(&mut voter, &status.node.unwrap_or_default()).await?;
+        let began = Instant::now();
+        poll::<_, Failure>(ASK_INTERVAL, async || {
+            let cluster = operator.cluster_status().await?;
+            if !cluster.fleet_id.is_empty() {
+                return Ok(Polled::Done(()));
+            }
+            let late = anyhow!("{} has not joined the fleet: {}", node.name, cluster.problems.join("; "));
+            Ok(Polled::pending_for(began, desired.wait, Err(late.into())))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// Chooses as many voters as are `declared`. A declared voter that is not `present` yet is substituted by a current voter

@@ -7,7 +7,7 @@ use super::desired::{Desired, DesiredNode};
 use super::key_history::Keys;
 use super::server::Server;
 use super::survey::{Survey, holds_fleet};
-use super::{adoption, ownership};
+use super::{adoption, membership, ownership};
 use crate::install::config::Config;
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal;
@@ -102,7 +102,7 @@ impl<'a> Plan<'a> {
             plan.problems.extend(plan.lost_fleet(desired).or_else(|| plan.lost_quorum()));
         }
         let new: Vec<&str> = plan.tasks.iter().filter(|task| task.is_new()).map(Task::name).collect();
-        if !new.is_empty() && survey.all().filter_map(Server::fleet).any(members::is_closed) {
+        if !new.is_empty() && survey.all().filter_map(Server::fleet).any(membership::refuses_approvals) {
             plan.problems.push(members::kept_out(&new.join(", ")).to_string());
         }
         plan.problems.extend(plan.outage());
