@@ -48,7 +48,8 @@ use clap::{ArgGroup, Args, ValueEnum};
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("management").multiple(true).conflicts_with("tailscale"))]
 pub(crate) struct LinkArgs {
-    /// A token from `causeway token link`; @FILE reads it from a file, and `-` from standard input [default: that of this machine's link].
+    /// A token from `causeway token link`; `-` asks for it, and @FILE reads it from a file. Other users can see an argument
+    /// [default: that of this machine's link].
     pub(crate) token: Option<String>,
     /// Edit Headscale's `derp` settings, and restart it whenever the map changes.
     #[arg(long, group = "management")]

@@ -103,6 +103,11 @@ fn word(text: &str, prefix: &str) -> anyhow::Result<String> {
     found.map(str::to_owned).with_context(|| format!("no {prefix} in: {text}"))
 }
 
+/// `command`, with `token` on its standard input.
+fn answering(command: &str, token: &str) -> String {
+    format!("{command} <<'END'\n{token}\nEND")
+}
+
 /// A port that no other test uses on any address: `join` binds the wildcard.
 fn spare_port() -> anyhow::Result<u16> {
     Ok(causeway_tests_integration::ports::spare(causeway_test_support::own_loopback())?.port())

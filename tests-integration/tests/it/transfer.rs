@@ -269,8 +269,8 @@ async fn a_link_that_leaves_the_directory_is_created_only_on_request_and_names_s
     let mut sender =
         End::start(causeway(&cluster, program(&cluster)).args(["send", "--relay", &relay(&cluster, "a-1")?]).arg(&tree))?;
     let mut next_line = async || timeout(DEADLINE, sender.said.next_line()).await??.context("a line");
-    let command = next_line().await?;
-    let (code, to) = (command.split_whitespace().nth(2).context("a code")?, inbox.to_str().context("a path")?);
+    let code = next_line().await?;
+    let (code, to) = (code.as_str(), inbox.to_str().context("a path")?);
 
     let (output, said) = receive(&cluster, &[code, "--to", to, "--safe-links"]).await?;
     ensure!(output.status.code() == Some(1) && said.contains("../private") && inbox.read_dir()?.count() == 0, "{said}");

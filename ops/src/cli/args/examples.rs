@@ -26,15 +26,16 @@ causeway init --restore fleet.backup"
         }
         "join" => {
             r"
-causeway join $TOKEN --region nyc
+# Asks for the token
+causeway join --region nyc
 
 # With a DNS name, behind a reverse proxy
-causeway join $TOKEN sin.example.com --proxy caddy --own-port 8443"
+causeway join sin.example.com --proxy caddy --own-port 8443"
         }
         "link" => {
             r"
-# On Headscale's server
-causeway link $TOKEN --manage --public-relays drop
+# On Headscale's server; asks for the token
+causeway link - --manage --public-relays drop
 
 # As the entry point of Headscale's container
 causeway link @/run/secrets/token --public-relays drop -- headscale serve"
@@ -53,7 +54,7 @@ causeway cluster init --voters fra-1,nyc-1,sin-1 \
         "cluster voters" => "causeway cluster voters fra-1,nyc-1,sin-1",
         "cluster access" => {
             r"
-# Stop new nodes from joining
+# Require a token of new nodes
 causeway cluster access --join closed
 
 # Trust a new operator CA as well as the current one

@@ -80,16 +80,30 @@ impl InitArgs {
 /// On a member, it shows what the arguments would change, and applies that once you confirm it. The token may then be expired.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// A token from `causeway token join`; @FILE reads it from a file, and `-` from standard input.
-    pub(crate) token: String,
+    /// A token from `causeway token join`, or @FILE to read it from a file. Other users can see an argument [default: ask for
+    /// it, as `-` does].
+    token: Option<String>,
     /// The DNS name or IP address at which clients reach this server [default: its address, as the fleet sees it].
     #[arg(value_parser = parse_host)]
-    pub(crate) host: Option<String>,
+    host: Option<String>,
     /// Let a standalone node discard its own policy, tokens and invitations.
     #[arg(long)]
     pub(crate) accept_loss: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+}
+
+#[cfg(target_os = "linux")]
+impl JoinArgs {
+    /// TOKEN, which is `-` if it is omitted, and HOST, which is empty then. An only argument may be either.
+    pub(crate) fn token_and_host(&self) -> (&str, String) {
+        let token = self.token.as_deref().unwrap_or("-");
+        match (&self.host, parse_host(token)) {
+            (Some(host), _) => (token, host.clone()),
+            (None, Ok(host)) if host.contains('.') || host.parse::<IpAddr>().is_ok() => ("-", host),
+            (None, _) => (token, String::new()),
+        }
+    }
 }
 
 /// How a node is set up.

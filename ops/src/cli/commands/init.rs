@@ -17,7 +17,7 @@ use crate::install::setup::init::{Admission, Request, Started};
 use crate::install::setup::installation::Installation;
 use crate::install::setup::options::PublicPorts;
 use crate::install::setup::{adoption, embedded_relay, own_port};
-use crate::operate::tokens::{self, JOIN_USES};
+use crate::operate::tokens::JOIN_USES;
 
 pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let container = container(&args.node)?;
@@ -166,8 +166,6 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
     let (Some(link), Some(join)) = (&started.link_token, &started.join_token) else {
         return format!("{relay}\n\nFor new tokens, run `causeway token link` or `causeway token join`.");
     };
-    let link = tokens::quote(link);
-    let join = tokens::quote(join);
     let place = if args.tailscale { "a machine that may edit the tailnet policy" } else { "the Headscale server" };
     let flag = if args.tailscale { " --tailscale" } else { "" };
     let manage =
@@ -180,11 +178,19 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
 
 Next, publish it from {place}:
 
-    causeway link {link}{flag}
-{manage}
-To add a region, run this on another server (valid for an hour and {JOIN_USES} uses; keep it secret):
+    causeway link -{flag}
 
-    causeway join {join} --region CODE"
+It asks for this token:
+
+    {link}
+{manage}
+To add a region, run this on another server:
+
+    causeway join --region CODE
+
+It asks for this token (valid for an hour and {JOIN_USES} uses; keep it secret):
+
+    {join}"
     )
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
         let set_up = async |installation: &mut Installation, stop: &CancellationToken| {
             Box::pin(set_up(args, request(args, settings)?, installation, stop, output)).await
         };
-        return container.run(Role::Join { token: &args.token }, set_up).await;
+        return container.run(Role::Join { token: args.token_and_host().0 }, set_up).await;
     }
     let request = request(args, settings)?;
     let mut installation = Installation::open(args.node.location(), args.node.dry_run)?;
@@ -34,9 +34,10 @@ pub(super) async fn run(args: &JoinArgs, settings: &Settings, output: &mut Outpu
 }
 
 fn request(args: &JoinArgs, settings: &Settings) -> Result<Request, Failure> {
+    let (token, host) = args.token_and_host();
     Ok(Request {
-        fleet: TokenClient::new(Kind::Join, &args.token)?,
-        node: options(args.host.as_deref().unwrap_or_default(), &args.node),
+        fleet: TokenClient::new(Kind::Join, token)?,
+        node: options(&host, &args.node),
         accepts_loss: args.accept_loss,
         is_dry_run: args.node.dry_run,
         timeout: settings.timeout,
@@ -80,12 +81,16 @@ async fn set_up(
             if args.node.dry_run {
                 return print_dry_run(&installation.existing.clone().unwrap_or_default().to_string(), output);
             }
-            let hint = if installation.is_changeable() && !prompt::is_interactive() {
-                "; with --yes, other arguments change it"
+            if stop.run_until_cancelled(join::return_if_outside(&request, installation)).await.context("interrupted")?? {
+                note(&format!("this node has joined the fleet again, and {} stays as it is", installation.file.display()));
             } else {
-                ""
-            };
-            note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
+                let hint = if installation.is_changeable() && !prompt::is_interactive() {
+                    "; with --yes, other arguments change it"
+                } else {
+                    ""
+                };
+                note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
+            }
         }
     }
     let relay = stop.run_until_cancelled(join::verify(installation, is_new, args.node.wait)).await;

@@ -13,7 +13,7 @@ use crate::install::config::{Config, key};
 use crate::install::setup::embedded_relay;
 use crate::install::setup::installation::Installation;
 use crate::install::setup::restore::{Entry, NewLink, Rebuild, Request, Restored};
-use crate::operate::{backup, tokens};
+use crate::operate::backup;
 
 pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = Request {
@@ -66,7 +66,7 @@ pub(super) async fn run(file: &Path, args: &InitArgs, settings: &Settings, outpu
 
 fn next_steps(restored: &Restored, config: &Config, is_in_container: bool) -> String {
     let mut parts = vec![format!("{}\n{}", restored.relay, firewall(config))];
-    let relink = "create a token with `causeway token link`, and run `causeway link TOKEN --replace` with your earlier options";
+    let relink = "create a token with `causeway token link`, and run `causeway link - --replace` with your earlier options";
     parts.push(match restored.entry {
         Entry::Same if is_in_container => "Its entry in the DERP map is as before, so clients return by themselves.".to_owned(),
         Entry::Unknown if is_in_container => {
@@ -92,8 +92,8 @@ fn next_steps(restored: &Restored, config: &Config, is_in_container: bool) -> St
     for NewLink { network, token, replaces } in &restored.link_tokens {
         let revocations: String = replaces.iter().map(|id| format!("\n    causeway token revoke {id}    # here")).collect();
         parts.push(format!(
-            "    causeway link {} --replace    # where network {network} is linked; for Tailscale, add --tailscale{revocations}",
-            tokens::quote(token)
+            "    causeway link - --replace    # where network {network} is linked; for Tailscale, add --tailscale{revocations}\n\n\
+             The link asks for this token:\n\n    {token}"
         ));
     }
     if restored.entry == Entry::Changed {

@@ -28,11 +28,11 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
     let operator = &mut settings.open().await?;
     let (created, next) = match command {
         TokenCommand::Join { ttl, uses } => {
-            (create_join(operator, ttl, uses).await?, "on each new server, run `causeway join TOKEN --region CODE`")
+            (create_join(operator, ttl, uses).await?, "on each new server, run `causeway join --region CODE`, which asks for it")
         }
         TokenCommand::Link { network } => (
             create_link(operator, &network).await?,
-            "on the Headscale server, run `causeway link TOKEN --manage`; for Tailscale, pass --tailscale instead",
+            "on the Headscale server, run `causeway link - --manage`, which asks for it; for Tailscale, pass --tailscale instead",
         ),
         TokenCommand::Ls => {
             let list = operator.tokens().await?;

@@ -222,11 +222,14 @@ fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
     let problem = match &links[..] {
         [only] => return TokenClient::new(Kind::Link, Publisher::read(only).get(LINK_TOKEN_VARIABLE).unwrap_or_default()),
         [] if args.unmanage => "no link on this machine manages Headscale".to_owned(),
-        [] => "this machine has no link yet: pass a TOKEN from `causeway token link`. In Headscale's container, edit the \
-               container's command instead"
+        [] => "this machine has no link yet: run `causeway link -`, which asks for a token from `causeway token link`. In \
+               Headscale's container, edit the container's command instead"
             .to_owned(),
         [one, ..] => {
-            format!("this machine has several links: pass the TOKEN of one, such as that in {}", one.variables.display())
+            format!(
+                "this machine has several links: run `causeway link -`, and enter the token of one, such as that in {}",
+                one.variables.display()
+            )
         }
     };
     Err(Failure::Usage(problem))

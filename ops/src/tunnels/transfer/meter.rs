@@ -95,11 +95,11 @@ impl<'a, 'out> Meter<'a, 'out> {
     /// Prints the `command` to type at the other end.
     pub(super) fn ready(&mut self, code: &str, offer: &Offer, command: &str) -> io::Result<()> {
         if self.output.format() == Format::Table {
-            // In text output, print the notices first, so that the command is the last line. In JSON, the code must come first.
+            // In text output, print the notices first, so that the code is the last line. In JSON, the code must come first.
             self.show_reports();
-            note("ready; anyone who runs this command receives the data:");
+            note(&format!("ready; `{command}` asks for this code, and anyone who has it receives the data:"));
         }
-        self.output.event(&Event::Ready { code, file: &offer.name, bytes: offer.bytes }, || command.to_owned())
+        self.output.event(&Event::Ready { code, file: &offer.name, bytes: offer.bytes }, || code.to_owned())
     }
 
     /// Shows the progress until it is dropped.

@@ -66,7 +66,7 @@ pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Outpu
     // needs the relay's CA.
     let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| listener.tcp.is_none());
     let trust = trust.into_iter().flat_map(|file| ["--tls-ca".to_owned(), file.display().to_string()]);
-    let words = ["causeway", "receive", &text].map(str::to_owned).into_iter().chain(trust);
+    let words = ["causeway", "receive"].map(str::to_owned).into_iter().chain(trust);
     let quoted = words.map(|word| quote::shell(&word));
     let printed = meter.ready(&text, &source.offer(), &quoted.collect::<Vec<_>>().join(" "));
 

@@ -113,8 +113,8 @@ async fn a_restore_yields_to_survivors_and_its_printed_commands_rebuild_the_flee
     let refusal = fra.run(&format!("{RESTORE} --node fra-1 --yes"), 1, "nyc-1 still answers").await?;
     let bring_back = async |printed: &str, voter: &Shell| {
         let token = word(&voter.run("causeway token join", 0, "").await?, "cwj1:")?;
-        let join = printed_command(printed, "causeway join")?.replace("TOKEN", &token);
-        let (node, _) = fra.start(&format!("{join} --dir node"), "foreground").await?;
+        let join = printed_command(printed, "causeway join")?;
+        let (node, _) = fra.start(&answering(&format!("{join} --dir node"), &token), "foreground").await?;
         fra.run(printed_command(printed, "causeway cluster restore")?, 0, "certificate").await?;
         voter.until(MAP, 0, &pin).await?;
         voter.until("causeway status", 0, "2 of 2").await?;
@@ -129,7 +129,7 @@ async fn a_restore_yields_to_survivors_and_its_printed_commands_rebuild_the_flee
     let (_node, printed) = new.start(&format!("{RESTORE} --node nyc-1 {new_ip}"), "foreground").await?;
     // The restored fleet accepts the link's old token, so it is not another fleet.
     let link = printed_command(&printed, "causeway link")?.replace(" --replace", "");
-    let _linked = hs.start(&format!("{link} --dir ."), "up to date").await?;
+    let _linked = hs.start(&answering(&format!("{link} --dir ."), &word(&printed, "cwl1:")?), "up to date").await?;
     hs.run("cat default.yaml", 0, &new_ip.to_string()).await?;
     new.run(printed_command(&printed, "causeway token revoke")?, 0, "").await?;
     bring_back(&printed, &new).await.map(drop)

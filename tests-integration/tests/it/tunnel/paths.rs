@@ -19,7 +19,7 @@ async fn all_commands_work(user: &User, invitation: &str) -> anyhow::Result<()> 
     std::fs::write(user.home.join("file"), vec![7; 1_000_000])?;
     let (sender, code) = user.start(&["send", "file"]).await?;
     // A partial download of release 0.1.0.
-    let tag = causeway_proto::transfer::Code::parse(code.trim_matches('\''))?.tag();
+    let tag = causeway_proto::transfer::Code::parse(&code)?.tag();
     let partial = user.home.join(format!("copy.{tag}.part"));
     std::fs::write(&partial, [7; 1000])?;
     succeeded(&user.run(&["receive", &code, "--to", "copy"], b"").await?)?;

@@ -128,11 +128,10 @@ impl Change<'_> {
         let place = if is_here { "its server, which shared the old address" } else { &link.address };
         let flag = if link.server == "tailscale" { " --tailscale" } else { "" };
         Ok(format!(
-            "The link of network `{}` needs the new address. Run this on {}:\n\n    causeway link {}{flag}\n\nIt keeps its \
-             settings.{then} Finally, run `causeway token revoke {}` here.",
+            "The link of network `{}` needs the new address. Run this on {}:\n\n    causeway link -{flag}\n\nIt asks for \
+             this token:\n\n    {token}\n\nIt keeps its settings.{then} Finally, run `causeway token revoke {}` here.",
             one_line(&link.network),
             one_line(place),
-            tokens::quote(&token),
             one_line(&link.token)
         ))
     }

@@ -87,7 +87,7 @@ pub(super) fn rejoining(name: &str, server: &Server, file: &Path) -> String {
         add("--port", relay.derp_port.to_string());
     }
     let words: Vec<String> = words.iter().map(|word| quote::shell(word)).collect();
-    let join = format!("    causeway join TOKEN {} --yes", words.join(" "));
+    let join = format!("    causeway join - {} --yes", words.join(" "));
     let name = quote::shell(name);
     if let Some(config) = server.config.parse().ok().filter(is_proxied) {
         let own_port = own_port::of(&config).map(|port| format!(" --own-port {port}")).unwrap_or_default();
