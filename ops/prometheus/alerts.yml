@@ -149,7 +149,7 @@ groups:
         labels: { severity: warning, code: admission_unavailable }
         annotations:
           summary: "{{ or $labels.node_name $labels.instance }} cannot query its admission source {{ $labels.source }}"
-          description: New clients cannot log in. /debug/check shows the error.
+          description: New clients cannot log in. `causeway status` shows the error.
       - alert: CausewayEgressBudgetRunningOut
         expr: >-
           (causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1)

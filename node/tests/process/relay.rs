@@ -150,7 +150,7 @@ async fn the_other_doors_answer() {
 #[tokio::test]
 async fn the_clients_page_counts_packets_and_escapes_app_names() {
     let home = Home::new();
-    let node = home.start(&[]).await;
+    let node = home.start(&["--set", "http.debug_networks=127.0.0.0/8"]).await;
     let (mut receiver, key) = client(&node, true).await;
     let builder = ClientBuilder::new(NodePrivate::generate()).app_name("<script>\u{e9}");
     let builder = builder.endpoint(Endpoint::new(&node.ready.listeners.plain_http).unwrap().plain());
@@ -165,6 +165,5 @@ async fn the_clients_page_counts_packets_and_escapes_app_names() {
     assert_eq!([&first["appName"], &second["key"]], ["<script>?", &key.to_text()]);
     let html = get(node.metrics_address(), "/debug/clients/?app=%3Cscript%3E?").await;
     assert!(html.contains("<td>&lt;script&gt;?</td>") && !html.contains("<script>"), "{html}");
-    assert!(get(&node.ready.listeners.plain_http, "/debug/clients/").await.starts_with("HTTP/1.1 403"));
     node.stop().await;
 }

@@ -14,6 +14,8 @@ use tokio::time::timeout;
 use crate::harness::{DEADLINE, Home, Node, get};
 use crate::relay::{client, packet};
 
+const DEBUG: &str = "http.debug_networks=127.0.0.0/8";
+
 /// Samples of `/debug/varz`, each with its labels in its name.
 async fn varz(node: &Node) -> BTreeMap<String, f64> {
     let answer = get(node.metrics_address(), "/debug/varz").await;
@@ -26,7 +28,7 @@ async fn varz(node: &Node) -> BTreeMap<String, f64> {
 #[tokio::test]
 async fn stock_names_show_what_clients_did() {
     let home = Home::new();
-    let node = home.start(&[]).await;
+    let node = home.start(&["--set", DEBUG]).await;
     let before = varz(&node).await;
     let drops = |samples: &BTreeMap<String, f64>| samples.keys().filter(|name| name.starts_with("derp_packets_dropped{")).count();
     assert_eq!(drops(&before), 14, "all combinations are there from the start");
@@ -101,7 +103,7 @@ async fn an_admission_outage_is_reported_and_the_node_keeps_serving() {
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let home = Home::new();
     let url = format!("admission.verify_url=http://{nobody}/verify");
-    let mut node = home.start(&["--set", "admission.sources=[\"verify_url\"]", "--set", &url]).await;
+    let mut node = home.start(&["--set", "admission.sources=[\"verify_url\"]", "--set", &url, "--set", DEBUG]).await;
     let check = get(node.metrics_address(), "/debug/check").await;
     assert!(check.starts_with("HTTP/1.1 500 ") && check.contains("admission by verify_url: "), "{check}");
     let reported = async {

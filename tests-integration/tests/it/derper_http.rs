@@ -216,6 +216,8 @@ async fn start_node(flags: &[String], more: &[&str], dir: &Path) -> anyhow::Resu
     std::fs::create_dir(dir)?;
     let mut sets = vec!["metrics.listen=127.0.0.1:0".to_owned(), "derp.listen=127.0.0.1:0".to_owned()];
     sets.push("derp.plain_http_listen=127.0.0.1:0".to_owned());
+    // The contents of the debug pages differ.
+    sets.push("http.debug_networks=[]".to_owned());
     // As if everything ran on the ports that it stands on as a rule, and for nobody too fast.
     sets.push("advertise.derp_port=443".to_owned());
     sets.extend(["limits.accepts_per_second_per_source=100000", "limits.accept_burst_per_source=100000"].map(str::to_owned));

@@ -48,6 +48,7 @@ impl Startup<'_> {
         DebugEndpoint {
             networks: self.config.http.debug_networks.clone(),
             key: self.config.http.debug_key.clone(),
+            metrics_networks: self.config.metrics.allow.clone(),
             has_mesh_key: self.config.derp_mesh.is_some(),
             started: tokio::time::Instant::now(),
             pages,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use socket2::Type;
 use tracing_subscriber::EnvFilter;
 
-use crate::base::config::{Check, Section, has_authority, section, without_credentials};
+use crate::base::config::{Check, Cidr, Section, has_authority, section, without_credentials};
 
 /// The default metrics address. Headscale and Prometheus have the same default, so the node falls back to another port
 /// if it is taken.
@@ -18,21 +18,29 @@ section! {
         /// in use, or Headscale on this machine needs it, the node falls back to 19090 or any free port and
         /// logs a warning. Unless this key is set, it keeps that port at later starts.
         listen: String = METRICS_LISTEN.to_string();
+        /// Networks that may read the metrics there. Other addresses get only the results of the health
+        /// checks, unless they may access the debug pages.
+        allow: Vec<String> = vec!["0.0.0.0/0".into(), "::/0".into()];
     }
 }
 
 /// The metrics port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Metrics {
     /// The address, or `None` if the port is disabled.
     pub listen: Option<SocketAddr>,
+    /// The networks that may read the metrics.
+    pub allow: Vec<Cidr>,
 }
 
 impl Section for MetricsSection {
     type Settings = Metrics;
 
     fn settings(&self, check: &mut Check) -> Metrics {
-        Metrics { listen: check.optional_listener("metrics.listen", Type::STREAM, &self.listen) }
+        Metrics {
+            listen: check.optional_listener("metrics.listen", Type::STREAM, &self.listen),
+            allow: check.networks("metrics.allow", &self.allow),
+        }
     }
 }
 

@@ -27,7 +27,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::debug::is_loopback;
+use super::routes::is_loopback;
 use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::base::lifecycle::job::Job;
 use crate::server::listener::metrics::BootstrapDnsMetrics;

@@ -14,7 +14,7 @@ section! {
         /// contains clients.
         trusted_proxies: Vec<String>;
         /// Networks that may access the debug pages (/debug/) on both `metrics.listen` and `derp.listen`.
-        /// This machine and Tailscale addresses can always access them on `metrics.listen`.
+        /// The pages list all clients. Any other address needs the debug key, even on this machine.
         debug_networks: Vec<String>;
         /// File (mode 600) with a key of at least 16 printable characters. `?debugkey=KEY` grants access to
         /// the debug pages from any address. Empty: none.

@@ -2,7 +2,6 @@
 
 mod clients;
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use causeway_proto::derp::upgrade::RequestHead;
@@ -16,13 +15,6 @@ use super::{Port, Visitor};
 use crate::base::config::Cidr;
 use crate::server::debug::{DebugPages, VARS_CONTENT_TYPE, VARZ_CONTENT_TYPE};
 
-/// The address ranges of Tailscale nodes. `NOT_TAILSCALE` is excluded from them, because ChromeOS uses that part itself.
-const TAILSCALE: [Cidr; 2] = [
-    Cidr { address: IpAddr::V4(std::net::Ipv4Addr::new(100, 64, 0, 0)), prefix_len: 10 },
-    Cidr { address: IpAddr::V6(std::net::Ipv6Addr::new(0xfd7a, 0x115c, 0xa1e0, 0, 0, 0, 0, 0)), prefix_len: 48 },
-];
-const NOT_TAILSCALE: Cidr = Cidr { address: IpAddr::V4(std::net::Ipv4Addr::new(100, 115, 92, 0)), prefix_len: 23 };
-
 /// The settings and contents of the debug pages.
 #[derive(Debug)]
 pub struct DebugEndpoint {
@@ -30,6 +22,8 @@ pub struct DebugEndpoint {
     pub networks: Vec<Cidr>,
     /// The key that grants access from any address.
     pub key: Option<DebugKey>,
+    /// The networks that may read metrics on the metrics listener.
+    pub metrics_networks: Vec<Cidr>,
     /// Whether Tailscale's derper servers may mesh with this node.
     pub has_mesh_key: bool,
     /// When the process started.
@@ -41,10 +35,9 @@ pub struct DebugEndpoint {
 impl DebugEndpoint {
     /// Whether this request may open the pages.
     ///
-    /// derper allows loopback and Tailscale addresses on every listener. This node allows them only on the metrics listener,
-    /// because behind a proxy on the same machine every client would have a loopback address.
+    /// Unlike derper, this node does not trust loopback and Tailscale addresses, which any local user or machine of a tailnet has.
     #[must_use]
-    pub fn allows(&self, port: Port, head: &RequestHead, visitor: &Visitor) -> bool {
+    pub fn allows(&self, head: &RequestHead, visitor: &Visitor) -> bool {
         let key = head.query_value("debugkey").filter(|_| head.method == "GET");
         if self.key.as_ref().is_some_and(|ours| key.is_some_and(|key| ours.is(&key))) {
             return true;
@@ -53,9 +46,13 @@ impl DebugEndpoint {
         if head.header("X-Forwarded-For").is_some() && !visitor.is_forwarded() {
             return false;
         }
-        let address = visitor.client.ip();
-        let named = self.networks.iter().any(|network| network.contains(address));
-        named || (port == Port::Metrics && !visitor.is_forwarded() && (is_loopback(address) || is_tailscale(address)))
+        self.networks.iter().any(|network| network.contains(visitor.client.ip()))
+    }
+
+    /// Whether this request to the metrics listener may read more than the results of the health checks.
+    #[must_use]
+    pub fn allows_metrics(&self, head: &RequestHead, visitor: &Visitor) -> bool {
+        self.metrics_networks.iter().any(|network| network.contains(visitor.client.ip())) || self.allows(head, visitor)
     }
 
     /// Answers a request whose path begins with `/debug/`.
@@ -63,9 +60,9 @@ impl DebugEndpoint {
     pub fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
         const NAME: &str = "debug";
         let respond = |response| Reply::Respond(NAME, response);
-        // The derper-compatible metrics are public on the listener that serves `/metrics`.
-        let is_open = port == Port::Metrics && matches!(path, "/debug/varz" | "/debug/vars");
-        if !is_open && !self.allows(port, head, visitor) {
+        let is_metrics = port == Port::Metrics && matches!(path, "/debug/varz" | "/debug/vars");
+        let is_allowed = if is_metrics { self.allows_metrics(head, visitor) } else { self.allows(head, visitor) };
+        if !is_allowed {
             return respond(Response::error(403, "debug access denied"));
         }
         match path {
@@ -114,18 +111,6 @@ async fn check(pages: DebugPages) -> Response {
     }
 }
 
-/// Whether `address` refers to this machine. That includes `0.0.0.0/8` and `::`.
-pub(super) fn is_loopback(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => v4.is_loopback() || v4.octets()[0] == 0,
-        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unspecified(),
-    }
-}
-
-fn is_tailscale(address: IpAddr) -> bool {
-    TAILSCALE.iter().any(|network| network.contains(address)) && !NOT_TAILSCALE.contains(address)
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
@@ -139,48 +124,41 @@ mod tests {
         DebugEndpoint {
             networks,
             key,
+            metrics_networks: Vec::new(),
             has_mesh_key: false,
             started: Instant::now(),
             pages: DebugPages::idle(Exporter::new(registry())),
         }
     }
 
-    fn allowed(port: Port, client: &str, request: &str, forwarded: bool) -> bool {
+    fn allowed(client: &str, request: &str, forwarded: bool) -> bool {
         let head = RequestHead::take(&mut BytesMut::from(request)).expect("a head").expect("whole");
         let client = std::net::SocketAddr::new(client.parse().expect("an address"), 1);
         let connection = if forwarded { std::net::SocketAddr::from(([10, 0, 0, 1], 2)) } else { client };
-        desk().allows(port, &head, &Visitor { connection, client })
+        desk().allows(&head, &Visitor { connection, client })
     }
 
     #[tokio::test]
-    async fn the_pages_open_as_the_listener_the_address_and_the_key_allow() {
+    async fn the_pages_open_only_to_the_key_and_the_named_networks() {
         let plain = "GET /debug/ HTTP/1.1\r\n\r\n";
         let forwarded = "GET /debug/ HTTP/1.1\r\nX-Forwarded-For: 203.0.113.1\r\n\r\n";
         let with_key = "GET /debug/?debugkey=0123456789abcdef HTTP/1.1\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n";
         let wrong_key = "GET /debug/?debugkey=0123456789abcdeF HTTP/1.1\r\n\r\n";
         let posted_key = "POST /debug/?debugkey=0123456789abcdef HTTP/1.1\r\n\r\n";
-        for (port, client, request, by_proxy, wanted) in [
-            (Port::Metrics, "127.0.0.1", plain, false, true),
-            (Port::Metrics, "::1", plain, false, true),
-            (Port::Metrics, "100.100.1.1", plain, false, true),
-            (Port::Metrics, "fd7a:115c:a1e0::5", plain, false, true),
-            (Port::Metrics, "100.115.92.7", plain, false, false),
-            (Port::Metrics, "100.128.0.1", plain, false, false),
-            (Port::Metrics, "192.0.2.1", plain, false, false),
-            (Port::Metrics, "203.0.113.1", plain, false, true),
-            (Port::Metrics, "127.0.0.1", forwarded, false, false),
-            (Port::Metrics, "127.0.0.1", forwarded, true, false),
-            (Port::Metrics, "203.0.113.1", forwarded, true, true),
-            (Port::Derp, "127.0.0.1", plain, false, false),
-            (Port::Derp, "100.100.1.1", plain, false, false),
-            (Port::Derp, "203.0.113.1", plain, false, true),
-            (Port::Derp, "203.0.113.1", forwarded, false, false),
-            (Port::Derp, "192.0.2.1", with_key, false, true),
-            (Port::Plain, "192.0.2.1", with_key, false, true),
-            (Port::Derp, "192.0.2.1", wrong_key, false, false),
-            (Port::Derp, "192.0.2.1", posted_key, false, false),
+        for (client, request, by_proxy, wanted) in [
+            ("127.0.0.1", plain, false, false),
+            ("::1", plain, false, false),
+            ("100.100.1.1", plain, false, false),
+            ("fd7a:115c:a1e0::5", plain, false, false),
+            ("192.0.2.1", plain, false, false),
+            ("203.0.113.1", plain, false, true),
+            ("203.0.113.1", forwarded, true, true),
+            ("203.0.113.1", forwarded, false, false),
+            ("192.0.2.1", with_key, false, true),
+            ("192.0.2.1", wrong_key, false, false),
+            ("192.0.2.1", posted_key, false, false),
         ] {
-            assert_eq!(allowed(port, client, request, by_proxy), wanted, "{port:?} {client} {request}");
+            assert_eq!(allowed(client, request, by_proxy), wanted, "{client} {request}");
         }
     }
 

@@ -1,5 +1,7 @@
 //! Maps each HTTP request to its reply (`http.md` section 1). Routing does no I/O.
 
+use std::net::IpAddr;
+
 use causeway_proto::derp::upgrade::{DERP_PATH, RequestHead, Upgrade};
 use causeway_proto::enrolment::TOKEN_PATH;
 use causeway_proto::tunnel::TX3_PATH;
@@ -7,7 +9,6 @@ use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::Handshake;
 
 use super::config::Home;
-use super::debug::is_loopback;
 use super::reply::{Reply, guarded, page, redirect};
 use super::request::{path_of, without_port};
 use super::response::{HTML, Response, TEXT};
@@ -36,7 +37,7 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
         return Reply::Respond("probe", response);
     }
     let (name, response) = match port {
-        Port::Metrics => metrics_port(site, head, &path),
+        Port::Metrics => metrics_port(site, head, &path, visitor),
         Port::Plain if path.starts_with(CHALLENGE_PATH) => ("acme_challenge", acme_challenge(site, &path)),
         Port::Plain if !serves_all(site, visitor) => plain_port(site, head, &path, visitor),
         Port::Plain | Port::Derp if path == DERP_PATH => match derp_upgrade(head) {
@@ -58,6 +59,14 @@ fn serves_all(site: &Site, visitor: &Visitor) -> bool {
     site.plain_serves_derp || is_loopback(visitor.connection.ip()) || site.trusts(&visitor.connection)
 }
 
+/// Whether `address` refers to this machine. That includes `0.0.0.0/8` and `::`.
+pub(super) fn is_loopback(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => v4.is_loopback() || v4.octets()[0] == 0,
+        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unspecified(),
+    }
+}
+
 fn derp_port(port: Port, site: &Site, head: &RequestHead, path: &str, visitor: &Visitor) -> (&'static str, Response) {
     match path {
         "/derp/probe" | "/derp/latency-check" => ("probe", probe(head)),
@@ -70,7 +79,7 @@ fn derp_port(port: Port, site: &Site, head: &RequestHead, path: &str, visitor: &
         "/servingz" => ("servingz", serving(site, false)),
         "/robots.txt" => ("robots", guarded(Response::new(200, TEXT, "User-agent: *\nDisallow: /\n"))),
         _ if head.method == "CONNECT" => ("connect", connect(port)),
-        _ => ("root", guarded(home(port, site, head, visitor))),
+        _ => ("root", guarded(home(site, head, visitor))),
     }
 }
 
@@ -106,15 +115,19 @@ fn websocket(head: &RequestHead) -> Result<Handshake, Response> {
 fn plain_port(site: &Site, head: &RequestHead, path: &str, visitor: &Visitor) -> (&'static str, Response) {
     match (path, head.method.as_str()) {
         ("/generate_204", _) => ("generate_204", generate_204(head)),
-        ("/", "GET" | "HEAD") if site.debug.allows(Port::Plain, head, visitor) => ("redirect", to_https(site, head, "/debug/")),
+        ("/", "GET" | "HEAD") if site.debug.allows(head, visitor) => ("redirect", to_https(site, head, "/debug/")),
         (_, "GET" | "HEAD") => ("redirect", to_https(site, head, &head.path)),
         (_, "CONNECT") => ("connect", connect(Port::Plain)),
         _ => ("redirect", Response::error(400, "Use HTTPS")),
     }
 }
 
-fn metrics_port(site: &Site, head: &RequestHead, path: &str) -> (&'static str, Response) {
+fn metrics_port(site: &Site, head: &RequestHead, path: &str, visitor: &Visitor) -> (&'static str, Response) {
+    let is_allowed = site.debug.allows_metrics(head, visitor);
     match path {
+        "/metrics" if !is_allowed => {
+            ("metrics", Response::error(403, "metrics access denied: this address is not in metrics.allow"))
+        }
         "/metrics" if head.header_values("Accept").any(|types| types.contains("application/openmetrics-text")) => {
             ("metrics", page(site.exporter.text(), exporter::CONTENT_TYPE))
         }
@@ -122,8 +135,8 @@ fn metrics_port(site: &Site, head: &RequestHead, path: &str) -> (&'static str, R
             ("metrics", page(site.exporter.text().map(|text| exporter::in_prometheus_format(&text)), VARZ_CONTENT_TYPE))
         }
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
-        "/readyz" => ("readyz", ready(site, true)),
-        "/servingz" => ("servingz", serving(site, true)),
+        "/readyz" => ("readyz", ready(site, is_allowed)),
+        "/servingz" => ("servingz", serving(site, is_allowed)),
         _ => ("unknown", Response::error(404, "not found: this port serves /metrics, /healthz, /readyz, /servingz and /debug/")),
     }
 }
@@ -210,9 +223,9 @@ fn bootstrap_dns(site: &Site, head: &RequestHead, visitor: &Visitor) -> Response
     guarded(Response::new(200, "application/json", answer)).closing()
 }
 
-fn home(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Response {
+fn home(site: &Site, head: &RequestHead, visitor: &Visitor) -> Response {
     match &site.home {
-        Home::Page => Response::new(200, HTML, root_page(&site.node_name, site.debug.allows(port, head, visitor))),
+        Home::Page => Response::new(200, HTML, root_page(&site.node_name, site.debug.allows(head, visitor))),
         Home::Blank => Response::new(200, HTML, ""),
         Home::Redirect(url) => redirect(302, head, url.clone()),
     }

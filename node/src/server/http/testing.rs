@@ -27,6 +27,7 @@ pub(crate) fn site(health: Health) -> (Site, watch::Sender<Option<Arc<DerpMap>>>
         debug: DebugEndpoint {
             networks: vec!["198.51.100.0/24".parse().expect("a network")],
             key: None,
+            metrics_networks: vec!["192.0.2.0/24".parse().expect("a network")],
             has_mesh_key: true,
             started: Instant::now(),
             pages: DebugPages::idle(Exporter::new(registry())),

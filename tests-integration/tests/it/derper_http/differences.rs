@@ -26,7 +26,7 @@ pub(super) const DIFFERENCES: [Difference; 10] = [
         reason: "whoever names no host, or names it in the target, is redirected to a URL that exists",
         level: redirect,
     },
-    Difference { reason: "debug pages open to this machine on the metrics listener alone", level: debug },
+    Difference { reason: "debug pages open to this machine only if `http.debug_networks` lists it", level: debug },
 ];
 
 fn has(request: &str, text: &str) -> bool {

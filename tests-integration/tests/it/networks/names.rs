@@ -11,7 +11,7 @@ use super::*;
 async fn names_work_wherever_keys_do() -> anyhow::Result<()> {
     let networks: [Listed; 2] =
         [("acme", "", &["laptop, ann", "nas, bob", "<script>\u{1b}[2J, ann"]), ("home", "", &["nas, carol"])];
-    let fleet = Fleet::start(2, &networks, &["admission.default_network=false"]).await?;
+    let fleet = Fleet::start(2, &networks, &["admission.default_network=false", "http.debug_networks=127.0.0.0/8"]).await?;
     let cluster = &fleet.cluster;
     ensure!(TestClient::connect(cluster, "a-1").await.is_err(), "the default network is open");
     let (laptop, nas) = (fleet.connect("acme/laptop", "a-1").await?, fleet.connect("acme/nas", "b-1").await?);

@@ -208,12 +208,17 @@ async fn the_root_page_is_what_the_operator_wants() {
 async fn debug_pages_are_served_where_they_may_be_opened() {
     let (site, _maps) = site(Health::default());
     for (port, from, path, status, body) in [
-        (Port::Metrics, "127.0.0.1", "/debug/", "200", "<a href=\"/debug/traffic\">"),
+        (Port::Metrics, "198.51.100.1", "/debug/", "200", "<a href=\"/debug/traffic\">"),
         (Port::Metrics, "192.0.2.9", "/debug/", "403", "debug access denied\n"),
+        (Port::Metrics, "127.0.0.1", "/debug/clients/", "403", "debug access denied\n"),
+        (Port::Metrics, "203.0.113.1", "/debug/varz", "403", "debug access denied\n"),
+        (Port::Metrics, "203.0.113.1", "/metrics", "403", "metrics.allow"),
+        (Port::Metrics, "203.0.113.1", "/healthz", "200", "ok\n"),
+        (Port::Metrics, "198.51.100.1", "/metrics", "200", "causeway_process_open_fds"),
         (Port::Metrics, "192.0.2.9", "/debug/varz", "200", "\nderp_accepts 0\n"),
         (Port::Metrics, "192.0.2.9", "/debug/vars", "200", "\"derp\":"),
-        (Port::Metrics, "127.0.0.1", "/debug/check", "200", "\r\n\r\nderp.Server ConsistencyCheck okay"),
-        (Port::Metrics, "127.0.0.1", "/debug/none", "404", "404 page not found\n"),
+        (Port::Metrics, "198.51.100.1", "/debug/check", "200", "\r\n\r\nderp.Server ConsistencyCheck okay"),
+        (Port::Metrics, "198.51.100.1", "/debug/none", "404", "404 page not found\n"),
         (Port::Derp, "198.51.100.1", "/debug/varz", "200", "\nderp_accepts 0\n"),
         (Port::Derp, "192.0.2.9", "/debug/varz", "403", "debug access denied\n"),
         (Port::Derp, "192.0.2.9", "/debugger", "200", "<h1>Causeway</h1>"),
@@ -232,7 +237,7 @@ async fn traffic_flows_until_the_client_has_enough() {
     let (site, _maps) = site(Health::default());
     let (mut client, server) = tokio::io::duplex(4096);
     let started = Instant::now();
-    let serving = serve(server, Port::Metrics, &site, "127.0.0.1:1".parse().unwrap(), started + Duration::from_secs(60));
+    let serving = serve(server, Port::Metrics, &site, "198.51.100.1:1".parse().unwrap(), started + Duration::from_secs(60));
     let reading = async {
         client.write_all(b"GET /debug/traffic HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
         let mut text = String::new();
@@ -341,6 +346,8 @@ async fn only_the_metrics_door_says_why_a_node_is_not_ready() {
     let (site, _maps) = site(health);
     let request = b"GET /readyz HTTP/1.0\r\n\r\n";
     let (public, _) = exchange_as(Port::Derp, &site, "192.0.2.9", request).await;
+    assert!(public.starts_with("HTTP/1.1 503 ") && !public.contains("quorum"), "{public}");
+    let (public, _) = exchange_as(Port::Metrics, &site, "203.0.113.1", request).await;
     assert!(public.starts_with("HTTP/1.1 503 ") && !public.contains("quorum"), "{public}");
     let (private, _) = exchange_as(Port::Metrics, &site, "192.0.2.9", request).await;
     assert!(private.starts_with("HTTP/1.1 503 ") && private.contains("the Raft quorum is lost"), "{private}");
