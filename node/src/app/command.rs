@@ -24,8 +24,8 @@ use crate::base::telemetry::stderr::StandardError;
 pub fn main() -> ExitCode {
     let hidden = |name: &'static str| Arg::new(name).long(name).hide(true).action(ArgAction::SetTrue);
     let restart_for = hidden("restart-for").action(ArgAction::Set);
-    let command =
-        Cli::command().args([hidden("man").exclusive(true), hidden("print-overrides"), hidden("is-evicted"), restart_for]);
+    let flags = ["print-overrides", "is-evicted", "require-choice"].map(hidden);
+    let command = Cli::command().args([hidden("man").exclusive(true), restart_for]).args(flags);
     let matches = match command.try_get_matches() {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() && *IS_JOURNAL => {
@@ -77,7 +77,7 @@ pub fn main() -> ExitCode {
             Err(error) => fail(EXIT_USAGE, &error),
         };
     }
-    if let (true, Err(error)) = (file.standalone, choices) {
+    if let (true, Err(error)) = (file.standalone || matches.get_flag("require-choice"), choices) {
         return fail(EXIT_USAGE, &error);
     }
     let effective = file.to_line().unwrap_or_default();

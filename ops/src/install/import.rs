@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 
+use super::config::{Config, key};
 use super::daemon::Rejected;
 use super::derper::Imported;
 use super::plan::{Plan, Writing};
@@ -20,7 +21,10 @@ pub(crate) fn install(imported: &Imported, out: &Path, causewayd: PathBuf) -> Re
     for secret in &imported.secrets {
         plan.write(out.join(secret.file_name), &secret.text, 0o600);
     }
-    plan.write_checked(&config, &imported.config, 0o644, causewayd);
+    // The query of a verify URL is usually a token.
+    let verify_url = imported.config.parse::<Config>().unwrap_or_default().get(key::ADMISSION_VERIFY_URL);
+    let mode = if verify_url.is_some_and(|url| url.contains('?')) { 0o640 } else { 0o644 };
+    plan.write_checked(&config, &imported.config, mode, causewayd);
     let is_new_dir = !out.exists();
     if is_new_dir {
         std::fs::create_dir_all(out).with_context(|| format!("--out {}: failed to create the directory", out.display()))?;

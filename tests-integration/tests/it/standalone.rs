@@ -152,6 +152,7 @@ async fn a_node_starts_from_what_was_imported_of_a_derper_and_keeps_its_key() ->
     let (report, errors) = (String::from_utf8(output.stdout)?, String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{errors}");
     ensure!(report.contains("-tcp-write-timeout") && report.contains("differs") && !report.contains("privkey"), "{report}");
+    ensure!(report.contains("any client can use this relay"), "{report}");
     let again = import(&[]).await?;
     ensure!(again.status.code() == Some(1) && String::from_utf8_lossy(&again.stderr).contains("not overwritten"));
 

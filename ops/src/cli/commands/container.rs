@@ -61,7 +61,8 @@ fn command(arguments: &[String], variables: &Variables) -> Result<Command, Failu
         if let Err(failure) = check_access(&config, variables) {
             note(&failure.to_string());
         }
-        command.arg("--config").arg(config);
+        // Otherwise a fleet's node would start without a choice of who may relay, and silently admit nobody.
+        command.arg("--require-choice").arg("--config").arg(config);
     }
     command.args(arguments);
     Ok(command)

@@ -219,7 +219,7 @@ impl Work<'_> {
             return false;
         }
         let has_url = !self.flags.text("verify-client-url").is_empty();
-        if name.contains("FAIL") { has_url && self.flags.is_on("verify-client-url-fail-open") } else { !has_url }
+        if name.contains("FAIL") { has_url && self.fails_open() } else { !has_url }
     }
 
     fn finish(mut self) -> Result<Imported, String> {

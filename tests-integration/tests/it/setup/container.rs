@@ -56,7 +56,7 @@ async fn a_node_from_variables_keeps_its_pin_through_init_and_a_restore() -> any
     let (ip, listeners) = options.split_once(' ').context("an address")?;
     let variables = format!(
         "CAUSEWAYD_NAME=relay CAUSEWAYD_STANDALONE=true CAUSEWAYD_REGION_ID=930 CAUSEWAYD_REGION_CODE=home \
-         CAUSEWAYD_ADVERTISE_HOST_NAME={ip} CAUSEWAYD_TLS_SELF_SIGNED=true"
+         CAUSEWAYD_ADVERTISE_HOST_NAME={ip} CAUSEWAYD_TLS_SELF_SIGNED=true CAUSEWAYD_ADMISSION_OPEN=true"
     );
     let (old, _) = fra.start(&format!("env {variables} {ENTRY} {listeners}"), STARTED).await?;
     fra.until("causeway status; cat node/data/entries.json", 0, "930").await?;

@@ -13,6 +13,9 @@ use crate::install::config::key;
 /// The default socket of tailscaled, for derper and for a node.
 const SOCKET: &str = "/var/run/tailscale/tailscaled.sock";
 
+/// The networks from which derper's debug pages are always accessible: loopback and Tailscale's.
+const DEBUG_NETWORKS: [&str; 4] = ["127.0.0.0/8", "::1/128", "100.64.0.0/10", "fd7a:115c:a1e0::/48"];
+
 /// The lowest per-client rate (bytes per second) and burst that a node accepts (`derp.md` section 9).
 const CLIENT_RATE_MIN: u64 = 8_192;
 const CLIENT_BURST_MIN: u64 = 65_568;
@@ -36,30 +39,40 @@ impl Work<'_> {
                 self.config.set(key::ADMISSION_TAILSCALED_SOCKET, socket);
             }
         }
-        self.kept("verify-clients", "admission.sources");
         self.kept("socket", "admission.tailscaled_socket");
         if let Some(url) = self.flags.given("verify-client-url").filter(|url| !url.is_empty()) {
             sources.push("verify_url".to_owned());
-            let open = self.flags.is_on("verify-client-url-fail-open");
             self.config.set(key::ADMISSION_VERIFY_URL, url);
-            self.config.set(key::ADMISSION_FAIL_OPEN, open);
+            self.config.set(key::ADMISSION_FAIL_OPEN, self.fails_open());
             if url.starts_with("http://") && !is_this_machine(url) {
                 self.config.set(key::ADMISSION_VERIFY_URL_PLAIN, true);
                 self.differs("-verify-client-url", "is queried without TLS (admission.verify_url_plain): use https if you can");
             }
-            if open && self.flags.given("verify-client-url-fail-open").is_none() {
+            if self.flags.given("verify-client-url-fail-open").is_none() {
                 self.differs(
                     "-verify-client-url-fail-open",
-                    "defaults to true in derper: any client can connect while the URL is unreachable; admission.fail_open = \
-                     false is safer",
+                    "defaults to true in derper, but the node admits no unknown client while the URL is unreachable (admission.fail_open)",
                 );
             }
         }
         self.kept("verify-client-url", "admission.verify_url");
         self.kept("verify-client-url-fail-open", "admission.fail_open");
+        // A container is converted at each start, with no operator to read the report, so it needs a variable for this.
+        if sources.iter().all(|source| source == "deny_file") && !self.flags.is_in_container {
+            self.config.set(key::ADMISSION_OPEN, true);
+            let text = "admission.open = true: any client can use this relay, because the derper verifies none";
+            self.note("-verify-clients".to_owned(), Fate::Kept, text);
+        } else {
+            self.kept("verify-clients", "admission.sources");
+        }
         if !sources.is_empty() {
             self.config.set(key::ADMISSION_SOURCES, sources);
         }
+    }
+
+    /// Whether the derper's settings ask to admit clients while the URL is unreachable. derper's default does not count.
+    pub(super) fn fails_open(&self) -> bool {
+        self.flags.given("verify-client-url-fail-open").is_some() && self.flags.is_on("verify-client-url-fail-open")
     }
 
     pub(super) fn limits(&mut self) -> Result<(), ConvertError> {
@@ -160,6 +173,13 @@ impl Work<'_> {
 
     pub(super) fn variables(&mut self) {
         let mut debug_networks = Vec::new();
+        // In a container, these addresses may be those of other pods, or of any visitor behind the engine's proxy.
+        if !self.flags.is_in_container {
+            debug_networks.extend(DEBUG_NETWORKS.map(str::to_owned));
+            self.config.set(key::HTTP_DEBUG_NETWORKS, debug_networks.clone());
+            let text = "http.debug_networks: loopback and Tailscale addresses can list the clients, as with derper";
+            self.note("/debug/".to_owned(), Fate::Kept, text);
+        }
         for name in VARIABLES {
             let Some(value) = (self.environment)(name).filter(|value| !value.is_empty()) else { continue };
             match name {

@@ -117,7 +117,7 @@ fn a_plain_server_keeps_its_ports_certificate_and_key() {
 fn every_flag_that_has_a_field_sets_it() {
     let machine = Machine::new();
     let long = format!("relay.{}.{}.test", "a".repeat(40), "b".repeat(40));
-    let cases: [(&[&str], &str, &str); 41] = [
+    let cases: [(&[&str], &str, &str); 47] = [
         (&["-a", "localhost:8010"], "derp.listen", "\"127.0.0.1:8010\""),
         (&["-certmode", "letsencrypt", "-hostname", &long], "advertise.host_name", &format!("{long:?}")),
         (&["-certmode", "letsencrypt", "-hostname", &long], "name", &format!("\"relay.{}\"", "a".repeat(40))),
@@ -153,7 +153,13 @@ fn every_flag_that_has_a_field_sets_it() {
         (&["-verify-clients"], "admission.sources", "[\"tailscaled\"]"),
         (&["-verify-clients", "-socket", "/run/ts.sock"], "admission.tailscaled_socket", "\"/run/ts.sock\""),
         (&["-verify-client-url", "https://h.test/verify"], "admission.verify_url", "\"https://h.test/verify\""),
-        (&["-verify-client-url", "https://h.test/verify"], "admission.fail_open", "true"),
+        (&["-verify-client-url", "https://h.test/verify"], "admission.fail_open", "false"),
+        (&["-verify-client-url", "https://h.test/v", "-verify-client-url-fail-open"], "admission.fail_open", "true"),
+        (&[], "admission.open", "true"),
+        (&["-verify-clients=false"], "admission.open", "true"),
+        (&["-disallow-app-names", "a"], "admission.open", "true"),
+        (&["-verify-clients"], "admission.open", ""),
+        (&["-verify-client-url", "https://h.test/v"], "admission.open", ""),
         (&["-verify-client-url", "https://h.test/v", "-verify-client-url-fail-open=false"], "admission.fail_open", "false"),
         (&["-verify-client-url", "http://h.test/v"], "admission.verify_url_plain", "true"),
         (&["-verify-client-url", "http://127.0.0.1:8080/v"], "admission.verify_url_plain", ""),
@@ -277,7 +283,9 @@ fn every_flag_and_variable_given_is_accounted_for() {
     for variable in VARIABLES {
         assert!(subjects.contains(&variable), "{variable} is not accounted for");
     }
-    assert_eq!(field(&imported, "http.debug_networks"), "[\"192.0.2.9\", \"198.51.100.0/24\", \"203.0.113.0/24\"]");
+    let networks =
+        r#"["127.0.0.0/8", "::1/128", "100.64.0.0/10", "fd7a:115c:a1e0::/48", "192.0.2.9", "198.51.100.0/24", "203.0.113.0/24"]"#;
+    assert_eq!(field(&imported, "http.debug_networks"), networks);
     assert!(field(&imported, "http.debug_key_file").ends_with("debug.key\"") && field(&imported, "log.filter").contains("trace"));
     let differs = |subject: &str| imported.notes.iter().any(|note| note.subject == subject && note.fate == Fate::Differs);
     assert!(differs("-tcp-write-timeout") && differs("-tcp-keepalive-time") && !differs("-tcp-user-timeout"));
@@ -338,7 +346,11 @@ fn an_unknown_variable_is_refused_only_if_ignoring_it_could_admit_strangers() {
         ("DERP_SKIP_VERIFY=1", false),
         ("DERP_SKIP_VERIFY=0", true),
         ("DERP_VERIFY_FAIL_OPEN=false", false),
-        ("DERP_VERIFY_FAIL_OPEN=false -e DERP_VERIFY_CLIENT_URL=https://hs.test/verify", true),
+        ("DERP_VERIFY_FAIL_OPEN=false -e DERP_VERIFY_CLIENT_URL=https://hs.test/verify", false),
+        (
+            "DERP_VERIFY_FAIL_OPEN=false -e DERP_VERIFY_CLIENT_URL=https://hs.test/verify -e DERP_VERIFY_CLIENT_URL_FAIL_OPEN=1",
+            true,
+        ),
     ] {
         match machine.convert_all(&[&format!("docker run -e DERP_HOST=relay.test -e DERP_CERTS=@/none -e {variables} x/derper")])
         {
