@@ -43,7 +43,7 @@ ports:
   derp: 443
   stun: 3478
   mesh: 7443
-  # Serves /metrics and the probes. With hostNetwork, keep it closed in the hosts' firewall.
+  # Serves the probes, and /metrics to `monitoring.networks`.
   metrics: 9469
 
 # With neither of these, nodes use self-signed certificates that the DERP map pins.
@@ -55,7 +55,7 @@ tls:
   secretName: ""
 
 # The fleet policy, which must have [admission]. Set `secretName`, `text`, or both; all files share one directory.
-# Without a policy, a new fleet admits everybody.
+# Without a policy, `config.admission` must say who may use the relays: {open: true} admits everybody.
 policy:
   # An existing Secret with `policy.toml` and the files that it names. Use it for secrets: Helm stores values in its release.
   secretName: ""
@@ -63,7 +63,8 @@ policy:
   text: ""
   # The contents of files that the policy names, by name.
   files: {}
-  # Pods admit no client until they have the policy. Turn this off only while adding a policy to a running fleet.
+  # Pods admit no client until they have the policy. Turn this off only while adding a policy to a running fleet,
+  # and keep `config.admission` meanwhile.
   required: true
   # For a fleet that requires signed changes: a kubernetes.io/tls Secret with an operator's certificate and key.
   operatorSecretName: ""
@@ -86,6 +87,8 @@ drainSeconds: 90
 signedChanges: false
 
 monitoring:
+  # Who may read /metrics besides the pod and its host, such as the pod network: [10.244.0.0/16]. `podMonitor` needs it.
+  networks: []
   # A PodMonitor and a PrometheusRule, for the Prometheus Operator.
   podMonitor: false
   alerts: false

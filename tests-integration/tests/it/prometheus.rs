@@ -195,6 +195,7 @@ fn the_chart_ships_the_same_rules_and_dashboard() -> anyhow::Result<()> {
         return Ok(());
     }
     let values = "image.repository=causeway,domain=example.com,meshKey.secretName=key,monitoring.labels.release=prometheus,\
+                  policy.secretName=policy,monitoring.networks={10.244.0.0/16},\
                   monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true";
     let mut helm = Command::new("helm");
     helm.args(["template", "--show-only=templates/monitoring.yaml", "--set", values]).arg("ops/helm/causeway");

@@ -23,15 +23,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ if or (.Values.policy).text (.Values.policy).secretName }}true{{ end }}
 {{- end }}
 
-{{/* Not empty if the values admit every client. A policy in a Secret is unknown, and a deny list keeps no stranger out. */}}
-{{- define "causeway.isOpen" -}}
-{{- $settings := regexReplaceAll `(?m)(^|\s)#.*` ((.Values.policy).text | default "") "" }}
-{{- if not (include "causeway.hasPolicy" .) }}
-  {{- $settings = include "causeway.toml" .Values.config }}
+{{/* Fails unless the dict of the node's variables says who may relay. A deny list keeps no stranger out. */}}
+{{- define "causeway.checkAdmission" -}}
+{{- $isChosen := false }}
+{{- range $key, $choice := dict "OPEN" "^true$" "REQUIRE_POLICY" "^true$" "DEFAULT_NETWORK" "^false$" "SOURCES" "allow_file|verify_url|tailscale" }}
+  {{- $isChosen = or $isChosen (regexMatch $choice (get $ (printf "CAUSEWAYD_ADMISSION_%s" $key))) }}
 {{- end }}
-{{- $restriction := `sources\W*=[^\]=]*(allow_file|verify_url|tailscale)|default_network\W*=\W*false|require_policy\W*=\W*true` }}
-{{- $isUnknown := and (.Values.policy).secretName (not (.Values.policy).text) }}
-{{- if not (or $isUnknown (regexMatch $restriction $settings)) }}true{{ end }}
+{{- if not $isChosen }}
+  {{- fail "these values do not say who may use the relays. To admit only your clients, set policy.secretName or policy.text (--set-file policy.text=policy.toml), and leave policy.required on; with only config.admission.networks, set config.admission.default_network=false. To admit everybody, set config.admission.open=true" }}
+{{- end }}
 {{- end }}
 
 {{- define "causeway.image" -}}
@@ -108,11 +108,19 @@ securityContext:
 {{- if include "causeway.tlsSecret" . }}
   {{- $tls = dict "cert_file" "/etc/causeway/tls/tls.crt" "key_file" "/etc/causeway/tls/tls.key" }}
 {{- end }}
+{{- $scrapers := .Values.monitoring.networks | default list }}
+{{- if and .Values.monitoring.podMonitor (not $scrapers) }}
+  {{- fail "monitoring.podMonitor needs monitoring.networks, because only the pod and its host may read the metrics otherwise: list the network of Prometheus, such as the cluster's pod network" }}
+{{- end }}
+{{- $_ := set $variables "CAUSEWAYD_METRICS_ALLOW" (toJson (concat (list "127.0.0.0/8" "::1" "$(HOST_IP)") $scrapers)) }}
 {{- range list (dict "region" $region "tls" $tls) .Values.config }}
   {{- include "causeway.addVariables" (dict "into" $variables "prefix" "CAUSEWAYD" "config" .) }}
 {{- end }}
 {{- if and (include "causeway.hasPolicy" .) (dig "required" true (.Values.policy | default dict)) }}
   {{- $_ := set $variables "CAUSEWAYD_ADMISSION_REQUIRE_POLICY" "true" }}
+{{- end }}
+{{- if not (include "causeway.joins" .) }}
+  {{- include "causeway.checkAdmission" $variables }}
 {{- end }}
 {{- range $name, $value := $variables }}
 - name: {{ $name }}
