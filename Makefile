@@ -80,7 +80,7 @@ script-check:
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
 	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/{clouds-go/build,grpc-python/check} ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/{tune,writable-paths} ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/install/machine/{first-boot,apply/authorize}.sh
-	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
+	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key,policy.secretName=policy; else echo "skipped: helm is not installed"; fi
 
 .PHONY: go-check
 go-check:
@@ -183,7 +183,7 @@ RELEASED := 51a1fa80
 .PHONY: upgrade-test
 upgrade-test: ## Builds the last release from git's history and upgrades fleets of it under traffic
 	@programs=$$($(SCRIPTS)/released programs $(RELEASED))
-	tests='upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission'
+	tests='upgrade|terraform::upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission'
 	CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 
 .PHONY: api-check

@@ -97,6 +97,12 @@ variable "headscale" {
     error_message = "headscale.ssh.host_key must be the server's SSH host key, such as `ssh-ed25519 AAAA...`. `ssh-keyscan -t ed25519 HOST` prints it."
   }
 
+  # The loop keeps the URL out of the error.
+  validation {
+    condition     = alltrue([for headscale in var.headscale[*] : !strcontains(headscale.url, "?")])
+    error_message = "headscale.url has a query, whose token would be in the plan and the state. Remove it, and put the whole URL in the file of `policy`, as `verify_url`."
+  }
+
   validation {
     condition     = contains(["drop", "fallback", "keep"], try(coalesce(var.headscale.public_relays), "drop"))
     error_message = "headscale.public_relays must be drop, fallback or keep."

@@ -19,19 +19,13 @@ locals {
     })
   }
 
-  without_admission = [for code, config in local.configs : code if try(length(config.admission), 0) == 0]
-}
+  # Neither a deny list nor a named network keeps strangers out of the default network.
+  undecided = [for code, config in local.configs : code if !anytrue([
+    try(config.admission.open == true, false),
+    try(config.admission.require_policy == true, false),
+    try(config.admission.default_network == false, false),
+    try(length(setsubtract(config.admission.sources, ["deny_file"])) > 0, false),
+  ])]
 
-check "admission_in_every_region" {
-  assert {
-    condition     = contains([0, length(local.configs)], length(local.without_admission))
-    error_message = "Any client can relay through ${join(", ", local.without_admission)}, although other regions restrict admission. A region's entry in `machines` replaces `machines.all`: move admission to `policy`, or to the top-level `config`."
-  }
-}
-
-check "admission" {
-  assert {
-    condition     = length(local.without_admission) < length(local.configs)
-    error_message = "Anyone who finds these relays can use them, unless the fleet has a policy that Terraform does not manage. Set `headscale` or `policy`. To admit everybody without this warning, use a policy with an empty [admission] section."
-  }
+  has_url_query = can(regex("verify_url\\W+http[^\"]*\\?", jsonencode(local.configs)))
 }

@@ -134,6 +134,7 @@ func newWorkspace(t *testing.T, root string, regions, machines object) *workspac
 		"zone":           "example.net",
 		"operator_cidrs": []string{"198.51.100.7/32"},
 		"machines":       machines,
+		"config":         object{"admission": object{"open": true}},
 		"cli":            object{"path": program},
 	}
 	write(t, filepath.Join(w.root, "mesh.key"), meshKey)

@@ -280,6 +280,9 @@ func TestThePageLeadsToAFleetWithoutAHostedPackage(t *testing.T) {
 	w.vars["regions"] = object{"nbg": region(901, "nbg", 1, 1)}
 	w.refusesPlan("Hetzner has no location nbg. Choose `location` from: ash, hel1, nbg1, sin.")
 	delete(w.vars, "regions")
+	w.vars["policy"] = nil
+	w.refusesPlan("Nothing says who may use the relays")
+	delete(w.vars, "policy")
 
 	said := w.terraform("apply", "-auto-approve", "-input=false", "-parallelism=30")
 	record := "ash-1.relay.example.net. 300 IN A " + ipv4(w.servers()["relay-ash-1"])

@@ -115,6 +115,10 @@ async fn check_and_a_standalone_start_refuse_a_configuration_without_a_choice() 
             ensure!(fixes.iter().all(|fix| error.contains(fix)), "{settings}: {error}");
         }
     }
+    // The first-boot configuration of a cloud machine never changes, and the package checks it.
+    write_private(&server.path("nonce"), &MeshKey::generate().expose_hex())?;
+    let born = format!("enrolment.nonce_file = {:?}", server.path("nonce"));
+    assert_eq!(server.refusal(&born, &["--check", "--set=mesh_key_file="]).await?, None);
     ensure!(!server.path("data").exists(), "a refused start has created files");
     for settings in [
         &allow,

@@ -6,7 +6,8 @@ mod module;
 mod readme;
 mod reconcile;
 pub(crate) mod root;
-mod ssh;
+pub(crate) mod ssh;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -180,8 +180,11 @@ impl NodeWanted {
     /// Until the fleet has a policy, requiring one would disconnect the node's clients, and dropping its rules would admit everyone.
     pub(crate) fn keep_own_rules(&mut self, current: &str) -> anyhow::Result<()> {
         let current: Value = toml::from_str(current).context(paths::CONFIG)?;
-        if let Some(config) = self.config.as_object_mut().filter(|_| current["admission"]["require_policy"] != true) {
+        let Some(config) = self.config.as_object_mut() else { return Ok(()) };
+        if current["admission"]["require_policy"] != true {
             config.extend(["admission", "limits"].map(|section| (section.to_owned(), current[section].clone())));
+        } else if let Some(admission) = config.get_mut("admission").and_then(Value::as_object_mut) {
+            admission.insert("open".to_owned(), current["admission"]["open"].clone());
         }
         Ok(())
     }

@@ -88,3 +88,13 @@ run "a_time_without_a_unit_is_refused" {
 
   expect_failures = [var.wait]
 }
+
+run "the_query_of_headscales_url_is_refused" {
+  command = plan
+
+  variables {
+    headscale = { url = "https://hs.example.net/verify?token" }
+  }
+
+  expect_failures = [var.headscale]
+}

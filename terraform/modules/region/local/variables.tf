@@ -87,6 +87,11 @@ variable "settings" {
     condition     = alltrue([for set in var.settings.set : can(regex("^[^=]+=", set))])
     error_message = "settings.set: each entry must be KEY=VALUE with a TOML path as KEY, such as limits.connections=100."
   }
+
+  validation {
+    condition     = !can(regex("verify_url\\W+http[^\"]*\\?", jsonencode(var.settings)))
+    error_message = "A `verify_url` has a query, whose token would be in the plan and the state. Move it to the file of `policy`."
+  }
 }
 
 variable "cli" {

@@ -2,7 +2,7 @@ run "a_regional_setting_keeps_those_of_the_fleet" {
   command = plan
   variables {
     config = {
-      admission = { networks = [{ name = "acme" }] }
+      admission = { default_network = false, networks = [{ name = "acme" }] }
       limits    = { connections = 5, egress_billing_day = 1 }
       tls       = { acme = { contact = "ops@example.net" } }
       discovery = { dns = ["a"] }
@@ -38,22 +38,42 @@ run "no_region_can_opt_out_of_the_policy" {
   }
 }
 
-run "an_open_region_is_reported_and_not_changed" {
+run "a_choice_is_not_changed" {
   command = plan
   variables {
-    regions = { nbg = { config = { admission = { default_network = false } } }, hel = { config = { discovery = null } } }
+    regions = {
+      nbg = { config = { admission = { open = true } } }
+      hel = { config = { admission = { sources = ["deny_file", "verify_url"], verify_url = "https://hs.example.net/verify" } } }
+      ash = { config = { admission = { require_policy = true } } }
+    }
   }
-  expect_failures = [check.admission_in_every_region]
   assert {
     condition     = jsonencode(output.regions) == jsonencode(var.regions)
     error_message = "wrong settings: ${jsonencode(output.regions)}"
   }
 }
 
-run "an_open_fleet_is_reported" {
+run "one_region_without_a_choice_is_refused" {
   command = plan
   variables {
-    regions = { nbg = {}, hel = {} }
+    regions = { nbg = { config = { admission = { open = true } } }, hel = { config = { discovery = null } } }
   }
-  expect_failures = [check.admission]
+  expect_failures = [output.regions]
+}
+
+run "a_deny_list_and_named_networks_are_no_choice" {
+  command = plan
+  variables {
+    config  = { admission = { open = false, sources = ["deny_file"], deny_file = "deny", networks = [{ name = "acme" }] } }
+    regions = { nbg = {} }
+  }
+  expect_failures = [output.regions]
+}
+
+run "the_query_of_a_verify_url_is_refused" {
+  command = plan
+  variables {
+    regions = { nbg = { config = { admission = { open = true, networks = [{ name = "acme", verify_url = "https://hs.example.net/verify?token" }] } } } }
+  }
+  expect_failures = [output.regions]
 }

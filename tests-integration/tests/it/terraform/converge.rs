@@ -23,7 +23,7 @@ pub(super) fn describe(site: Site, nodes: &[&'static str]) -> anyhow::Result<Opt
     let Some(mut fleet) = Fleet::new(site, nodes)? else { return Ok(None) };
     let regions = nodes.iter().zip(901..).map(|(node, id)| (node[..3].to_owned(), region(id, 1, u32::from(id == 901))));
     fleet.root.set("regions", &regions.collect());
-    fleet.root.variables.remove("TF_VAR_mesh_key_file");
+    fleet.root.variables.retain(|name, _| !["TF_VAR_mesh_key_file", "TF_VAR_config"].contains(&name.as_str()));
     fleet.root.set("policy", &json!("policy.toml"));
     std::fs::write(fleet.root.path().join("policy.toml"), POLICY)?;
     fleet.root.shell("echo '# nobody' >deny")?;

@@ -29,15 +29,15 @@ const PLACES: &str = "find /etc /usr /var /run /tmp -xdev -path /var/cache/cause
     -o -name '*causeway*' -not -path '/usr/share/*' -print; pgrep -lx 'causewayd?' || true";
 
 /// A fleet, as somebody has it who has machines and Terraform.
-pub(super) struct Fleet {
-    pub(super) root: Root,
-    pub(super) machines: BTreeMap<&'static str, Machine>,
+pub(crate) struct Fleet {
+    pub(crate) root: Root,
+    pub(crate) machines: BTreeMap<&'static str, Machine>,
     pub(super) site: Site,
 }
 
 impl Fleet {
     /// With a machine for each of `nodes`; `None` where there is no Terraform.
-    pub(super) fn new(mut site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn new(mut site: Site, nodes: &[&'static str]) -> anyhow::Result<Option<Self>> {
         let Some(root) = Root::new("ssh")? else { return Ok(None) };
         let mut machines = BTreeMap::new();
         for node in nodes {
@@ -52,8 +52,15 @@ impl Fleet {
         fleet.root.set("mesh_key_file", &json!(key));
         fleet.root.set("ssh_key_file", &json!(fleet.site.key_file()));
         fleet.root.set("watch", &json!("1s"));
+        fleet.set_config(json!({}));
         fleet.set_hosts();
         Ok(Some(fleet))
+    }
+
+    /// Sets the variable `config` to these sections, for a fleet that admits everybody.
+    fn set_config(&mut self, mut sections: Value) {
+        sections["admission"] = json!({ "open": true });
+        self.root.set("config", &sections);
     }
 
     /// Tells Terraform of the machines there are.
@@ -131,7 +138,7 @@ pub(super) fn release(dir: &Path, causewayd: &Path) -> anyhow::Result<Value> {
     Ok(json!({ "version": version, "source": archive, "sha256": sum.split(' ').next() }))
 }
 
-pub(super) fn region(id: u32, nodes: u32, voters: u32) -> Value {
+pub(crate) fn region(id: u32, nodes: u32, voters: u32) -> Value {
     json!({ "derp_region_id": id, "title": format!("Region {id}"), "nodes": nodes, "voters": voters })
 }
 
@@ -146,7 +153,7 @@ fn with_machines(text: &str, fleet: &Fleet, release: &Value) -> String {
         }
         _ => line.to_owned(),
     };
-    text.lines().map(|text| line(text) + "\n").collect()
+    text.lines().chain(["config = { admission = { open = true } }"]).map(|text| line(text) + "\n").collect()
 }
 
 async fn follow_the_page(site: Site) -> anyhow::Result<()> {
@@ -190,7 +197,6 @@ async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
     ensure!(fleet.machines.keys().all(|node| map.contains(node)), "the link's map lacks a node: {map}");
     let mesh_key = fleet.machines["fra-1"].run("cat /etc/causeway/mesh.key")?.trim().to_owned();
     ensure!(fleet.root.files_holding(&mesh_key)?.is_empty(), "the mesh key has left the servers");
-    ensure!(printed.contains("Anyone who finds these relays"), "the plan does not warn of an open fleet");
     let there = fleet.machines["nyc-1"].run("cat /etc/causeway/mesh.key; stat -c %a /etc/causeway/mesh.key")?;
     ensure!(there == format!("{mesh_key}\n600\n"));
     ensure!(mesh_key.len() == 64 && !printed.contains(&mesh_key), "Terraform printed the mesh key");
@@ -246,7 +252,7 @@ async fn the_only_node_gets_a_new_configuration_although_its_client_cannot_move(
         let epoch = |fleet: &Fleet| anyhow::Ok(fleet.ask("fra-1", "node ls")?[0]["epoch"].as_u64().context("no epoch")?);
         let before = epoch(&fleet)?;
 
-        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        fleet.set_config(json!({ "raft": { "settle_seconds": 3600 } }));
         fleet.root.apply(&[])?;
         ensure!(epoch(&fleet)? > before, "the node has not restarted");
         is_connected(log_in(entry, &trust, &key).await?, &key).await
@@ -279,7 +285,7 @@ async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyho
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2", "fra-3"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 3, 1) }));
         // The fleet must not give votes to the machines that die.
-        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        fleet.set_config(json!({ "raft": { "settle_seconds": 3600 } }));
         fleet.root.shell("terraform init && terraform apply")?;
         let token = fleet.ask("fra-1", "token join")?;
         let (mut server, dir) = (fleet.site.boot()?, fleet.root.dir().join("joined"));

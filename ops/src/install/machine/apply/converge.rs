@@ -123,9 +123,12 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         let (desired, plan) = (self.desired, self.plan);
         let inventory = self.mark().await?;
         let installer = Installer::new(desired, plan, keys, &inventory);
-        let keeps_own_rules = desired.has_policy() && !has_policy;
-
         let tasks = plan.tasks.iter().zip(&self.checked);
+        let lacks_policy = desired.has_policy() && !has_policy;
+        // Release 0.6.0 refuses the key `admission.open`, so the nodes get it after their upgrade.
+        let opens_later = tasks.clone().any(|(task, checked)| checked.staged == Staged::Different && task.adds_open());
+        let keeps_own_rules = lacks_policy || opens_later;
+
         try_join_all(tasks.map(|(task, checked)| installer.prepare(task, checked, !keeps_own_rules))).await?;
         let mut machines = self.running(0);
         // These connections outlast a node's restart, but not its replacement.
@@ -139,7 +142,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
         membership::settle(desired, &fleet).await?;
 
-        if keeps_own_rules && self.enforcer.is_supported(&fleet).await? {
+        if lacks_policy && self.enforcer.is_supported(&fleet).await? {
             self.enforcer.apply(&fleet.asked, &machines).await?;
             has_policy = true;
         }

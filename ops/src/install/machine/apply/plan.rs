@@ -8,7 +8,7 @@ use super::key_history::Keys;
 use super::server::Server;
 use super::survey::{Survey, holds_fleet};
 use super::{adoption, membership, ownership};
-use crate::install::config::Config;
+use crate::install::config::{Config, key};
 use crate::install::machine::remote::birth;
 use crate::install::machine::removal;
 use crate::install::paths::MESH_KEY;
@@ -50,6 +50,12 @@ impl<'a> Task<'a> {
     /// The configuration that the node has after the apply. Empty if it is invalid, which the checks report.
     pub(super) fn final_config(&self) -> Config {
         self.config(true).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    /// Whether the apply adds `admission.open` to the configuration of a node that exists.
+    pub(super) fn adds_open(&self) -> bool {
+        let has_key = |config: Config| config.contains(key::ADMISSION_OPEN.name);
+        !self.is_new() && has_key(self.final_config()) && !has_key(self.server.found.config.parse().unwrap_or_default())
     }
 
     /// The configuration file of the node. Without `has_policy`, a node that exists keeps its own rules of admission.

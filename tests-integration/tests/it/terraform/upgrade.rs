@@ -1,0 +1,47 @@
+//! An open fleet that the last release's modules and programs have installed is upgraded: `make upgrade-test`.
+
+use anyhow::{Context as _, ensure};
+use causeway_client::Trust;
+use causeway_proto::id::RegionId;
+use causeway_tests_integration::programs::{Programs, RELEASED_DIR_VARIABLE};
+use causeway_tests_integration::ssh::Site;
+use serde_json::json;
+
+use super::converge::{LIMIT, expect_refusal, identities};
+use super::packet_across;
+use super::ssh::{Fleet, region};
+
+#[test]
+#[ignore = "builds earlier releases: make upgrade-test"]
+fn an_open_fleet_gets_the_release_and_its_choice_in_one_apply() -> anyhow::Result<()> {
+    let old = Programs::released().context(RELEASED_DIR_VARIABLE)?;
+    Site::run(LIMIT, async |site| {
+        let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
+        let open = fleet.root.variables.clone();
+
+        let from = old.dir().display();
+        fleet.root.shell(&format!("for p in causeway causewayd; do strip -o $p '{from}'/$p; done; tar -cf old.tar causeway*"))?;
+        let version = fleet.root.shell("./causewayd --version")?;
+        fleet.root.set("release", &json!({ "source": "old.tar", "version": version.trim().trim_start_matches("causewayd ") }));
+        fleet.root.set("cli", &json!({ "path": old.causeway() }));
+        fleet.root.variables.remove("TF_VAR_config");
+        fleet.root.use_modules_of(Some("51a1fa80"))?;
+        fleet.root.apply(&[])?;
+        let (before, map) = (identities(&fleet)?, fleet.root.derp_map()?);
+
+        fleet.root.use_modules_of(None)?;
+        fleet.root.variables.clone_from(&open);
+        fleet.root.variables.remove("TF_VAR_config");
+        expect_refusal(&fleet, "admission = { open = true }")?;
+        ensure!(identities(&fleet)? == before, "a node has changed");
+
+        fleet.root.variables = open;
+        fleet.root.apply(&[])?;
+        fleet.root.plan_is_empty(&[])?;
+        for machine in fleet.machines.values() {
+            machine.run("grep -x 'open = true' /etc/causeway/causewayd.toml")?;
+        }
+        packet_across(&map, &Trust::system()?, RegionId(901), RegionId(902)).await
+    })
+}
