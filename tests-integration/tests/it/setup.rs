@@ -4,6 +4,7 @@ mod addresses;
 mod blocked_prober;
 mod change;
 mod container;
+mod defaults;
 mod direct_paths;
 mod leave;
 mod link_reports;
@@ -306,7 +307,10 @@ async fn derper_images_move_over_and_init_avoids_their_ports() -> anyhow::Result
     ensure!(printed.contains(VERIFIED) && printed.contains("8443/tcp and 3479/udp"), "{printed}");
     tokio::try_join!(shell.stop(beside), shell.stop(ip_only))?;
 
-    let _proxied = shell.start(&container(&format!("DERP_DOMAIN={ip} DERP_ADDR=:8010")), "serving").await?;
+    // The data directory has not run open, so it does not let the node start without a choice.
+    let (proxied, open) = (format!("DERP_DOMAIN={ip} DERP_ADDR=:8010"), "CAUSEWAYD_ADMISSION_OPEN=true");
+    shell.run(&container(&proxied), 2, open).await?;
+    let _proxied = shell.start(&container(&format!("{proxied} {open}")), "serving").await?;
     ensure!(!shell.until("causeway derpmap -o json", 0, &ip.to_string()).await?.contains("sha256-raw"));
     Ok(())
 }
