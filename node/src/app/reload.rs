@@ -11,7 +11,7 @@ use super::doors::OpenDoors;
 use super::settings::{Config, Source};
 use crate::admin::operator::{NetworksService, Reloaded};
 use crate::admin::policy::{Enforced, Enforcer, Rules};
-use crate::base::config::Files;
+use crate::base::config::{EVERYBODY, Files, RanOpen};
 use crate::base::telemetry::logs::LogFilter;
 use crate::server::admission::Admission as _;
 use crate::server::certificates::ServerCertificate;
@@ -108,11 +108,13 @@ impl Reloader {
     /// Stores what is still open since an earlier release. A policy that refuses strangers ends that permanently, so that removing
     /// the policy does not admit them again.
     fn record_what_stays_open(&mut self) {
-        if self.config.ran_open.admission && self.policy.enforced().sets_admission && !self.policy.admission.admits_strangers() {
+        let (file, admits_strangers) = (&self.source.file, self.policy.admission.admits_strangers());
+        if self.config.ran_open.admission && self.policy.enforced().sets_admission && !admits_strangers {
             self.config.ran_open.admission = false;
             self.config.admission.networks.is_default_closed = true;
-            self.policy.set_local(self.config.local(&self.source.file));
+            self.policy.set_local(self.config.local(file));
         }
-        self.config.ran_open.store(&self.config.node.data_dir);
+        let chosen = RanOpen { admission: file.admission.open && admits_strangers, tx3: file.tx3.allow == [EVERYBODY] };
+        self.config.ran_open.store(chosen, &self.config.node.data_dir);
     }
 }

@@ -203,6 +203,20 @@ async fn a_directory_that_ran_open_stays_open_until_its_configuration_makes_a_ch
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_was_open_by_choice_stays_open_only_through_a_rollback() -> anyhow::Result<()> {
+    let server = Server::new()?;
+    for (settings, stays_open) in [("admission.default_network = false", false), ("admission.open = true", true)] {
+        drop(server.start(settings).await?);
+        ensure!(server.refusal("", &["--check"]).await?.is_some(), "{settings}");
+        // A start of the earlier release leaves only this trace.
+        let epoch: u64 = fs::read_to_string(server.path("data/identity/epoch"))?.trim().parse()?;
+        fs::write(server.path("data/identity/epoch"), format!("{}\n", epoch + 1))?;
+        assert_eq!(admits_strangers(&server.start("").await?).await, stays_open, "{settings}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_a_policy_has_closed_does_not_open_again() -> anyhow::Result<()> {
     let server = Server::upgraded()?;
     let node = server.start("").await?;
