@@ -43,7 +43,7 @@ async fn removals_outlast_other_changes_restarts_and_restores_until_they_are_nam
     write_list(dir, "allow", &[laptop, first, second, sold])?;
     write_list(dir, "deny", &[])?;
     expect(&apply("a-1", &[]).await?, 0, "revision 1")?;
-    cluster.causeway_json("a-1", &["cluster", "backup", &backup]).await?;
+    cluster.causeway_json("a-1", &["cluster", "backup", &backup, "--without-key"]).await?;
 
     // Blocking a second machine must not unblock the first.
     write_list(dir, "deny", &[first])?;
