@@ -230,7 +230,7 @@ async fn is_member(request: &Request, installation: &mut Installation, config: &
         return Err(anyhow!(
             "this standalone node would restart and take the fleet's policy. It keeps its name, certificate and usage records, and \
              loses its own mesh key, policy, tokens and invitations, and its region ID if that is taken. If you may need them, run \
-             `causeway cluster backup FILE --with-key` first. To proceed, add --accept-loss"
+             `causeway cluster backup FILE` first. To proceed, add --accept-loss"
         )
         .into());
     }
