@@ -9,11 +9,9 @@ use std::time::Duration;
 use causeway_rpc::wire::monitor::{Client, ClientPage, ListClientsRequest, RefusalPage, Unanswered};
 use tokio::time::sleep;
 
-use super::monitor::FleetClient;
+use super::monitor::{FleetClient, ROWS_MAX};
 use crate::base::failure::Failure;
 
-/// The most rows that one request may ask for.
-pub(crate) const ROWS_MAX: u32 = 1_000;
 const KEY_PREFIX: &str = "nodekey:";
 const KEY_DIGITS: usize = 64;
 /// After this many requests, a pause before each keeps them below the request limit of the operator port.

@@ -22,6 +22,9 @@ use super::connection::{Settings, Target, open_monitored};
 use crate::base::failure::Failure;
 use crate::base::short_key::ShortKey;
 
+/// The most clients or refusals that one request may ask for.
+pub(crate) const ROWS_MAX: u32 = 1_000;
+
 /// How many connections one call may use.
 const ATTEMPTS_MAX: usize = 3;
 /// How many nodes are tried at once during a failover.
@@ -211,7 +214,7 @@ async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> 
 /// Expands the shortened key `typed` to the full key of a connected or recently refused client, if one matches.
 pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
     let Some(start) = ShortKey::parse(typed) else { return Ok(None) };
-    let request = monitor::ListClientsRequest { search: start.search(), limit: super::listing::ROWS_MAX, ..Default::default() };
+    let request = monitor::ListClientsRequest { search: start.search(), limit: ROWS_MAX, ..Default::default() };
     let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
     let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
     // Check each key again, because the search also matches machine names, which clients choose.

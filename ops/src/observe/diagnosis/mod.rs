@@ -16,9 +16,8 @@ use self::answer::Answer;
 use self::connecting::Evidence;
 use crate::base::failure::Failure;
 use crate::base::values::ClientArg;
-use crate::client::listing::ROWS_MAX;
 use crate::client::machines::{self, Identity, LastSeen, Login, Unanswered};
-use crate::client::monitor::FleetClient;
+use crate::client::monitor::{FleetClient, ROWS_MAX};
 
 /// The connection is measured only if `--timeout` exceeds this. With a shorter one, measuring could make the call time out.
 const MEASUREMENT_TIME_MAX: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use walkdir::WalkDir;
 
 use super::meter::note;
 use super::notice::{Notice, Notices};
-use super::plan::Target;
+use super::plan::{Slot, Target};
 use super::{shown, symlinks};
 use crate::base::output::bytes;
 use crate::base::platform;
@@ -30,15 +30,6 @@ pub(super) const LOCK: &str = "lock";
 pub(super) const PLACING: &str = "placing";
 /// The longest extension that a changed name keeps.
 const EXTENSION_LEN_MAX: usize = 16;
-
-/// Where an entry is staged.
-#[derive(Clone, Default)]
-pub(super) struct Slot {
-    /// Relative to the staged data. `None`: the entry is skipped.
-    pub(super) path: Option<PathBuf>,
-    /// How many bytes an earlier attempt has left in the staged file.
-    pub(super) kept: u64,
-}
 
 /// Makes `data` hold exactly the entries of `manifest`. Files that are there already keep their content. If `confined_to` is
 /// given, links that would lead outside at that target are skipped.

@@ -11,7 +11,6 @@ use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
 use causeway_secret_file::atomic_file;
 
 use super::access;
-use super::layout::Slot;
 use super::obstacle::{Cause, Obstacle};
 
 /// The most obstacles that one attempt reports.
@@ -37,6 +36,15 @@ impl Target {
     pub(super) fn is(&self, path: &Path) -> bool {
         matches!(self, Self::Path(named) if named == path)
     }
+}
+
+/// Where an entry is staged.
+#[derive(Clone, Default)]
+pub(super) struct Slot {
+    /// Relative to the staged data. `None`: the entry is skipped.
+    pub(super) path: Option<PathBuf>,
+    /// How many bytes an earlier attempt has left in the staged file.
+    pub(super) kept: u64,
 }
 
 pub(super) enum Step {

@@ -12,14 +12,14 @@ use causeway_secret_file::atomic_file;
 use tokio::time::sleep;
 
 use super::hash::{Hash, Hasher};
-use super::layout::{self, DATA, PLACING, Slot, root_name};
+use super::layout::{self, DATA, PLACING, root_name};
 use super::location::Location;
 use super::lock::Lock;
 use super::meter::note;
 use super::notice::{Notice, Notices};
 use super::obstacle::{Cause, Obstacle};
 use super::placement::{directories, finish_directory, ignore, place_all, set_attributes};
-use super::plan::{Plan, Target, step};
+use super::plan::{Plan, Slot, Target, step};
 use super::progress::Progress;
 use super::salvage::{Earlier, copy_placed};
 use super::symlinks::OutsideLinks;

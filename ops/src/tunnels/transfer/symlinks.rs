@@ -6,8 +6,7 @@ use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use causeway_proto::transfer::manifest::{Content, Manifest, is_local_name};
 
-use super::layout::Slot;
-use super::plan::Target;
+use super::plan::{Slot, Target};
 
 /// The most links that one lookup follows, as on Linux.
 const HOPS_MAX: usize = 40;

@@ -74,7 +74,7 @@ async fn node(dir: &Path, number: u8, seeds: &[u8]) -> anyhow::Result<(Ipv4Addr,
     let seeds: Vec<_> = seeds.iter().map(|seed| format!("{}:7443", netns::address(*seed))).collect();
     std::fs::create_dir(&own)?;
     let config = format!(
-        "name = 'n{number}'\nadmission.open = true\ndata_dir = '{root}/n{number}/data'\nmesh_key_file = '{root}/mesh.key'\n\
+        "name = 'n{number}'\ndata_dir = '{root}/n{number}/data'\nmesh_key_file = '{root}/mesh.key'\n\
          region = {{ id = 90{number}, code = 'r{number}' }}\nadvertise = {{ host_name = '{address}', ipv4 = '{address}' }}\n\
          tls.self_signed = true\nderp.listen = '{address}:443'\nmesh.listen = '{address}:7443'\nstun.listen = ''\n\
          metrics.listen = ''\ndiscovery.static = {seeds:?}\n\
