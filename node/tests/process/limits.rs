@@ -193,8 +193,8 @@ async fn a_changed_configuration_is_taken_up_and_a_bad_one_is_not() {
     }
     assert!(!log.contains("limits.connections: cannot be changed"), "{log}");
 
-    let admission = format!("[admission]\nsources = ['deny_file']\ndeny_file = '{}'\n", list.display());
-    fs::write(&home.config, good.replace("[stun]", &format!("{admission}[log]\nfilter = 'debug'\n[stun]"))).unwrap();
+    let admission = format!("admission.sources = ['deny_file']\nadmission.deny_file = '{}'\n", list.display());
+    fs::write(&home.config, format!("{admission}log.filter = 'debug'\n{good}")).unwrap();
     node.reload().await;
     let closed = async { while goes.recv().await.is_ok() {} };
     timeout(DEADLINE, closed).await.expect("a client that is denied from now on is closed");

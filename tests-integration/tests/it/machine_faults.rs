@@ -156,7 +156,8 @@ async fn restart_on_faulty_disks(dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir(&data)?;
     mount("size=8m,mode=700")?;
     let settings = "name = 'a-1'\nstandalone = true\nregion = { id = 901, code = 'a' }\nadvertise.host_name = '127.0.0.1'\n\
-        tls.self_signed = true\nderp.listen = '127.0.0.1:0'\nstun.listen = ''\nmesh.listen = ''\nmetrics.listen = ''";
+        tls.self_signed = true\nderp.listen = '127.0.0.1:0'\nstun.listen = ''\nmesh.listen = ''\nmetrics.listen = ''\n\
+        admission.open = true";
     std::fs::write(&config, format!("{}\n{settings}", field("data_dir", &data)))?;
     let mut node = LoneNode::start(&config, &[], dir).await?;
     healthy(&node).await?;

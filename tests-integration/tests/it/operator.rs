@@ -115,7 +115,7 @@ async fn a_voter_reloads_the_configuration_of_another_node() -> anyhow::Result<(
     let cluster = Cluster::start(1, 2, &[]).await?;
     let file = cluster.node_dir("a-2").join("node.toml");
     let good = std::fs::read_to_string(&file)?;
-    std::fs::write(&file, format!("{good}\n[admission]\nrecheck_seconds = 1234\n"))?;
+    std::fs::write(&file, good.replace("[admission]\n", "[admission]\nrecheck_seconds = 1234\n"))?;
     let reloaded = cluster.causeway_json("a-1", &["node", "reload", "a-2"]).await?;
     assert_eq!((&reloaded["name"], &reloaded["changed"]), (&"a-2".into(), &serde_json::json!(["admission.recheck_seconds"])));
     let through = format!("through node {}", cluster.node("a-1").node_id);

@@ -280,7 +280,7 @@ causeway receive --to ~/Downloads"
         "tx3 expose" => {
             r"
 # Expose SSH; $RELAY is the relay's address (tx3:...)
-causeway tx3 expose 127.0.0.1:22 --relay $RELAY --anyone
+causeway tx3 expose 127.0.0.1:22 --relay $RELAY --allow $DIGEST
 
 # Expose two services to one peer
 causeway tx3 expose ssh=127.0.0.1:22 web=127.0.0.1:80 \

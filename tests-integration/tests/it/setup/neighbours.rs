@@ -88,7 +88,7 @@ async fn the_default_metrics_port_stays_with_whichever_program_needs_it() -> any
     let (shell, ip) = machine(network)?;
     let config = format!(
         "name = 'a'\nstandalone = true\nregion = {{ id = 900, code = 'a' }}\nadvertise.host_name = '{ip}'\n\
-         tls.self_signed = true\nderp.listen = '{ip}:0'\nstun.listen = ''\n"
+         tls.self_signed = true\nderp.listen = '{ip}:0'\nstun.listen = ''\nadmission.open = true\n"
     );
     fs::write(shell.dir.path().join("node.toml"), config)?;
     let start = async |options: &str, port: u16| {

@@ -33,10 +33,10 @@ async fn has_finding(cluster: &Cluster, code: &str) -> anyhow::Result<bool> {
 }
 
 async fn reload_with(cluster: &Cluster, node: &str, networks: &str) -> anyhow::Result<()> {
-    const TABLE: &str = "\n[admission]\n";
     let file = cluster.node_dir(node).join("node.toml");
-    let config = std::fs::read_to_string(&file)?;
-    std::fs::write(&file, format!("{}{TABLE}networks = {networks}\n", config.split(TABLE).next().unwrap_or_default()))?;
+    let mut config: toml::Table = std::fs::read_to_string(&file)?.parse()?;
+    config.extend(format!("admission = {{ open = true, networks = {networks} }}").parse::<toml::Table>()?);
+    std::fs::write(&file, config.to_string())?;
     cluster.causeway_json(node, &["node", "reload"]).await.map(drop)
 }
 
