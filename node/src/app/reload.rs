@@ -114,7 +114,8 @@ impl Reloader {
             self.config.admission.networks.is_default_closed = true;
             self.policy.set_local(self.config.local(file));
         }
-        let chosen = RanOpen { admission: file.admission.open && admits_strangers, tx3: file.tx3.allow == [EVERYBODY] };
+        let chosen =
+            RanOpen { admission: file.admission.open == Some(true) && admits_strangers, tx3: file.tx3.allow == [EVERYBODY] };
         self.config.ran_open.store(chosen, &self.config.node.data_dir);
     }
 }

@@ -241,7 +241,7 @@ impl Config {
             name: self.node.name.clone(),
             region: self.region.code.clone(),
             section: admission::config::AdmissionSection {
-                open: file.admission.open || self.ran_open.admission,
+                open: self.ran_open.admission.then_some(true).or(file.admission.open),
                 ..file.admission.clone()
             },
             rules: policy::Rules { admission: self.admission.clone(), limits: self.limits.clone() },

@@ -59,7 +59,7 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
         for secret in imported.secrets {
             add(out.join(secret.file_name), secret.text);
         }
-        add(file.clone(), imported.config);
+        add(file.clone(), keep_closed(imported.config, &file)?);
     } else {
         let mut config = Config::default();
         config.set(key::DATA_DIR, data_dir);
@@ -67,6 +67,21 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     }
     plan.apply()?;
     Ok(file)
+}
+
+/// Adds `admission.open = false` to `config` if it verifies no clients, but the `previous` file did. The node would otherwise assume
+/// that a volume of a release before 0.7.0 had run open.
+fn keep_closed(config: String, previous: &Path) -> anyhow::Result<String> {
+    let is_closed = |config: &Config| {
+        config.get(key::ADMISSION_OPEN) == Some(false)
+            || config.list(key::ADMISSION_SOURCES).iter().any(|source| source != "deny_file")
+    };
+    let mut parsed: Config = config.parse()?;
+    if is_closed(&parsed) || !is_closed(&input::read_string(previous).unwrap_or_default().parse().unwrap_or_default()) {
+        return Ok(config);
+    }
+    parsed.set(key::ADMISSION_OPEN, false);
+    Ok(parsed.to_string())
 }
 
 /// Fails with the remedy if this user may not read `config`, or use its data directory. The image of 0.1.0 ran as root,
@@ -113,4 +128,23 @@ fn unprivileged(why: &str) -> Failure {
         "{why}. This container runs as {user}:{group}: give that user access (chown -R {user}:{group}), or run it as the files' \
          owner (--user)"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_that_verified_clients_does_not_open_when_its_variable_is_lost() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("causewayd.toml");
+        for (sources, expected) in
+            [("", None), ("'deny_file'", None), ("'verify_url'", None), ("", Some(false)), ("'deny_file'", Some(false))]
+        {
+            let config = keep_closed(format!("[admission]\nsources = [{sources}]\n"), &file)?;
+            assert_eq!(config.parse::<Config>()?.get(key::ADMISSION_OPEN), expected, "{config}");
+            std::fs::write(&file, config)?;
+        }
+        Ok(())
+    }
 }

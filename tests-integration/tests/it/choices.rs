@@ -183,6 +183,7 @@ async fn adopting_the_rules_of_a_node_without_a_choice_opens_nothing() -> anyhow
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_ran_open_stays_open_until_its_configuration_makes_a_choice() -> anyhow::Result<()> {
     let (server, settings) = (Server::upgraded()?, format!("standalone = true\n{TX3}"));
+    ensure!(server.refusal(&format!("{settings}admission.open = false"), &[]).await?.is_some(), "it ignores `open = false`");
     for _ in 0..2 {
         assert_eq!(server.refusal(&settings, &["--check"]).await?, None);
         let node = server.start(&settings).await?;

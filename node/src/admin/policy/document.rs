@@ -57,11 +57,6 @@ struct NetworkLimits {
 impl Document {
     pub(crate) fn parse(content: &Content) -> Result<Self, ConfigError> {
         let table: toml::Table = parse(Path::new(""), &content.toml, &[])?;
-        // Refused with either value, because a node of 0.6.0 could not read the policy, and would admit no client.
-        if table.get("admission").is_some_and(|section| section.get("open").is_some()) {
-            let problem = "belongs in a node's configuration: a policy admits everybody if its [admission] has no source";
-            return Err(ConfigError::new(Path::new(""), vec![Problem::new("admission.open", problem)]));
-        }
         if let Some(key) = key_with_unit(&table.into()) {
             // Refuse values with units: after a rollback, release 0.3.0 could not read the stored policy, and would admit no
             // client.

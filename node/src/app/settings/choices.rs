@@ -17,7 +17,8 @@ impl FileConfig {
     /// What the data directory keeps open, as far as this configuration makes no choice about it.
     pub(super) fn ran_open(&self, files: Files) -> RanOpen {
         let stored = RanOpen::load(Path::new(&self.data_dir), files);
-        RanOpen { admission: stored.admission && self.admission.is_undecided(), tx3: stored.tx3 && self.tx3.is_undecided() }
+        let is_silent = self.admission.open.is_none() && self.admission.is_undecided();
+        RanOpen { admission: stored.admission && is_silent, tx3: stored.tx3 && self.tx3.is_undecided() }
     }
 }
 

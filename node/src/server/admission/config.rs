@@ -30,7 +30,7 @@ section! {
     pub struct AdmissionSection {
         /// Admit every client that no deny list names. A source below or a policy takes precedence. A node
         /// without this, a source other than deny_file, or a policy admits nobody.
-        open: bool = false, live: true;
+        open: Option<bool>, example: "false", live: true;
         /// Admit no DERP client until the node has the fleet's policy (docs/operations/policy.md). With or
         /// without this, a policy's [admission] replaces this section, except for deny_file.
         require_policy: bool = false, live: true;
@@ -189,7 +189,7 @@ impl AdmissionSection {
 
     /// Whether these settings keep every client out of the default network.
     fn closes_default_network(&self) -> bool {
-        !self.default_network || !self.open && !self.restricts_default_network()
+        !self.default_network || self.open != Some(true) && !self.restricts_default_network()
     }
 
     /// Whether the section makes no choice about who may log in to the default network.

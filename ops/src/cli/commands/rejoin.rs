@@ -40,11 +40,17 @@ pub(super) async fn run(
         Some(token) => token.approve(&before.node.unwrap_or_default(), false, settings.timeout).await?,
         None => String::new(),
     };
-    let is_outside = accept_loss && token.is_some() && before.fleet_id.is_empty();
+    let is_outside = accept_loss && before.fleet_id.is_empty();
     let first_epoch = match operator.rejoin_node(v1::RejoinNodeRequest { accept_loss, token_fleet_id }).await {
         Ok(_) => before.epoch + 1,
-        // The node has no state to discard, and lacks only the token.
-        Err(status) if is_outside && status.code() == tonic::Code::FailedPrecondition => before.epoch,
+        // The node has no state to discard, and lacks at most a token.
+        Err(status) if is_outside && status.code() == tonic::Code::FailedPrecondition => match token {
+            Some(_) => before.epoch,
+            None => {
+                let remedy = "If a closed fleet keeps this node out, add `--token -`, with a token from `causeway token join`";
+                return Err(anyhow::anyhow!("{}. {remedy}", status.message()).into());
+            }
+        },
         Err(status) => return Err(status.into()),
     };
     drop(operator);

@@ -91,7 +91,7 @@ impl AdmissionSection {
     pub(super) fn network_list(&self, check: &mut Check) -> NetworkList {
         let section = Self {
             networks: Vec::new(),
-            open: false,
+            open: None,
             default_network: true,
             connections: 0,
             rate_bits_per_second: 0,

@@ -27,8 +27,14 @@ impl AdmissionSection {
         if self.require_policy {
             check.wrong("admission.require_policy", "belongs in a node's configuration: remove it from the policy");
         }
-        // Applying a policy is itself the choice, so its default network is open unless a source restricts it.
-        self.open = true;
+        // Applying a policy is itself the choice, so its default network is open unless a source restricts it. The key is refused
+        // with either value, because a node of 0.6.0 could not read the policy, and would admit no client.
+        if self.open.replace(true).is_some() {
+            check.wrong(
+                "admission.open",
+                "belongs in a node's configuration: a policy admits everybody if its [admission] has no source",
+            );
+        }
         let default_socket = Self::default().tailscaled_socket;
         let mut localise = |at: &str, url: &mut String, socket: &mut String, own_socket: &str| {
             if let Some((base, query)) = url.split_once('?') {
@@ -85,7 +91,7 @@ impl AdmissionSection {
     /// while it reads the files.
     pub(crate) fn to_policy(&self) -> anyhow::Result<Content> {
         let mut section = Self {
-            open: false,
+            open: None,
             require_policy: false,
             default_network: !self.closes_default_network(),
             tailscaled_socket: Self::default().tailscaled_socket,
