@@ -289,8 +289,8 @@ impl IntoLive<Option<ClientArg>> for Option<AnyKeyArg> {
     }
 }
 
-impl IntoLive<Option<u32>> for u32 {
-    fn into_live(self) -> Option<u32> {
+impl IntoLive<Option<Self>> for u32 {
+    fn into_live(self) -> Option<Self> {
         Some(self)
     }
 }
