@@ -55,11 +55,12 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     };
     let file = out.join("causewayd.toml");
     if replaces_derper {
+        let epoch_file = data_dir.join("identity/epoch");
         let imported = import(derper_arguments, variables, data_dir, &out)?;
         for secret in imported.secrets {
             add(out.join(secret.file_name), secret.text);
         }
-        add(file.clone(), keep_closed(imported.config, &file)?);
+        add(file.clone(), keep_closed(imported.config, &file, &epoch_file)?);
     } else {
         let mut config = Config::default();
         config.set(key::DATA_DIR, data_dir);
@@ -69,15 +70,16 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     Ok(file)
 }
 
-/// Adds `admission.open = false` to `config` if it verifies no clients, but the `previous` file did. The node would otherwise assume
-/// that a volume of a release before 0.7.0 had run open.
-fn keep_closed(config: String, previous: &Path) -> anyhow::Result<String> {
-    let is_closed = |config: &Config| {
-        config.get(key::ADMISSION_OPEN) == Some(false)
-            || config.list(key::ADMISSION_SOURCES).iter().any(|source| source != "deny_file")
-    };
+/// Adds `admission.open = false` to `config` if it verifies no clients, but the node has run with a `previous` file that did. The node
+/// would otherwise assume that a volume of a release before 0.7.0 had run open. Each start rewrites `epoch_file`.
+fn keep_closed(config: String, previous: &Path, epoch_file: &Path) -> anyhow::Result<String> {
+    let verifies = |config: &Config| config.list(key::ADMISSION_SOURCES).iter().any(|source| source != "deny_file");
+    let modified = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok();
+    let before: Config = input::read_string(previous).unwrap_or_default().parse().unwrap_or_default();
+    let has_run = modified(epoch_file) >= modified(previous);
+    let was_closed = before.get(key::ADMISSION_OPEN) == Some(false) || (has_run && verifies(&before));
     let mut parsed: Config = config.parse()?;
-    if is_closed(&parsed) || !is_closed(&input::read_string(previous).unwrap_or_default().parse().unwrap_or_default()) {
+    if verifies(&parsed) || !was_closed {
         return Ok(config);
     }
     parsed.set(key::ADMISSION_OPEN, false);
@@ -132,18 +134,29 @@ fn unprivileged(why: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
 
     #[test]
     fn a_volume_that_verified_clients_does_not_open_when_its_variable_is_lost() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
-        let file = dir.path().join("causewayd.toml");
-        for (sources, expected) in
-            [("", None), ("'deny_file'", None), ("'verify_url'", None), ("", Some(false)), ("'deny_file'", Some(false))]
-        {
-            let config = keep_closed(format!("[admission]\nsources = [{sources}]\n"), &file)?;
-            assert_eq!(config.parse::<Config>()?.get(key::ADMISSION_OPEN), expected, "{config}");
-            std::fs::write(&file, config)?;
+        let (file, epoch_file) = (dir.path().join("causewayd.toml"), dir.path().join("epoch"));
+        let steps = [
+            ("'deny_file'", true, None),
+            ("'verify_url'", false, None),
+            ("", true, None),
+            ("'verify_url'", true, None),
+            ("", false, Some(false)),
+            ("'deny_file'", false, Some(false)),
+        ];
+        for (second, (sources, starts, expected)) in (0..).zip(steps) {
+            let config = keep_closed(format!("[admission]\nsources = [{sources}]\n"), &file, &epoch_file)?;
+            assert_eq!(config.parse::<Config>()?.get(key::ADMISSION_OPEN), expected, "step {second}: {config}");
+            for written in [&file].into_iter().chain(starts.then_some(&epoch_file)) {
+                std::fs::write(written, &config)?;
+                std::fs::File::options().write(true).open(written)?.set_modified(UNIX_EPOCH + Duration::from_secs(second))?;
+            }
         }
         Ok(())
     }

@@ -190,16 +190,23 @@ async fn a_directory_that_ran_open_stays_open_until_its_configuration_makes_a_ch
         ensure!(admits_strangers(&node).await && registers_strangers(&node).await?);
         node.logged(&["admission is open"], 1).await?;
     }
-    let node = server.start(&format!("{settings}admission.default_network = false")).await?;
-    ensure!(!admits_strangers(&node).await && registers_strangers(&node).await?);
-    wait_status(&node, "[tx3_open]").await?;
-    drop(node);
-    let error = server.refusal(&settings, &[]).await?.context("it is open again")?;
-    ensure!(error.contains("admission.open") && !error.contains("tx3.allow"), "{error}");
-
+    let closed = format!("{settings}admission.default_network = false");
+    ensure!(server.refusal(&closed, &[]).await?.is_some_and(|error| error.contains("tx3.allow")));
     drop(server.start("admission.default_network = false").await?);
-    let error = server.refusal(&format!("{settings}admission.default_network = false"), &[]).await?;
-    ensure!(error.is_some_and(|error| error.contains("tx3.allow")));
+    ensure!(server.refusal(&settings, &[]).await?.is_some_and(|error| error.contains("admission.open")), "it is open again");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tx3_listener_that_ran_open_on_a_restricted_node_stays_open_until_it_is_removed() -> anyhow::Result<()> {
+    let (server, closed) = (Server::upgraded()?, "standalone = true\nadmission.default_network = false\n");
+    for _ in 0..2 {
+        let node = server.start(&format!("{closed}{TX3}")).await?;
+        ensure!(!admits_strangers(&node).await && registers_strangers(&node).await?);
+        wait_status(&node, "[tx3_open]").await?;
+    }
+    drop(server.start(closed).await?);
+    ensure!(server.refusal(&format!("{closed}{TX3}"), &[]).await?.is_some_and(|error| error.contains("tx3.allow")));
     Ok(())
 }
 
@@ -220,12 +227,14 @@ async fn a_directory_that_was_open_by_choice_stays_open_only_through_a_rollback(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_a_policy_has_closed_does_not_open_again() -> anyhow::Result<()> {
     let server = Server::upgraded()?;
-    let node = server.start("").await?;
+    let settings = format!("standalone = true\n{TX3}");
+    let node = server.start(&settings).await?;
     ensure!(admits_strangers(&node).await);
     server.close_by_policy(&node, &NodePrivate::generate()).await?;
     node.said(&["policy", "undo", "--yes"]).await?;
     ensure!(!admits_strangers(&node).await);
     drop(node);
-    ensure!(!admits_strangers(&server.start("").await?).await);
+    let node = server.start(&settings).await?;
+    ensure!(!admits_strangers(&node).await && !registers_strangers(&node).await?);
     Ok(())
 }

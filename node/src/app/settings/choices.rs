@@ -27,10 +27,13 @@ impl Config {
     ///
     /// Only a standalone node needs this to start, because any other may get a policy from its fleet.
     pub(crate) fn check_choices(&self, path: &Path, file: &FileConfig) -> Result<(), ConfigError> {
+        if file.has_policy(Files::Here) {
+            return Ok(());
+        }
         let mut problems = Vec::new();
         // A cloud machine gets the rest of its configuration before its mesh key, and the package checks the first part too.
         let awaits_enrolment = !file.enrolment.nonce_file.is_empty() && !Path::new(&file.mesh_key_path(Files::Here)).exists();
-        if !awaits_enrolment && file.admission.is_undecided() && !self.ran_open.admission && !file.has_policy(Files::Here) {
+        if !awaits_enrolment && file.admission.is_undecided() && !self.ran_open.admission {
             problems.push(Problem::new(
                 "admission",
                 if file.admission.networks.is_empty() { NO_SOURCE } else { ONLY_NAMED_NETWORKS },

@@ -139,6 +139,11 @@ impl Section for Tx3Section {
 }
 
 impl Tx3 {
+    /// Admits targets as with an empty `tx3.allow`, even if the listener ran open under an earlier release.
+    pub(crate) fn follow_admission(&mut self) {
+        self.live.allow = Allow::AsAdmission;
+    }
+
     /// Returns a warning if anyone may register at `tx3.listen` although `[admission]` restricts DERP clients.
     pub(crate) fn warning(&self, is_admission_open: bool) -> Option<&'static str> {
         self.live.allow.warning(is_admission_open)
