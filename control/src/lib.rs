@@ -33,33 +33,25 @@
 //! | `raft` | the Raft group: its log, snapshots, network, and the state machine that applies commands to the table |
 //! | `fleet` | form and join a fleet, propose the owner log, fence silent nodes; the data directory, records and health verdicts |
 //! | `api` | start the control plane; operators' actions, the status, the DERP map and metrics |
-//! | `released` | the paths and signatures of earlier releases |
 //!
 //! An `async fn` is compiled again in each crate and codegen unit that awaits it. The large operations that many callers share
 //! therefore return boxed futures, and are never inlined.
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
-// Hidden modules are public only because release 96b31bc exported them. The test build still reports what dependencies deprecate.
-#![cfg_attr(not(test), allow(deprecated, reason = "the crate uses its own hidden modules"))]
 
 // The layers, lowest first.
 pub mod presence;
 
 mod base;
 
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
-pub mod watch;
+mod watch;
 
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
-pub mod raft;
+mod raft;
 
 mod fleet;
 
 mod api;
 
-mod released;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
@@ -70,41 +62,31 @@ use causeway_proto::id::{BootId, Epoch};
 use tokio::sync;
 use tonic::service::Routes;
 
-#[doc(hidden)]
 pub use api::admin::policy::{PolicyStore, policy_file};
 pub use api::admin::secrets::{Secret, Secrets};
-#[doc(hidden)]
 pub use api::admin::succession::MemberState;
 pub use api::admin::{Admin, CommittedClaim, EvictionCost};
-#[doc(hidden)]
 pub use api::derpmap::build::set_entry as set_derp_map_entry;
 pub use api::derpmap::build::{balancer_entry, entry as derp_map_entry};
 pub use api::metrics::ControlMetrics;
 pub use api::newcomer::{Newcomer, incarnation, mesh_key_file};
 pub use api::start::{ControlPlane, check_data_dir, check_raft_files};
-pub use api::status::Status;
+pub use api::status::{ProbeTarget, Status};
 pub use base::config::{Config, Deps, RaftProfile, Tracing, WallClock};
 pub use base::discovery::{NodeEntry, NodeSet, Seeds};
-#[doc(hidden)]
 pub use base::identity::standalone_key::{standalone_key, standalone_key_file};
 pub use base::identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
 pub use base::level::Feature;
 pub use base::peers::{ChannelUse, PeerChannel, PeerChannels};
-#[doc(hidden)]
 pub use base::platform::on_disk;
 pub use base::usability::{Published, Usability, UsabilityBoard};
 pub use base::{discovery, identity, mesh_server};
 pub use fleet::MeshKeys;
-#[doc(hidden)]
 pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;
 pub use fleet::error::{AdminError, Fatal, StartError};
-#[doc(hidden)]
 pub use fleet::records::tunnels::{Invited, TunnelSettings, TunnelWatch};
-#[doc(hidden)]
 pub use fleet::removals::Resolution;
-#[doc(hidden)]
 pub use fleet::verdict::readdress_step;
-pub use released::paths::*;
 
 use presence::{OwnerLog, PresenceView};
 

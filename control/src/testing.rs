@@ -2,7 +2,6 @@
 //! the data directories of earlier releases.
 
 pub mod released;
-#[doc(hidden)]
 pub mod sim;
 
 use std::net::{IpAddr, SocketAddr};
@@ -119,7 +118,6 @@ fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-#[doc(hidden)]
 pub fn fuzz_history_file(data: &[u8]) {
     crate::raft::history::fuzz(data);
 }

@@ -1,7 +1,7 @@
 //! Runs a node, from the command line to shutdown. `startup` builds its parts.
 
 mod bootstrap;
-pub mod cli;
+pub(crate) mod cli;
 mod command;
 mod conditions;
 mod disk;
@@ -10,19 +10,17 @@ mod dual_stack;
 mod enrol;
 mod entries;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzz;
 mod growth;
 pub(crate) mod host;
 mod limits;
 mod listeners;
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub(crate) mod mesh_port;
 mod metrics_address;
 mod moves;
 mod packets;
 mod pod;
-pub mod preflight;
+mod preflight;
 mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
@@ -50,7 +48,6 @@ use crate::base::telemetry::collector;
 use crate::base::telemetry::logs::{self, LogFilter};
 use crate::base::telemetry::process;
 use crate::base::telemetry::traces::Traces;
-pub use crate::released::app::{config, run};
 use crate::server::http::metrics_port::METRICS;
 use crate::server::listener::metrics::IngressMetrics;
 pub use command::main;
@@ -65,7 +62,7 @@ const REPLY_TIME: Duration = Duration::from_millis(500);
 
 /// What the command line adds to the configuration.
 #[derive(Debug, Clone, Default)]
-pub struct Options {
+pub(crate) struct Options {
     /// `--ready-file`.
     pub ready_file: Option<PathBuf>,
     /// `--leash`: the node exits when no process holds a lock on this file.

@@ -3,8 +3,6 @@
 //! To run a node inside your own program, start at [`embed`].
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
-// Modules are deprecated where `released` exports their items. The test build still reports what dependencies deprecate.
-#![cfg_attr(not(test), allow(deprecated, reason = "the crate uses its own hidden modules"))]
 
 // The layers, lowest first. Each imports only from those before it.
 mod base;
@@ -13,22 +11,18 @@ mod dataplane;
 
 mod server;
 
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
-pub mod ingress;
+mod ingress;
 
 mod admin;
 
 pub mod app;
 pub mod embed;
 
-mod released;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use base::lifecycle::ready_file::Ready;
 pub use base::telemetry::stderr::StandardError;
-pub use released::paths::*;
 
 /// The release and, if known, the last commit that changed its sources: `0.1.0+96b31bc`, with `-dirty` after an edit. Debug builds have `+dev`.
 pub const VERSION: &str = env!("CAUSEWAY_VERSION");

@@ -22,8 +22,14 @@ pub mod parts {
     pub use crate::dataplane::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
     pub use crate::dataplane::pump::queues::{Batch, Outbox, PumpShared, QueueLimits};
     pub use crate::dataplane::router::Router;
-    pub use crate::dataplane::router::decide::Arrival;
-    pub use crate::released::dataplane::pump::lanes::LaneLimits;
+    pub use crate::dataplane::router::decide::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
+}
+
+/// The configuration file and the command line, for tests that must cover each of their options.
+pub mod inputs {
+    pub use crate::app::cli::Cli;
+    pub use crate::app::settings::FileConfig;
+    pub use crate::base::config::{Declaration, Declared, parse};
 }
 
 use crate::dataplane::clients::{Announce, ClientFacts, Registration, Registry, RegistryParts};

@@ -1,4 +1,3 @@
-#![allow(deprecated, reason = "the model drives internal modules")]
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 //! Many nodes joined by in-memory links, driven by a seed: disagreeing presence, cut links, suspect connections, redirects.
 //!

@@ -13,7 +13,6 @@
 //! | `install` | install nodes on this server, over SSH, or as local processes |
 //! | `sandbox` | the disposable fleets of `dev` and `demo` |
 //! | `cli` | parse a command line, call a feature, and print the result |
-//! | `released` | the public paths, and adapters for released types |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
 
@@ -34,14 +33,30 @@ mod install;
 
 mod sandbox;
 
-pub mod cli;
+mod cli;
 
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzz;
-mod released;
 
-pub use released::paths::*;
+pub use base::failure::Failure;
+pub use cli::args::Invocation;
+pub use cli::commands::invoke;
+
+/// What the workspace's tests and benchmarks share with the CLI.
+pub mod testing {
+    pub use crate::base::ca::{Authority, certificate_pem};
+    pub use crate::base::files::write_atomically;
+    pub use crate::base::layout::FleetDir;
+    pub use crate::base::values::Role;
+    pub use crate::install::derper::flags::{FLAGS, Kind};
+    pub use crate::install::ready;
+    #[cfg(target_os = "linux")]
+    pub use crate::{
+        install::host::{leash, process::Identity},
+        install::local::node::CAUSEWAYD_VARIABLE,
+        sandbox::dev::DERP_ONLY_VARIABLE,
+    };
+}
 
 /// The release and, if known, the last commit that changed its sources: `0.1.0+96b31bc`, with `-dirty` after an edit. Debug builds have `+dev`.
 pub const VERSION: &str = env!("CAUSEWAY_VERSION");

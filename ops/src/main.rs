@@ -4,9 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use causeway_ops::cli::Invocation;
-use causeway_ops::command;
-use causeway_ops::failure::Failure;
+use causeway_ops::{Failure, Invocation, invoke};
 use causeway_proto::text::printable;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +28,7 @@ fn run() -> Result<(), Failure> {
     let invocation = Invocation::parse(std::env::args_os());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(anyhow::Error::new)?;
-    let done = runtime.block_on(command::invoke(invocation, &mut io::stdout()));
+    let done = runtime.block_on(invoke(invocation, &mut io::stdout()));
     // A thread may be blocked on a pipe that nobody reads.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     done

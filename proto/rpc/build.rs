@@ -1,41 +1,25 @@
-//! Generates the live schema (`schema/`) and the frozen `v1` of release 0.2.0 (`released/`). protox replaces a system `protoc`.
+//! Generates the messages, clients and servers of `schema/`. protox replaces a system `protoc`.
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use prost::Message as _;
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::FileDescriptorSet;
 
 const LISTENERS: &str = ".causeway.v1.Listeners";
 
-/// Enumerations that are `non_exhaustive`, so one Rust type serves both schemas.
+/// Enumerations that may gain values.
 const GROWING: [&str; 8] =
     ["JoinPolicy", "RaftRole", "RaftState", "PresenceChangeKind", "HopRole", "HopAction", "DropReason", "DrainStage"];
-
-/// Messages that released structs, such as `causeway_control::NodeEntry`, have as public fields. One Rust type serves both
-/// schemas, so these cannot gain a field.
-const FROZEN: [&str; 5] = ["NodeRecord", "Region", "RelayEndpoint", "Listeners", "SignedOrder"];
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 fn main() -> Result<()> {
-    let out = PathBuf::from(env::var("OUT_DIR")?);
-    let (live, released) = (parse("schema")?, parse("released")?);
-    for name in FROZEN {
-        let [live, released] = [&live, &released].map(|schema| v1_messages(schema).find(|message| message.name() == name));
-        if live != released {
-            return Err(
-                format!("{name} is part of released Rust structs and cannot change: extend a message that contains it").into()
-            );
-        }
-    }
-    generate_live(live, &out)?;
-    generate_released(released, &out.join("released"))
+    generate(parse("schema")?, &PathBuf::from(env::var("OUT_DIR")?))
 }
 
 /// Parses the files `ROOT/causeway/PACKAGE/*.proto`.
@@ -52,11 +36,7 @@ fn parse(root: &str) -> Result<FileDescriptorSet> {
     Ok(protox::compile(files, [root])?)
 }
 
-fn v1_messages(schema: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
-    schema.file.iter().filter(|file| file.package() == "causeway.v1").flat_map(|file| &file.message_type)
-}
-
-fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
+fn generate(schema: FileDescriptorSet, out: &Path) -> Result<()> {
     // Only nodes call the services of this package, so reflection does not list it.
     let reflected = schema.file.iter().filter(|file| file.package() != "causeway.peer").cloned().collect();
     fs::write(out.join("descriptors.bin"), FileDescriptorSet { file: reflected }.encode_to_vec())?;
@@ -84,31 +64,7 @@ fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
         // in every method.
         patch(&generated, "#[async_trait]", "#[trait_variant::make(Send)]")?;
     }
-    expose_connections(&out.join("causeway.v1.rs"))
-}
-
-/// Also writes `adapters.rs`, which re-exports the shared types and converts all other messages to and from the live ones.
-fn generate_released(schema: FileDescriptorSet, out: &Path) -> Result<()> {
-    fs::create_dir_all(out)?;
-    fs::write(out.join("descriptors.bin"), schema.encode_to_vec())?;
-    let mut generator = tonic_prost_build::configure().bytes(".").btree_map(".").out_dir(out);
-    let mut adapters = String::new();
-    for name in GROWING.into_iter().chain(FROZEN) {
-        generator = generator.extern_path(format!(".causeway.v1.{name}"), format!("crate::wire::v1::{name}"));
-        writeln!(adapters, "#[doc(inline)] pub use crate::wire::v1::{name};")?;
-    }
-    for name in v1_messages(&schema).map(DescriptorProto::name).filter(|name| !FROZEN.contains(name)) {
-        writeln!(adapters, "convertible!({name});")?;
-    }
-    fs::write(out.join("adapters.rs"), adapters)?;
-    generator.compile_fds(schema)?;
-    expose_connections(&out.join("causeway.v1.rs"))
-}
-
-/// Makes the connection of each generated client visible in the crate, so that released and live clients can be converted.
-fn expose_connections(generated: &Path) -> Result<()> {
-    const FIELD: &str = "inner: tonic::client::Grpc<T>,";
-    patch(generated, FIELD, &format!("pub(crate) {FIELD}"))
+    Ok(())
 }
 
 fn patch(generated: &Path, from: &str, to: &str) -> Result<()> {

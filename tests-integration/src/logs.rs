@@ -13,7 +13,7 @@ use crate::files::files_below;
 const KEY_LEN: usize = 32;
 
 /// The log target of a lost peer or quorum. Any test that ends a node causes such lines, and so can a busy machine.
-pub const OUTAGES: &str = "causeway_control::status::outages";
+pub const OUTAGES: &str = "causeway_control::api::status::outages";
 
 /// Lines a test expects; everything else at WARN or above fails it.
 #[derive(Debug, Clone)]

@@ -19,7 +19,6 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 
 use crate::base::level::LEVEL_KNOWN;
-use crate::base::log_target;
 use crate::base::peers::ChannelUse;
 use crate::fleet::error::AdminError;
 use crate::fleet::verdict::Reach;
@@ -70,7 +69,6 @@ impl Admin {
     }
 
     /// Waits, as a change does, for an election that is under way and for its winner to reach a quorum.
-    #[doc(hidden)]
     pub async fn await_leader(&self) {
         self.fleet.expect_leader().await;
         if let Some(leader) = self.fleet.consensus.leader() {
@@ -82,7 +80,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError`], naming what is missing.
-    #[doc(hidden)]
     pub async fn form_fleet(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
         init_cluster(&self.fleet, request).await
     }
@@ -140,13 +137,11 @@ impl Admin {
     }
 
     /// Changes this node's entry in the DERP map.
-    #[doc(hidden)]
     pub fn set_entry(&self, entry: &causeway_proto::derpmap::Node) {
         self.fleet.directory.change_own_record(|record| crate::api::derpmap::build::set_entry(record, entry));
     }
 
     /// Changes this node's `CertName` in the DERP map.
-    #[doc(hidden)]
     pub fn set_cert_name(&self, cert_name: &str) {
         self.fleet.directory.change_own_record(|record| {
             if let Some(relay) = &mut record.relay {
@@ -165,7 +160,6 @@ impl Admin {
     }
 
     /// Whether the fleet has evicted a node with this name or id.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_evicted(&self, name_or_id: &str) -> bool {
         let id = name_or_id.parse::<NodeId>().ok();
@@ -174,7 +168,6 @@ impl Admin {
     }
 
     /// Describes each maintenance lease that another node holds.
-    #[doc(hidden)]
     #[must_use]
     pub fn maintenance_elsewhere(&self) -> Vec<String> {
         let others = self.fleet.leases().into_iter().filter(|(holder, _)| *holder != self.fleet.own.id());
@@ -184,7 +177,6 @@ impl Admin {
     }
 
     /// Tells the other nodes that this one is shutting down, so that they do not log it as lost.
-    #[doc(hidden)]
     pub fn announce_shutdown(&self) {
         self.fleet.usability.set_stopping();
     }
@@ -197,7 +189,6 @@ impl Admin {
         if let Some(heir) = self.fleet.heir_of_leadership() {
             let handed_over = tokio::time::timeout(HANDOVER_TIMEOUT, self.fleet.consensus.hand_over_to(heir)).await;
             tracing::info!(
-                target: log_target::ADMIN,
                 %heir, in_time = handed_over.is_ok(), "transferred leadership before shutting down"
             );
         }
@@ -208,14 +199,12 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::Refused`] names the node that is already out of service, and what to do.
-    #[doc(hidden)]
     pub async fn take_lease_for(&self, reason: Reason<'_>) -> Result<(), AdminError> {
         self.fleet.take_lease(reason, self.signed.as_deref()).await
     }
 
     /// Keeps this node's maintenance lease active until the returned value is dropped. A lease normally ends once its holder has
     /// served clients for a few seconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn hold_lease(&self, reason: Reason<'_>) -> impl Send + use<> {
         self.fleet.usability.hold_lease(self.fleet.own_lease(reason))
@@ -223,13 +212,11 @@ impl Admin {
 
     /// Writes the restart marker, which lets the next process skip its startup queries if it starts right after this one has
     /// exited.
-    #[doc(hidden)]
     pub fn expect_restart(&self) {
         if !self.fleet.view.clock().is_corrected()
             && let Err(error) = crate::api::restart_marker::write(self.fleet.dir.path(), self.fleet.own.epoch)
         {
             tracing::debug!(
-                target: log_target::ADMIN,
                 %error, "failed to write the restart marker; the next start asks the fleet first"
             );
         }
@@ -240,7 +227,6 @@ impl Admin {
     /// # Errors
     /// [`AdminError`] if the eviction could not be cancelled. It is then cancelled once the node has served clients for a few
     /// seconds.
-    #[doc(hidden)]
     pub async fn release_lease(&self) -> Result<(), AdminError> {
         self.fleet.release_lease().await
     }
@@ -249,7 +235,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::NotFound`] for an unknown node, [`AdminError::Unavailable`] if it does not answer.
-    #[doc(hidden)]
     pub async fn ping_node(&self, node: &str) -> Result<v1::PingResponse, AdminError> {
         let id = self.find(node)?;
         if id == self.fleet.own.id() {
@@ -274,7 +259,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as for any change of the fleet.
-    #[doc(hidden)]
     pub async fn evict_node(&self, node: &str, accepted: EvictionCost) -> Result<NodeId, AdminError> {
         let id = self.find(node).or_else(|error| self.fleet.find_given_up(node).ok_or(error))?;
         let sign_of_life = if accepted.alive { None } else { self.fleet.sign_of_life(id).await };
@@ -309,7 +293,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::Refused`] if there is nothing to join, or with the cost unless that is `accepted`.
-    #[doc(hidden)]
     pub fn rejoin(&self, accepted: bool) -> Result<(), AdminError> {
         self.fleet.rejoin(accepted)
     }
@@ -326,7 +309,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
-    #[doc(hidden)]
     pub async fn raise_level(&self) -> Result<u32, AdminError> {
         self.change(Change::FeatureLevel(LEVEL_KNOWN)).await.map(|()| LEVEL_KNOWN.max(self.fleet.level()))
     }

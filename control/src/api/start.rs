@@ -61,7 +61,6 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
 }
 
 /// If the node of this data directory would have to start without Raft, returns the reason and the remedy. Changes nothing.
-#[doc(hidden)]
 #[must_use]
 pub fn check_raft_files(path: &Path) -> Option<String> {
     let key = Some(path.join(NODE_KEY_FILE)).filter(|key| key.exists())?;

@@ -17,13 +17,11 @@ use causeway_rpc::wire::v1;
 
 use crate::base::discovery::NodeEntry;
 use crate::base::level::Feature;
-use crate::base::log_target;
 use crate::base::usability::Published;
 use crate::fleet::verdict::{Reach, Service, Verdict, against_readiness, judge};
 use crate::fleet::{CALL_TIMEOUT, Fleet, within};
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
-#[doc(hidden)]
 pub use observations::ProbeTarget;
 pub(crate) use outages::log_outages;
 
@@ -63,28 +61,24 @@ impl Status {
     }
 
     /// Whether an operator has signed an order for exactly this drain of this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_drain_ordered(&self, drain: &v1::Drain) -> bool {
         self.fleet.is_ordered(drain)
     }
 
     /// Whether an operator has signed the end of this node's drain `drain_id`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_undrain_ordered(&self, signed: &v1::SignedOrder, drain_id: u64) -> bool {
         self.fleet.is_undrain_ordered(signed, drain_id)
     }
 
     /// The fleet as this node sees it.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_status(&self) -> v1::ClusterStatus {
         self.cluster_with_findings().0
     }
 
     /// As [`Self::cluster_status`], with the findings behind its problems and warnings.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_with_findings(&self) -> (v1::ClusterStatus, Vec<Finding>) {
         let seen = self.group();
@@ -127,7 +121,6 @@ impl Status {
     }
 
     /// All nodes, in the order of their names.
-    #[doc(hidden)]
     #[must_use]
     pub fn node_summaries(&self) -> Vec<v1::NodeSummary> {
         self.judge_nodes(&self.group()).0
@@ -151,7 +144,6 @@ impl Status {
     }
 
     /// Whether each node can take clients.
-    #[doc(hidden)]
     #[must_use]
     pub fn availabilities(&self) -> BTreeMap<NodeId, v1::Availability> {
         self.fleet.verdicts().map(|(node, verdict)| (node, verdict.availability)).collect()
@@ -159,14 +151,12 @@ impl Status {
 
     /// The nodes that several probers agree are [failing](v1::Availability::Failing), including those that were failing when they
     /// went down.
-    #[doc(hidden)]
     #[must_use]
     pub fn broken_listeners(&self) -> Vec<NodeId> {
         self.fleet.verdicts().filter(|(_, verdict)| verdict.listener == Service::Broken).map(|(node, _)| node).collect()
     }
 
     /// Whether the fleet has several running relays, and all of them refuse clients for the reason `code`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_shared_refusal(&self, code: Code) -> bool {
         let mut relays = self.fleet.evidence();
@@ -209,7 +199,6 @@ impl Status {
     }
 
     /// All regions, in the order of their ids.
-    #[doc(hidden)]
     #[must_use]
     pub fn region_summaries(&self) -> Vec<v1::RegionSummary> {
         let mut regions: BTreeMap<RegionId, v1::RegionSummary> = BTreeMap::new();
@@ -225,7 +214,6 @@ impl Status {
     }
 
     /// The state of Raft on this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn raft_status(&self) -> v1::RaftStatus {
         let nodes = self.fleet.directory.nodes();
@@ -241,7 +229,6 @@ impl Status {
 
     /// Like [`Self::raft_status`], but adds each member's replication progress, which only the leader knows. That is omitted if
     /// the leader does not answer in time.
-    #[doc(hidden)]
     pub async fn raft_status_with_leader(&self) -> v1::RaftStatus {
         let mut status = self.raft_status();
         if status.leader_told || status.leader == 0 {
@@ -260,16 +247,12 @@ impl Status {
                 }
                 (status.quorum_ack_ms, status.leader_told) = (theirs.quorum_ack_ms, true);
             }
-            Err(error) => tracing::debug!(
-                target: log_target::STATUS,
-                reason = error.message(), "failed to get the members' progress from the leader"
-            ),
+            Err(error) => tracing::debug!(reason = error.message(), "failed to get the members' progress from the leader"),
         }
         status
     }
 
     /// The state of the watch stream from each other node. The caller fills in `link_up`.
-    #[doc(hidden)]
     #[must_use]
     pub fn peer_statuses(&self) -> Vec<v1::PeerStatus> {
         let nodes = self.fleet.directory.nodes();
@@ -299,7 +282,6 @@ impl Status {
     }
 
     /// The fingerprints of this node's mesh key and next mesh key.
-    #[doc(hidden)]
     #[must_use]
     pub fn mesh_key_fingerprints(&self) -> (String, Option<String>) {
         self.fleet.rotation.keys().fingerprints()

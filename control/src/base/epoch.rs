@@ -9,7 +9,6 @@ use causeway_proto::id::Epoch;
 use causeway_secret_file::input;
 
 use crate::base::durable::write_durably;
-use crate::base::log_target;
 
 /// How far a peer's view of this node's epoch may plausibly be ahead of the stored counter: the most starts that a restored
 /// backup can have missed.
@@ -112,7 +111,6 @@ impl EpochCounter {
         }
         if highest_seen.0 - self.epoch.0 > EPOCH_AHEAD_MAX {
             tracing::warn!(
-                target: log_target::EPOCH,
                 seen = %highest_seen, own = %self.epoch, "ignoring an implausible epoch that a peer reports for this node"
             );
             return Ok(());

@@ -151,7 +151,6 @@ impl UsabilityBoard {
     }
 
     /// Replaces this node's report. Peers learn of a change at once.
-    #[doc(hidden)]
     pub fn report(&self, faults: Vec<Finding>, warnings: Vec<Finding>, doors: Published) {
         let (aside_because, warning_texts) = (legacy::finding_texts(&faults), legacy::finding_texts(&warnings));
         let text = Usability { aside_because, warnings: warning_texts, doors: doors.clone() };

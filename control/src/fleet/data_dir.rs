@@ -28,7 +28,6 @@ use causeway_secret_file::input;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::base::durable::{make_dir, remove_durably, write_durably};
-use crate::base::log_target;
 use crate::raft::Storage;
 use crate::raft::types::GROUP_ID;
 
@@ -171,7 +170,7 @@ impl DataDir {
             }
         };
         for (upgrade, version) in upgrades.iter().zip(2..).skip(found - 1) {
-            tracing::info!(target: log_target::DATA_DIR, version, path = %self.path.display(), "upgrading the data directory");
+            tracing::info!(version, path = %self.path.display(), "upgrading the data directory");
             upgrade(&self.path).map_err(DataDirError::io(&self.path))?;
             store(version)?;
         }
@@ -196,7 +195,6 @@ impl DataDir {
             && let Err(error) = write_durably(&file, b"")
         {
             tracing::warn!(
-                target: log_target::DATA_DIR,
                 file = %file.display(), %error, "failed to record the eviction: do not start this node again"
             );
         }
@@ -214,7 +212,6 @@ impl DataDir {
             fingerprint.map_or_else(|| remove_durably(&file), |fingerprint| write_durably(&file, fingerprint.as_bytes()));
         if let Err(error) = stored {
             tracing::warn!(
-                target: log_target::DATA_DIR,
                 file = %file.display(), %error, "failed to record which mesh key is in use"
             );
         }

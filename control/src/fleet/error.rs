@@ -111,7 +111,6 @@ pub enum AdminError {
     TimedOut(String),
     /// The change was certainly not applied, and may succeed if it is retried. Methods of the released API return
     /// [`Self::Unavailable`] instead.
-    #[doc(hidden)]
     #[error("{0}")]
     NotApplied(String),
 }

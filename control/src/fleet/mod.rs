@@ -7,12 +7,9 @@ pub(crate) mod change;
 mod checked;
 pub(crate) mod clocks;
 pub(crate) mod conflicts;
-#[doc(hidden)]
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod data_dir;
 pub(crate) mod directory;
 mod encounter;
-#[doc(hidden)]
 pub mod error;
 mod evidence;
 mod fatal;

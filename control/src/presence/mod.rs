@@ -6,28 +6,19 @@
 //!
 //! This module is deterministic: it performs no I/O, reads no clock and lets no hash map's iteration order affect its events.
 
-#[doc(hidden)]
-pub mod clock;
-#[doc(hidden)]
-pub mod clone_alarm;
-#[doc(hidden)]
-pub mod command;
-#[doc(hidden)]
-pub mod fence;
-#[doc(hidden)]
-pub mod gone;
+pub(crate) mod clock;
+pub(crate) mod clone_alarm;
+pub(crate) mod command;
+pub(crate) mod fence;
+pub(crate) mod gone;
 mod limits;
 mod log_identity;
-#[doc(hidden)]
-pub mod owner_log;
-#[doc(hidden)]
-pub mod prefer;
+pub(crate) mod owner_log;
+pub(crate) mod prefer;
 mod spaces;
-#[doc(hidden)]
-pub mod table;
+pub(crate) mod table;
 mod unpack;
-#[doc(hidden)]
-pub mod view;
+pub(crate) mod view;
 
 pub use clock::{HybridClock, PeerClocks};
 pub use clone_alarm::{CloneAlarm, CloneAlarmChange};

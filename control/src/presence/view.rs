@@ -204,7 +204,6 @@ impl PresenceView {
     }
 
     /// As [`Self::hears`], unless a heartbeat is overdue.
-    #[doc(hidden)]
     #[must_use]
     pub fn hears_on_time(&self, node: NodeId) -> bool {
         self.owners.load().iter().any(|owner| owner.node == node && owner.validity == Validity::Live)
@@ -250,7 +249,6 @@ impl PresenceView {
     }
 
     /// Up to `limit` keys of a space that have a `wanted` claim, in no particular order. Stops scanning at the limit.
-    #[doc(hidden)]
     pub fn find_keys(&self, space: KeySpace, limit: usize, wanted: impl Fn(&Candidate) -> bool) -> Vec<ClaimKey> {
         let is_wanted = |(key, claims): &(ClaimKey, &Claims)| {
             let owners = self.owners.load();

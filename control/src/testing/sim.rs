@@ -85,7 +85,6 @@ pub fn state_checksum(handles: &Handles) -> u32 {
 }
 
 /// A fleet and one of its histories. Nodes on the same side share a log.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Side {
     pub fleet_id: String,
@@ -94,7 +93,6 @@ pub struct Side {
 }
 
 /// The membership that a node has applied.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Replica {
     /// `None` while the node is in no fleet, or is switching between two histories.
@@ -104,7 +102,6 @@ pub struct Replica {
     pub removed: Vec<NodeId>,
 }
 
-#[doc(hidden)]
 #[must_use]
 pub fn replica(handles: &Handles) -> Replica {
     let view = Arc::clone(&handles.status.fleet.consensus.machine().subscribe().borrow());
@@ -115,14 +112,12 @@ pub fn replica(handles: &Handles) -> Replica {
 }
 
 /// The voters in the node's log: the old and the new ones during a change.
-#[doc(hidden)]
 #[must_use]
 pub fn voter_sets(handles: &Handles) -> Vec<BTreeSet<NodeId>> {
     handles.status.fleet.consensus.group().voter_sets
 }
 
 /// Takes a snapshot and purges the log behind it, if Raft runs.
-#[doc(hidden)]
 #[must_use]
 pub fn compact(handles: &Handles) -> BoxFuture<'static, ()> {
     let consensus = handles.status.fleet.consensus.clone();

@@ -5,7 +5,6 @@ pub(crate) mod fanout;
 pub(crate) mod invitations;
 pub(crate) mod links;
 pub(crate) mod monitor;
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod operator;
 pub(crate) mod policy;
 pub(crate) mod prober;

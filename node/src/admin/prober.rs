@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::{ClientBuilder, NodePrivate};
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_control::{Handles, Status};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::Node;

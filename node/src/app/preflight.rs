@@ -19,7 +19,6 @@ use crate::base::lifecycle::clock::wall_clock;
 use crate::base::telemetry::collector::{self, Collector};
 use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::base::telemetry::logs;
-pub use crate::released::app::check;
 use crate::server::admission::config::AdmissionSource;
 use crate::server::certificates::config::Tls;
 use crate::server::certificates::{CertificateError, ServerCertificate, self_signed};

@@ -8,5 +8,3 @@ pub(crate) mod quicpipe;
 pub mod stun;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
-
-pub use crate::released::ingress::*;

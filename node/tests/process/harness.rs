@@ -143,7 +143,7 @@ impl Node {
         let log = self.log();
         assert_eq!(status.code(), Some(0), "{log}");
         // Tests end the peers of a node at will.
-        let expected = ["admission is open", "causeway_control::status::outages"];
+        let expected = ["admission is open", "causeway_control::api::status::outages"];
         let log: String = log.lines().filter(|line| !expected.iter().any(|text| line.contains(text))).collect();
         for bad in [" ERROR ", " WARN ", "panicked", MESH_KEY] {
             assert!(!log.contains(bad), "{bad} in:\n{log}");

@@ -1,7 +1,4 @@
 //! The command line of `causeway`: its commands, flags and help. [`super::commands`] runs the commands.
-//!
-//! A flag is one field of these private types. The `pub` types in here are values that [`crate::cli`] re-exports, so they cannot
-//! gain a field or variant.
 
 mod container;
 mod doctor;
@@ -91,7 +88,6 @@ impl Invocation {
     }
 
     /// All commands and options, for tests that must cover each.
-    #[doc(hidden)]
     #[must_use]
     pub fn definition() -> clap::Command {
         Cli::command()
@@ -99,12 +95,12 @@ impl Invocation {
 }
 
 /// Parses a command line, or exits the process after printing help, the version or a usage error.
-pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
-    let mut command = help::lay_out(T::command());
+pub(crate) fn parse(arguments: impl Iterator<Item = OsString>) -> Cli {
+    let mut command = help::lay_out(Cli::command());
     let matches = command.try_get_matches_from_mut(separated::separate(arguments.collect()));
     matches
         .and_then(|matches| {
-            help::check_ssh(&matches).and(lengths::check(&command, &matches)).and_then(|()| T::from_arg_matches(&matches))
+            help::check_ssh(&matches).and(lengths::check(&command, &matches)).and_then(|()| Cli::from_arg_matches(&matches))
         })
         .unwrap_or_else(|error| end(&help::suggest_nested(&mut command, error)))
 }

@@ -49,7 +49,7 @@ impl Names {
 
     /// The ID of the one node with this name or ID.
     pub(crate) fn id_of(&self, name_or_id: &str) -> Result<u64, Failure> {
-        match naming::find(self.0.iter().filter_map(Named::of_summary), name_or_id) {
+        match naming::find(self.0.iter().filter_map(Named::of), name_or_id) {
             Ok(id) => Ok(id.0),
             Err(NotOneNode::None(why)) => Err(Failure::NotFound(why)),
             Err(NotOneNode::Several(why)) => Err(Failure::Usage(why)),

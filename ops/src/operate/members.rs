@@ -16,7 +16,6 @@ use crate::base::output::note;
 use crate::base::poll::{Polled, poll_send};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
-pub use crate::released::operator::change_voters;
 
 /// A node may count as reachable for this long after it has stopped.
 pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(8);

@@ -31,7 +31,6 @@ use crate::install::local::spec::{NodeSpec, Ports, RegionSpec};
 use crate::install::local::{membership, node, prepare};
 use crate::install::ready::{self, FleetNode, FleetReady, NodeReady, VERSION};
 use crate::operate::formation::{self, Init};
-pub use crate::released::dev::specs;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
 const FIRST_REGION_ID: u64 = 901;

@@ -1,6 +1,6 @@
 //! The gRPC services and messages of Causeway. They have their own crate so that `causeway-proto` needs no async runtime.
 //!
-//! Programs use [`v1`]. Its Rust types never change, and work with nodes of every release.
+//! Programs use [`v1`]. Its messages gain fields in new releases, so build them with `..Default::default()`.
 
 #[doc(hidden)]
 pub mod audit;
@@ -25,7 +25,6 @@ pub mod quorum;
 pub mod reason;
 #[doc(hidden)]
 pub mod relays;
-mod released;
 #[doc(hidden)]
 pub mod report;
 #[doc(hidden)]
@@ -33,7 +32,8 @@ pub mod wire;
 mod words;
 
 pub use convert::MalformedMessage;
-pub use released::v1;
+#[doc(inline)]
+pub use wire::v1;
 
 /// The schema as an encoded `FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

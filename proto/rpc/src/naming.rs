@@ -20,9 +20,8 @@ pub struct Named<'a> {
 
 impl<'a> Named<'a> {
     /// The node that `summary` describes, or `None` if it has no record.
-    #[doc(hidden)]
     #[must_use]
-    pub fn of_summary(summary: &'a v1::NodeSummary) -> Option<Self> {
+    pub fn of(summary: &'a v1::NodeSummary) -> Option<Self> {
         Some(Self::of_record(summary.node.as_ref()?, summary.heard))
     }
 

@@ -24,10 +24,9 @@ pub struct Documented;
 #[test] #[ignore = "too long"] fn ignored() {}
 "#;
 
-const FILES: [(&str, &str); 8] = [
+const FILES: [(&str, &str); 7] = [
     ("examples/echo.rs", "fn main() {}"),
     ("examples/embed.rs", "fn main() {}"),
-    ("examples/released-echo.rs", "fn main() {}"),
     ("tests/light.rs", "#[test] fn aborts() { std::process::abort(); }"),
     ("tests/heavy.rs", "#[test] fn waits() {}"),
     ("tests-integration/groups/slow", "# A comment.\n\nbinary(heavy)\ntest(=crashes)\n"),

@@ -1,7 +1,6 @@
 //! Deterministic simulation of the control plane (`docs/testing.md`): the production code of 1 to 7 nodes, on turmoil's network and clock,
 //! under a schedule of faults and operator commands that follows from one seed.
 #![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::print_stdout, reason = "a test, which prints its timeline")]
-#![allow(deprecated, reason = "the simulation drives the node's internal routing decision")]
 
 mod clients;
 mod convergence;

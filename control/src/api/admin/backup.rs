@@ -8,7 +8,6 @@ use zeroize::Zeroizing;
 use super::Admin;
 use crate::fleet::error::AdminError;
 
-#[doc(hidden)]
 impl Admin {
     /// Exports the fleet's policy, tunnel settings and link tokens as encrypted backup items.
     #[must_use]

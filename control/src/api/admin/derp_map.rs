@@ -15,7 +15,6 @@ use crate::raft::map_settings;
 impl Admin {
     /// The current DERP map settings.
     #[must_use]
-    #[doc(hidden)]
     pub fn map_settings(&self) -> v1::DerpMapSettings {
         self.fleet.consensus.machine().read(|state| state.fleet.derp_map.settings.clone()).unwrap_or_default()
     }
@@ -25,7 +24,6 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::Invalid`] naming the field; [`AdminError::Unavailable`] names the voters if this node is not one.
-    #[doc(hidden)]
     pub async fn set_map_settings(
         &self,
         new: v1::DerpMapSettings,

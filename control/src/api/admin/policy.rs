@@ -35,7 +35,6 @@ pub struct PolicyStore {
     stored: Mutex<Option<(u64, [u8; 32])>>,
 }
 
-#[doc(hidden)]
 impl Admin {
     #[must_use]
     pub fn policy_store(&self) -> PolicyStore {

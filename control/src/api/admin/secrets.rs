@@ -75,7 +75,6 @@ impl Secrets {
     ///
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
-    #[doc(hidden)]
     pub async fn store(&self, secret: &Secret, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         self.fleet.change(Change::Secret(self.sealed(secret)), signed).await?;
         self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, &secret.name).is_some()).await;
@@ -86,7 +85,6 @@ impl Secrets {
     ///
     /// # Errors
     /// As [`Self::store`].
-    #[doc(hidden)]
     pub async fn delete(&self, name: &str, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         self.fleet.change(Change::DropSecret(record::removal(self.kind, name)), signed).await?;
         self.fleet.records.watch().wait_until(&|state| record::find(state, self.kind, name).is_none()).await;

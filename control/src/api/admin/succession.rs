@@ -23,7 +23,6 @@ pub enum MemberState {
     Departed,
 }
 
-#[doc(hidden)]
 impl Admin {
     /// All present and former members, in the order of their names.
     #[must_use]

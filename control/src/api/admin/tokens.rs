@@ -9,7 +9,6 @@ use super::Admin;
 use crate::fleet::error::AdminError;
 use crate::fleet::records::tokens::has_expired;
 
-#[doc(hidden)]
 impl Admin {
     /// The tokens that have not expired.
     #[must_use]

@@ -8,7 +8,6 @@ use super::Admin;
 use crate::fleet::error::AdminError;
 use crate::fleet::records::tunnels::{TunnelWatch, change_for, objection_to_expiry, record_of};
 
-#[doc(hidden)]
 impl Admin {
     /// The tunnel settings, as applied on this node.
     #[must_use]

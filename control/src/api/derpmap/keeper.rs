@@ -12,7 +12,6 @@ use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::quarantine::Quarantine;
-use crate::base::log_target;
 use crate::fleet::Fleet;
 use crate::fleet::verdict::Service;
 use crate::raft::fleet_state::FleetState;
@@ -119,13 +118,9 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
         let away = away(&view.fleet, &(&view.fenced | &held), &withdrawn);
         for command in keeper.due(&view.fleet, &away, now) {
             match fleet.propose(command.clone()).await {
-                Ok(Reply::Refused(reason)) => tracing::debug!(
-                    target: log_target::DERPMAP_KEEPER,
-                    reason, "a change of the DERP map was refused"
-                ),
-                Ok(_) => tracing::info!(target: log_target::DERPMAP_KEEPER, ?command, "changed the DERP map"),
+                Ok(Reply::Refused(reason)) => tracing::debug!(reason, "a change of the DERP map was refused"),
+                Ok(_) => tracing::info!(?command, "changed the DERP map"),
                 Err(error) => tracing::debug!(
-                    target: log_target::DERPMAP_KEEPER,
                     %error, "a change of the DERP map was not committed; retrying"
                 ),
             }

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::build::build;
 use crate::base::durable::write_durably;
-use crate::base::log_target;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::history::HistoryId;
 use crate::raft::map_state::Nodes;
@@ -51,7 +50,6 @@ impl MapFile {
     fn read(&self) -> Option<Kept> {
         let unusable = |reason: String| {
             tracing::warn!(
-                target: log_target::DERPMAP_SERVE,
                 file = %self.path.display(), reason, "ignoring the stored DERP map, which is invalid"
             )
         };
@@ -119,12 +117,10 @@ impl ServedMap {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(
-                        target: log_target::DERPMAP_SERVE,
                         %error, file = %self.file.path.display(), "failed to store the DERP map on disk"
                     )
                 }
                 Err(error) => tracing::error!(
-                    target: log_target::DERPMAP_SERVE,
                     %error, "the task that stores the DERP map failed"
                 ),
             }

@@ -42,7 +42,6 @@ pub struct ProbeTarget {
     pub recognises_probers: bool,
 }
 
-#[doc(hidden)]
 impl Status {
     /// Every node that clients may be sent to, including this one.
     #[must_use]
@@ -91,7 +90,6 @@ impl Status {
     ///
     /// That changes the suggested remedy, but the node still counts as down: the fleet can neither see its clients nor reach
     /// them.
-    #[doc(hidden)]
     pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
         let mut isolated = self.fleet.reports.isolated.lock();
         if is_isolated {
@@ -103,7 +101,6 @@ impl Status {
 
     /// The nodes that are running although this node cannot reach them over the mesh: those marked as isolated, and those that
     /// only `causeway link` reaches.
-    #[doc(hidden)]
     #[must_use]
     pub fn cut_off(&self) -> BTreeSet<NodeId> {
         let nodes = self.fleet.directory.nodes();
@@ -112,7 +109,6 @@ impl Status {
     }
 
     /// The nodes that [`Self::set_isolated`] has marked.
-    #[doc(hidden)]
     #[must_use]
     pub fn isolated(&self) -> BTreeSet<NodeId> {
         self.fleet.reports.isolated.lock().clone()
@@ -155,14 +151,12 @@ impl Status {
     }
 
     /// Whether a prober that used to log in at this node no longer can.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_doubted(&self) -> bool {
         self.fleet.reports.failing_probers.lock().has_new_failure()
     }
 
     /// Sets the names of the relays that answer the probes of `causeway link`, each with the age of that information.
-    #[doc(hidden)]
     pub fn set_reached_by_links(&self, relays: BTreeMap<String, Duration>) {
         let reported = relays.into_iter().filter_map(|(name, age)| Some((name, now().checked_sub(age)?)));
         *self.fleet.reports.reached_by_links.lock() = reported.collect();
@@ -185,7 +179,6 @@ impl Status {
     }
 
     /// Sets whether this node admits new clients, for its health report. The network in the best state decides.
-    #[doc(hidden)]
     pub fn set_admits(&self, admits: Admits) {
         *self.fleet.reports.admits.lock() = admits;
     }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Status;
-use crate::base::log_target;
 use crate::fleet::verdict::Reach;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +109,6 @@ impl Status {
         for (id, mut peer) in peers.extract_if(.., |id, _| nodes.get(*id).is_none()) {
             if peer.tracker.observe(None, now).is_some() {
                 tracing::info!(
-                    target: log_target::STATUS_OUTAGES,
                     peer = peer.name, %id, "an absent peer is no longer in the fleet"
                 );
             }
@@ -125,7 +123,6 @@ impl Status {
             });
             match peer.tracker.observe(absence, now) {
                 Some(Change::Planned) => tracing::info!(
-                    target: log_target::STATUS_OUTAGES,
                     peer = name, %id, "a peer has shut down or is in maintenance"
                 ),
                 Some(Change::Lost) => {
@@ -134,12 +131,10 @@ impl Status {
                     let transit = self.fleet.view.transits(id).first().and_then(|transit| nodes.get(*transit));
                     let reachable_via = transit.map(|transit| transit.record.name.as_str());
                     tracing::warn!(
-                        target: log_target::STATUS_OUTAGES,
                         peer = name, %id, region, address, error, reachable_via, "lost a peer: it is unreachable"
                     );
                 }
                 Some(Change::Ended { seconds }) => tracing::info!(
-                    target: log_target::STATUS_OUTAGES,
                     peer = name, %id, seconds, "a peer is reachable again"
                 ),
                 None => {}
@@ -152,7 +147,7 @@ impl Status {
         if seen.quorum {
             if let Some(Change::Ended { seconds }) = tracker.observe(None, now) {
                 let leader = seen.leader.map(|leader| self.fleet.name_of(leader));
-                tracing::info!(target: log_target::STATUS_OUTAGES, leader, seconds, "this node sees a Raft quorum again");
+                tracing::info!(leader, seconds, "this node sees a Raft quorum again");
             }
             return;
         }
@@ -166,13 +161,10 @@ impl Status {
             delay: if awaits_restart { RESTART_DELAY } else { QUORUM_DELAY },
         };
         match tracker.observe(Some(absence), now) {
-            Some(Change::Planned) => tracing::info!(target: log_target::STATUS_OUTAGES, "{}", finding.message),
+            Some(Change::Planned) => tracing::info!("{}", finding.message),
             Some(Change::Lost) => {
                 let unavailable = self.fleet.names_of(&seen.unreachable);
-                tracing::warn!(
-                    target: log_target::STATUS_OUTAGES,
-                    unavailable, why = finding.message, "lost the Raft quorum, as this node sees it"
-                );
+                tracing::warn!(unavailable, why = finding.message, "lost the Raft quorum, as this node sees it");
             }
             Some(Change::Ended { .. }) | None => {}
         }

@@ -12,7 +12,6 @@ use crate::fleet::verdict::{Evidence, Reach, Service, is_closed, judge};
 
 impl Status {
     /// The condition of each node that has a DERP port, as this node sees it.
-    #[doc(hidden)]
     #[must_use]
     pub fn relay_conditions(&self) -> BTreeMap<NodeId, Condition> {
         let mut relays = self.fleet.evidence();
@@ -36,7 +35,6 @@ impl Status {
     }
 
     /// Whether this node is known to have every committed change, such as a new or extended invitation.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.fleet.is_caught_up()

@@ -20,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::DiscoveryMetrics;
 use super::{Discovery, SEEDS_MAX};
-use crate::base::log_target;
 use crate::base::task::spawn;
 
 /// The default mesh port, for names without one.
@@ -176,7 +175,7 @@ impl Watch {
             publish.send_if_modified(|current| {
                 let changed = current.as_ref() != Some(&seeds);
                 if changed {
-                    tracing::info!(target: log_target::DISCOVERY_DNS, seeds = seeds.len(), "the seeds from DNS have changed");
+                    tracing::info!(seeds = seeds.len(), "the seeds from DNS have changed");
                     *current = Some(seeds);
                 }
                 changed
@@ -222,7 +221,7 @@ impl Watch {
 impl Watched {
     fn answered(&mut self, addresses: BTreeSet<SocketAddr>) {
         if std::mem::take(&mut self.failing) {
-            tracing::info!(target: log_target::DISCOVERY_DNS, name = self.name.name, "a DNS name resolves again");
+            tracing::info!(name = self.name.name, "a DNS name resolves again");
         }
         self.last = addresses;
     }
@@ -230,7 +229,6 @@ impl Watched {
     fn failed(&mut self, failure: &Failure) {
         if !std::mem::replace(&mut self.failing, true) {
             tracing::warn!(
-                target: log_target::DISCOVERY_DNS,
                 name = self.name.name, %failure, kept = self.last.len(), "failed to resolve a DNS name; keeping its last answer"
             );
         }

@@ -8,7 +8,6 @@ use causeway_proto::text;
 use causeway_secret_file::input;
 
 use super::{Discovery, SEEDS_MAX, is_address};
-use crate::base::log_target;
 
 /// Largest file that is read.
 const FILE_SIZE_MAX: usize = 256 << 10;
@@ -60,7 +59,6 @@ impl Discovery for SeedFile {
                 Ok(seeds) => self.seeds = seeds,
                 Err(reason) => {
                     tracing::warn!(
-                        target: log_target::DISCOVERY_FILE,
                         file = %self.path.display(), reason, "failed to read the seed file; keeping the last valid list"
                     );
                 }

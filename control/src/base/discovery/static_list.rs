@@ -1,7 +1,6 @@
 //! Seeds from the configuration.
 
 use super::{Discovery, SEEDS_MAX, is_address};
-use crate::base::log_target;
 
 /// A fixed list.
 #[derive(Debug, Clone)]
@@ -16,7 +15,7 @@ impl StaticList {
         seeds.retain(|seed| {
             let good = is_address(seed);
             if !good {
-                tracing::warn!(target: log_target::DISCOVERY_STATIC_LIST, seed, "a seed must be HOST:PORT");
+                tracing::warn!(seed, "a seed must be HOST:PORT");
             }
             good
         });

@@ -9,8 +9,6 @@ use std::sync::LazyLock;
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-use crate::base::log_target;
-
 /// The environment variable that overrides the choice of library, to compare both on one machine.
 const VARIABLE: &str = "CAUSEWAY_AES_GCM";
 
@@ -35,7 +33,7 @@ impl Library {
             Some("aws-lc") => Some(Self::AwsLc),
             Some("ring") => Some(Self::Ring),
             _ => {
-                tracing::warn!(target: log_target::IDENTITY_CIPHER, ?value, "ignoring {VARIABLE}: it must be `aws-lc` or `ring`");
+                tracing::warn!(?value, "ignoring {VARIABLE}: it must be `aws-lc` or `ring`");
                 None
             }
         }

@@ -16,7 +16,6 @@ use zeroize::Zeroizing;
 
 use super::SealingKey;
 use crate::base::durable::write_durably;
-use crate::base::log_target;
 use crate::base::platform::on_disk;
 
 /// Maximum number of keys kept: the current and the next key, and four earlier ones.
@@ -81,7 +80,6 @@ impl Keyring {
         drop((keys, writing));
         if let Err(error) = self.store() {
             tracing::warn!(
-                target: log_target::IDENTITY_KEYRING,
                 %error, file = %self.file.display(), "failed to store the sealing keys; retrying"
             );
         }

@@ -14,7 +14,6 @@ mod tls;
 
 use causeway_proto::id::NodeId;
 
-#[doc(hidden)]
 pub use cipher::tls_provider;
 pub use fleet_ca::{FleetCa, FleetTrust};
 pub(crate) use keyring::Keyring;

@@ -290,7 +290,6 @@ impl MeshTls {
     ///
     /// # Errors
     /// The error of the attempt to connect to `addr`.
-    #[doc(hidden)]
     pub async fn dial<T, F: Future<Output = Result<T, MeshTlsError>>>(
         &self,
         node: Option<NodeId>,

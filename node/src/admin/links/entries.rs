@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_control::{Status, derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};

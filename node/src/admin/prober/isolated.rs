@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_proto::id::NodeId;
 use futures::future::join_all;
 use tokio::time::Instant;

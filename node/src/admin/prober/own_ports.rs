@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::NodeId;
 use futures::future::join_all;

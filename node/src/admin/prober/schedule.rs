@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::{monitor, peer};
 use futures::StreamExt;

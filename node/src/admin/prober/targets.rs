@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use causeway_control::status::ProbeTarget;
+use causeway_control::ProbeTarget;
 use causeway_proto::id::{NodeId, RegionId};
 
 /// Returns this node and up to three other running nodes. A drain does not change the choice.

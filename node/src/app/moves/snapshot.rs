@@ -1,7 +1,7 @@
 //! The fleet as the control plane sees it at one moment.
 
+use causeway_control::ProbeTarget;
 use causeway_control::Status;
-use causeway_control::status::ProbeTarget;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::v1::{Availability, NodeSummary, Proof, Verdict};

@@ -14,7 +14,6 @@ static IN_USE: AtomicUsize = AtomicUsize::new(0);
 
 /// One file descriptor of the clients' budget. Dropping it returns it.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Descriptor(());
 
 impl Descriptor {

@@ -87,26 +87,7 @@ fn log_fault(configured: &str) {
 
 fn filter(configured: &str) -> Result<EnvFilter, LogsError> {
     let configured = if fault(configured).is_some() { INSTEAD } else { configured };
-    let moved: String = configured.split(',').filter_map(in_layer).map(|directive| format!(",{directive}")).collect();
-    Ok(EnvFilter::builder().parse(format!("{QUIETER}{moved},{configured}"))?)
-}
-
-/// The modules that were at the crate root until release 0.2.0, by their present parent module. Log filters that use the old
-/// paths keep working.
-const LAYERS: [(&str, &[&str]); 5] = [
-    ("base", &["config", "http_client", "lifecycle", "telemetry"]),
-    ("dataplane", &["clients", "derp_mesh", "forward", "limits", "mesh", "networks", "pump", "router", "transport"]),
-    ("server", &["admission", "certificates", "debug", "http", "listener", "protocol"]),
-    ("admin", &["fanout", "monitor", "operator", "prober", "usage"]),
-    ("app", &["mesh_port"]),
-];
-
-/// Rewrites a filter directive that names one of the `LAYERS` modules by its old path. `None` for any other directive.
-fn in_layer(directive: &str) -> Option<String> {
-    let rest = directive.trim().strip_prefix("causeway_node::")?;
-    let module = rest.split([':', '=', '[']).next()?;
-    let (layer, _) = LAYERS.iter().find(|(_, modules)| modules.contains(&module))?;
-    Some(format!("causeway_node::{layer}::{rest}"))
+    Ok(EnvFilter::builder().parse(format!("{QUIETER},{configured}"))?)
 }
 
 #[cfg(test)]
@@ -148,13 +129,6 @@ mod tests {
         let default = logged("info");
         assert!(default.contains("of ours") && !default.contains("of the library"), "{default}");
         assert!(logged("info,openraft=error").contains("of the library"));
-    }
-
-    #[test]
-    fn a_filter_may_name_a_module_by_its_former_path() {
-        assert!(logged("warn,causeway_node::telemetry::logs=info").contains("of ours"));
-        assert!(!logged("info,causeway_node::telemetry=warn").contains("of ours"));
-        assert!(!logged("warn,causeway_node::router=info").contains("of ours"));
     }
 
     #[test]

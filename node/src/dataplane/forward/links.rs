@@ -16,7 +16,6 @@ pub trait NodeLinks: Send + Sync {
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket>;
 
     /// As [`Self::forward_to`], and may take the rest of the burst too. The verdict is that of the last packet taken.
-    #[doc(hidden)]
     fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, _tail: &mut BurstTail<'_>) -> Verdict<RoutedPacket> {
         self.forward_to(node, packet)
     }

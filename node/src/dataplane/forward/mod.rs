@@ -3,13 +3,11 @@
 //! A local client's queue, a mesh link and [`chain::ForwarderChain`] implement [`PacketForwarder`]. A link takes packets with a
 //! route header; a client's queue takes them without.
 
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod accounting;
 pub(crate) mod burst_tail;
 pub mod chain;
 mod drop_counts;
 pub mod drop_reason;
-#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 pub(crate) mod spans;
 
@@ -39,7 +37,6 @@ pub trait PacketTaker<P>: Send + Sync {
     fn take(&self, packet: P);
 
     /// As [`Self::take`], and may take the rest of the burst too.
-    #[doc(hidden)]
     fn take_burst(&self, packet: P, _tail: &mut BurstTail<'_>) {
         self.take(packet);
     }

@@ -195,7 +195,6 @@ static STRANGER: LazyLock<Applicant> =
     LazyLock::new(|| Applicant { key: NodePrivate::generate().public(), source: Ipv4Addr::LOCALHOST.into() });
 
 /// A denial, and where it came from.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Denied {
     pub(crate) denial: Denial,
@@ -215,7 +214,6 @@ pub trait Admission: Send + Sync {
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision>;
 
     /// As [`Self::decide`], but returns the network that admits the client.
-    #[doc(hidden)]
     fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
         Box::pin(async move {
             match self.decide(applicant).await {
@@ -238,7 +236,6 @@ pub trait Admission: Send + Sync {
     }
 
     /// Whether the configuration admits any key that is not in a deny list.
-    #[doc(hidden)]
     fn admits_strangers(&self) -> bool {
         false
     }

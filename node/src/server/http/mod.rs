@@ -36,9 +36,6 @@ pub use connection::{Ended, serve};
 pub use debug::DebugEndpoint;
 pub use derp_map::DerpMapDocument;
 
-// The name that release 0.1.0 (96b31bc) exported, kept so that code written against it still compiles.
-pub use Port as Door;
-
 /// The listener that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {

@@ -9,9 +9,6 @@ use prometheus_client::registry::Registry;
 use super::refusal::RefusalReason;
 use super::round_trips::RoundTripMetrics;
 
-// The name that release 0.1.0 (96b31bc) exported, kept so that code written against it still compiles.
-pub use Counted as ActiveTls;
-
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Door {
     door: &'static str,

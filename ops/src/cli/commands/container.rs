@@ -26,7 +26,7 @@ pub(super) fn unwrap(cli: Cli) -> Cli {
         Some((first, _)) if args::Command::has_subcommand(first) => &outer.arguments,
         _ => return cli,
     };
-    let mut inner: Cli = args::parse(["causeway".into()].into_iter().chain(words.iter().map(OsString::from)));
+    let mut inner = args::parse(["causeway".into()].into_iter().chain(words.iter().map(OsString::from)));
     let node = match &mut inner.command {
         args::Command::Init(init) => &mut init.node,
         args::Command::Join(join) => &mut join.node,

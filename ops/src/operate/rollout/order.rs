@@ -108,7 +108,7 @@ impl Rollout {
 
     /// Fails if a selected node shares its name: COMMAND receives a name, and could restart the wrong node.
     pub(super) fn check_names(&self, status: &v1::ClusterStatus) -> Result<(), Failure> {
-        let nodes: Vec<Named<'_>> = status.nodes.iter().filter_map(Named::of_summary).collect();
+        let nodes: Vec<Named<'_>> = status.nodes.iter().filter_map(Named::of).collect();
         for record in status.nodes.iter().filter_map(|summary| summary.node.as_ref()).filter(|record| self.selects(record)) {
             let namesakes: Vec<_> = nodes.iter().filter(|node| node.name == record.name).collect();
             if namesakes.len() > 1 {

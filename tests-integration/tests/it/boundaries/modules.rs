@@ -16,11 +16,9 @@ type ItemPath<'a> = Vec<&'a str>;
 /// For each module, the sibling modules that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// The path and code of each source file, without comments, tests and adapters to released types.
+/// The path and code of each source file, without comments and tests.
 fn working_code(files: &[String]) -> Vec<(&str, String)> {
-    let is_working_code = |file: &&String| {
-        file.ends_with(".rs") && file.contains("/src/") && !["released", "test"].iter().any(|word| file.contains(word))
-    };
+    let is_working_code = |file: &&String| file.ends_with(".rs") && file.contains("/src/") && !file.contains("test");
     let sources = files.iter().filter(is_working_code).filter_map(|file| {
         // A tracked file may just have been deleted.
         let text = std::fs::read_to_string(repository().join(file)).ok()?;
@@ -167,20 +165,7 @@ fn a_cycle_is_found_however_its_imports_are_written() {
     assert_eq!(cycles(&graph), ["x::f::a -> x::f::b", "x::f::b -> x::f::c", "x::f::c -> x::f::a"]);
 }
 
-#[test]
-fn working_code_only_re_exports_released_types() {
-    let Some(files) = files() else { return };
-    assert!(working_code(&files).len() > 100, "the sources were found");
-    for (file, code) in working_code(&files) {
-        for line in code.lines().filter(|line| !line.starts_with("pub use ")) {
-            let is_frozen =
-                line.contains("causeway_rpc::v1") || (line.starts_with("use causeway_rpc::{") && line.contains(" v1"));
-            assert!(!is_frozen && !line.contains("released::"), "{file} uses a released type: {line}");
-        }
-    }
-}
-
-/// The other paths are released ones, which would also evade the check of the layers.
+/// The paths at the crate root would evade the check of the layers.
 #[test]
 fn control_and_ops_name_their_modules_by_layer() {
     let Some(files) = files() else { return };
@@ -188,40 +173,10 @@ fn control_and_ops_name_their_modules_by_layer() {
         for import in imports(file, &code) {
             let is_allowed = match import[..] {
                 ["control", name, ..] => CONTROL_LAYERS.contains(&name) || ["AUDIT_TARGET", "Handles"].contains(&name),
-                ["ops", "cli", name, ..] => ["args", "commands"].contains(&name),
-                ["ops", name, ..] => OPS_LAYERS.contains(&name) || ["VERSION", "released"].contains(&name),
+                ["ops", name, ..] => OPS_LAYERS.contains(&name) || name == "VERSION",
                 _ => true,
             };
-            assert!(is_allowed, "{file} uses the released path {}", import.join("::"));
+            assert!(is_allowed, "{file} uses the path {}", import.join("::"));
         }
     }
-}
-
-/// Operators' log filters and queries name these modules by the path that they had before they moved into a layer.
-#[test]
-fn the_modules_that_moved_in_control_keep_their_log_targets() {
-    let Some(files) = files() else { return };
-    let sources = working_code(&files);
-    let (_, targets) = sources.iter().find(|(file, _)| *file == "control/src/base/log_target.rs").expect("the targets");
-    let mut events = 0;
-    for (file, code) in &sources {
-        let module = module_of(file);
-        let former = match module[..] {
-            ["control", "base" | "api", ..]
-            | ["control", "watch", "followers"]
-            | ["control", "fleet", "data_dir" | "directory" | "error" | "records" | "verdict", ..] => &module[2..],
-            _ => continue,
-        };
-        let name = former.join("_").to_uppercase();
-        let definition = format!("const {name}: &str = \"causeway_control::{}\";", former.join("::"));
-        let argument = format!("target: log_target::{name},");
-        for level in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
-            for arguments in code.split(level).skip(1) {
-                assert!(arguments.trim_start().starts_with(&argument), "{file} logs without `{argument}`");
-                assert!(targets.contains(&definition), "log_target.rs lacks `{definition}`");
-                events += 1;
-            }
-        }
-    }
-    assert!(events > 0, "the log events were found");
 }

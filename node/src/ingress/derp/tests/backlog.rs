@@ -23,7 +23,6 @@ fn wireguard_data(len: usize) -> Vec<u8> {
 
 /// Sends bulk and small packets every 50 ms. The `slow` client answers all pings but the first 300 ms late. Returns how many bulk
 /// packets are lost.
-#[expect(deprecated, reason = "also checks `books`")]
 async fn lost(slow: Slow, bulk_len: usize, sender_backlog_ms: u32) -> u64 {
     let node = proxied_node(sender_backlog_ms).await;
     let login = async |can_ack_pings| {
@@ -57,7 +56,6 @@ async fn lost(slow: Slow, bulk_len: usize, sender_backlog_ms: u32) -> u64 {
     let totals = node.totals_at_rest().await;
     let counted = if slow == Slow::Sender { totals.dropped_for_backlog } else { totals.dropped[DropReason::QueueHead as usize] };
     assert_eq!(counted.packets(), lost);
-    assert_eq!(node.pump.accounting.books().imbalance(), 0, "the totals of 0.2.0 count them too");
     lost
 }
 

@@ -3,7 +3,6 @@ use clap::error::ErrorKind;
 
 use super::*;
 use crate::cli::args::{Cli, definition, documentation};
-use crate::released::cli::IntoLive;
 
 fn help(root: &mut Command, path: &str, flag: &str) -> String {
     let line = ["causeway"].into_iter().chain(path.split_whitespace()).chain([flag]);
@@ -88,28 +87,19 @@ fn a_nested_command_is_suggested_only_at_the_top_level() {
 
 #[test]
 fn every_example_parses_and_runs_its_own_command() {
-    let (mut root, mut seen, mut adapted) = (definition(), 0, 0);
+    let (mut root, mut seen) = (definition(), 0);
     for path in paths().into_iter().chain([String::new()]) {
         let mut invoked = Vec::new();
         for words in invocations(&path) {
             assert!(!words.is_empty(), "an example of `{path}` does not run causeway");
             let matches = root.try_get_matches_from_mut(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            let live = Cli::from_arg_matches(&matches).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            if let Ok(released) = <crate::cli::Cli as clap::Parser>::try_parse_from(&words) {
-                assert_eq!(
-                    format!("{:?}", IntoLive::<Cli>::into_live(released)),
-                    format!("{live:?}"),
-                    "the adapter changes {words:?}"
-                );
-                adapted += 1;
-            }
+            Cli::from_arg_matches(&matches).unwrap_or_else(|error| panic!("{words:?}: {error}"));
             let names = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
             invoked.push(names.map(|(name, _)| name).collect::<Vec<_>>().join(" "));
             seen += 1;
         }
         assert!(invoked.is_empty() || invoked.iter().any(|invoked| invoked.starts_with(&path)), "{path}: {invoked:?}");
     }
-    assert!(adapted > seen / 2, "{adapted} of {seen}");
     // Fewer would mean that a path in the table names no command.
     let table = include_str!("../examples.rs").lines().filter(|line| !line.trim_start().starts_with(['/', '#']));
     assert_eq!(seen, table.filter(|line| line.contains("causeway ")).count());
