@@ -187,7 +187,7 @@ upgrade-test: ## Builds the last release from git's history and upgrades fleets 
 	CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 
 .PHONY: api-check
-api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
+api-check: ## Checks the Rust API of the four libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(RELEASED)
 
 STAGES := api minimal install fleet opentofu upgrade managed-link sim cargo-install black-box failover arm64 windows dist soak

@@ -1,8 +1,8 @@
 //! Test support for this crate and others: an authoritative DNS server on loopback whose records can change while it runs, and
 //! the data directories of earlier releases.
 
-pub mod released;
 pub mod sim;
+pub mod stored;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

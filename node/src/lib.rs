@@ -18,6 +18,8 @@ mod admin;
 pub mod app;
 pub mod embed;
 
+#[doc(hidden)]
+pub mod internals;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

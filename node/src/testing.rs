@@ -13,25 +13,6 @@ use causeway_proto::link::frame::Stale;
 use causeway_proto::packet::RoutedPacket;
 use tokio_util::sync::CancellationToken;
 
-/// The parts from which simulations of a fleet are built.
-pub mod parts {
-    pub use crate::dataplane::clients::proven::ANSWER_TIME;
-    pub use crate::dataplane::clients::{ClientFacts, Delivery, Registration, Registry};
-    pub use crate::dataplane::derp_mesh::{DerperLink, Derpers};
-    pub use crate::dataplane::forward::links::NodeLinks;
-    pub use crate::dataplane::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
-    pub use crate::dataplane::pump::queues::{Batch, Outbox, PumpShared, QueueLimits};
-    pub use crate::dataplane::router::Router;
-    pub use crate::dataplane::router::decide::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
-}
-
-/// The configuration file and the command line, for tests that must cover each of their options.
-pub mod inputs {
-    pub use crate::app::cli::Cli;
-    pub use crate::app::settings::FileConfig;
-    pub use crate::base::config::{Declaration, Declared, parse};
-}
-
 use crate::dataplane::clients::{Announce, ClientFacts, Registration, Registry, RegistryParts};
 use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::Verdict;

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use causeway_control::presence::{OwnerLog, PresenceView, WatchInput};
-use causeway_node::testing::LoneNode;
-use causeway_node::testing::parts::{
+use causeway_node::internals::{
     ANSWER_TIME, Arrival, Batch, ClientFacts, Delivery, DerperLink, Derpers, Neighbour, NodeLinks, Outbox, PacketForwarder,
     PacketTaker, PumpShared, QueueLimits, Registration, Registry, Router, Verdict,
 };
+use causeway_node::testing::LoneNode;
 use causeway_proto::id::{Epoch, NodeId, RegionId};
 use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::{ControlFrame, Stale};

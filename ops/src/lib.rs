@@ -43,7 +43,8 @@ pub use cli::args::Invocation;
 pub use cli::commands::invoke;
 
 /// What the workspace's tests and benchmarks share with the CLI.
-pub mod testing {
+#[doc(hidden)]
+pub mod internals {
     pub use crate::base::ca::{Authority, certificate_pem};
     pub use crate::base::files::write_atomically;
     pub use crate::base::layout::FleetDir;

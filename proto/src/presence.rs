@@ -2,18 +2,13 @@
 //!
 //! Only the node to which a client is connected can claim it. An operation therefore omits the node, which is implied by the
 //! owner log that contains it.
-//!
-//! [`PresenceKey`] and [`Op`] carry no key space, which suffices for DERP clients. [`ClaimKey`] and [`LogOp`] support all key
-//! spaces.
 
-mod bare;
 mod key;
 mod log;
 
 use crate::id::NodeId;
 
-pub use bare::{Op, PresenceKey, pack_ops, unpack_known_ops, unpack_ops};
-pub use key::{ClaimKey, KeySpace};
+pub use key::{ClaimKey, KeySpace, PresenceKey};
 pub use log::{LogOp, PACKED_OP_LEN, UnpackError, pack_log, unpack_log};
 
 /// The protocol that a claim belongs to.

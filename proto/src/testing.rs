@@ -14,7 +14,7 @@ use crate::key::NodePublic;
 use crate::limits::TX3_PLACES_MAX;
 use crate::link::frame::{Hello, LinkFrame, Stale};
 use crate::packet::{Class, PATH_LEN_MAX, Packet, Path, REDIRECTS_MAX, Route, TraceContext};
-use crate::presence::{ClaimKey, KeySpace, LogOp, Op, PresenceKey, Rank};
+use crate::presence::{ClaimKey, KeySpace, LogOp, PresenceKey, Rank};
 use crate::tx3::{self, CertDigest, Place, RefusalCode, Stack, Token};
 
 /// Longest payload that the strategies make; tests of the limits themselves use tables.
@@ -159,11 +159,6 @@ pub fn log_op() -> impl Strategy<Value = LogOp> {
             LogOp::Release { key, clock_us, clean: flag }
         }
     })
-}
-
-/// Any operation with a bare key.
-pub fn op() -> impl Strategy<Value = Op> {
-    log_op().prop_filter_map("a release is that of a DERP client", |op| Op::try_from(op).ok())
 }
 
 /// Any address of tx3.

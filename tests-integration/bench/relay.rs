@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use causeway_client::{ClientBuilder, Connection, Endpoint, Trust};
-use causeway_ops::testing::ready::FleetNode;
+use causeway_ops::internals::ready::FleetNode;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::derper;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use causeway_ops::testing::ready::FleetNode;
+use causeway_ops::internals::ready::FleetNode;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::numbered::Pairs;
 use futures::future::try_join;

@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use causeway_ops::testing::CAUSEWAYD_VARIABLE;
-use causeway_ops::testing::DERP_ONLY_VARIABLE;
-use causeway_ops::testing::ready::{self, FleetNode, FleetReady, NodeReady};
+use causeway_ops::internals::CAUSEWAYD_VARIABLE;
+use causeway_ops::internals::DERP_ONLY_VARIABLE;
+use causeway_ops::internals::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use causeway_rpc::wire::v1::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use causeway_client::{ClientBuilder, Connection, Endpoint};
-use causeway_ops::testing::ready::NodeReady;
+use causeway_ops::internals::ready::NodeReady;
 use causeway_proto::key::NodePrivate;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -259,7 +259,7 @@ fn handles(
     derp_map: watch::Receiver<Option<Arc<DerpMap>>>,
     deps: &Deps,
 ) -> Handles {
-    let watch_service = WatchService::with_ticker(
+    let watch_service = WatchService::new(
         fleet.owner_log.clone(),
         Arc::clone(&fleet.view),
         Arc::clone(&fleet.usability),
@@ -276,7 +276,7 @@ fn handles(
     let routes = Routes::new(FleetService::new(Arc::clone(&fleet), refused.clone()).into_server())
         .add_service(fleet.consensus.service(refused, is_newest, deps.cancel.clone()).into_server())
         .add_service(PeerService::server(Arc::clone(&fleet)))
-        .add_service(InterceptedService::new(watch_service.into_live_server(), check_reader));
+        .add_service(InterceptedService::new(watch_service.into_server(), check_reader));
     Handles {
         identity: fleet.own.identity,
         epoch: fleet.own.epoch,

@@ -252,29 +252,6 @@ impl Status {
         status
     }
 
-    /// The state of the watch stream from each other node. The caller fills in `link_up`.
-    #[must_use]
-    pub fn peer_statuses(&self) -> Vec<v1::PeerStatus> {
-        let nodes = self.fleet.directory.nodes();
-        let owners: BTreeMap<NodeId, OwnerStatus> =
-            self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();
-        let now = tokio::time::Instant::now().into_std();
-        let peer = |node: &NodeEntry| {
-            let owner = owners.get(&node.id());
-            let heard = owner.and_then(|owner| owner.last_heard);
-            v1::PeerStatus {
-                node_id: node.id().0,
-                name: node.record.name.clone(),
-                watch_live: self.fleet.view.hears(node.id()),
-                link_up: false,
-                last_heard_ms: heard.map_or(0, |heard| whole_ms(now.saturating_duration_since(heard))),
-                known_seq: owner.map_or(0, |owner| owner.seq),
-                last_error: String::new(),
-            }
-        };
-        nodes.others().map(peer).collect()
-    }
-
     /// Whether the fleet's feature level allows `feature`, which means that all current and future members support it.
     #[must_use]
     pub fn may(&self, feature: Feature) -> bool {

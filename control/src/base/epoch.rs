@@ -44,17 +44,7 @@ pub struct EpochCounter {
 }
 
 impl EpochCounter {
-    /// Raises the counter by one and syncs it; the first epoch ever is 1.
-    ///
-    /// # Errors
-    /// [`EpochError`], naming the file.
-    pub fn raise(path: PathBuf) -> Result<Self, EpochError> {
-        let mut counter = Self::next(path)?;
-        counter.store(counter.epoch)?;
-        Ok(counter)
-    }
-
-    /// Raises the counter in memory only.
+    /// Raises the counter by one, in memory only. The first epoch is 1.
     pub(crate) fn next(path: PathBuf) -> Result<Self, EpochError> {
         Ok(Self { epoch: Epoch(Self::last(&path)?.0 + 1), path, is_stored: false })
     }
@@ -128,20 +118,26 @@ impl EpochCounter {
 mod tests {
     use super::*;
 
+    fn raise(path: PathBuf) -> Result<EpochCounter, EpochError> {
+        let mut counter = EpochCounter::next(path)?;
+        counter.store(counter.epoch)?;
+        Ok(counter)
+    }
+
     #[test]
     fn each_start_raises_the_counter_and_peers_may_push_it_further() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("epoch");
-        assert_eq!(EpochCounter::raise(path.clone()).expect("first").epoch(), Epoch(1));
-        let mut second = EpochCounter::raise(path.clone()).expect("second");
+        assert_eq!(raise(path.clone()).expect("first").epoch(), Epoch(1));
+        let mut second = raise(path.clone()).expect("second");
         second.pass(Epoch(1)).expect("lower changes nothing");
         assert_eq!(second.epoch(), Epoch(2));
         second.pass(Epoch(9)).expect("restored disk");
-        assert_eq!(EpochCounter::raise(path.clone()).expect("third").epoch(), Epoch(11));
-        let mut counter = EpochCounter::raise(path.clone()).expect("fourth");
+        assert_eq!(raise(path.clone()).expect("third").epoch(), Epoch(11));
+        let mut counter = raise(path.clone()).expect("fourth");
         counter.pass(Epoch(u64::MAX)).expect("a lie changes nothing");
         assert_eq!(counter.epoch(), Epoch(12));
         fs::write(&path, "nonsense").expect("damage");
-        assert!(matches!(EpochCounter::raise(path), Err(EpochError::Damaged { .. })));
+        assert!(matches!(raise(path), Err(EpochError::Damaged { .. })));
     }
 }

@@ -283,7 +283,6 @@ mod tests {
         let read = |heartbeat| SelfReport::from_heartbeat(PEER, heartbeat);
         let sent = fault("drained").to_heartbeat();
         assert_eq!(read(v1::WatchHeartbeat { aside_because: vec!["reworded".to_owned()], ..sent.clone() }), fault("drained"));
-        assert_eq!(read(causeway_rpc::v1::WatchHeartbeat::from(sent).into()), fault("drained"));
         let fault_findings =
             vec![v1::ReportedFinding { code: "new_code".to_owned(), message: "broken".to_owned(), is_failure: true }];
         let unknown = read(v1::WatchHeartbeat { fault_findings, ..Default::default() });

@@ -25,16 +25,6 @@ pub enum StartError {
     /// A newer release wrote Raft's log or snapshot.
     #[error(transparent)]
     Raft(#[from] crate::raft::OpenError),
-    /// This node's clock differs from its peers'. No longer returned: the node starts, and reports its clock.
-    #[error(
-        "this node's clock is {by_ms} ms {direction} its peers' (the limit is 5000 ms): check time synchronisation (NTP), and start again"
-    )]
-    ClockOff {
-        /// The size of the difference, in milliseconds.
-        by_ms: u64,
-        /// `ahead of` or `behind`.
-        direction: &'static str,
-    },
     /// Every seed that answers has another mesh key.
     #[error(
         "mesh_key_file: wrong mesh key, every seed that answers has another (fingerprint of ours: {ours}, of theirs: {theirs}); put the fleet's mesh key into this file, or correct `discovery` if the seeds are another fleet's nodes"
@@ -109,20 +99,9 @@ pub enum AdminError {
     /// The request did not complete in time, and its outcome is unknown.
     #[error("{0}")]
     TimedOut(String),
-    /// The change was certainly not applied, and may succeed if it is retried. Methods of the released API return
-    /// [`Self::Unavailable`] instead.
+    /// The change was certainly not applied, and may succeed if it is retried.
     #[error("{0}")]
     NotApplied(String),
-}
-
-impl AdminError {
-    /// Converts [`Self::NotApplied`] to `Unavailable`, which does not guarantee that a retry is safe. Other errors are unchanged.
-    pub(crate) fn without_retry(self) -> Self {
-        match self {
-            Self::NotApplied(why) => Self::Unavailable(why),
-            other => other,
-        }
-    }
 }
 
 impl From<NotOneNode> for AdminError {

@@ -30,11 +30,6 @@ type Given = (MeshKey, Option<MeshKey>);
 #[derive(Debug, Clone)]
 pub struct MeshKeys(watch::Sender<Configured>);
 
-// These impls are part of the released API. They are sound because the value is replaced in one assignment, so a panic cannot
-// leave it half written.
-impl std::panic::UnwindSafe for MeshKeys {}
-impl std::panic::RefUnwindSafe for MeshKeys {}
-
 /// The fingerprints of the mesh key and of the next one.
 type Fingerprints = (String, Option<String>);
 

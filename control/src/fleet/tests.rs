@@ -15,9 +15,9 @@ mod orders;
 mod probe_targets;
 mod recovery;
 mod refusals;
-mod released;
 mod secrets;
 mod splits;
+mod stored;
 mod tokens;
 mod voters;
 mod without_raft;
@@ -43,10 +43,13 @@ use tokio_util::task::TaskTracker;
 
 use crate::base::identity::FleetCa;
 use crate::raft::fleet_state::sample_record;
-use crate::{Alpn, Config, ControlPlane, Deps, Fatal, Handles, RaftProfile, Seeds, StartError, mesh_server};
+use crate::{Alpn, Config, ControlPlane, Deps, EvictionCost, Fatal, Handles, RaftProfile, Seeds, StartError, mesh_server};
 
 /// Longest wait for anything here, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
+
+/// Evicts even a running node, and even if that loses the quorum.
+const ANY_COST: EvictionCost = EvictionCost { alive: true, lose_quorum: true };
 
 struct TestFleet {
     dir: TempDir,

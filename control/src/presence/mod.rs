@@ -35,4 +35,5 @@ pub use prefer::{Candidate, Preference, Validity};
 pub use spaces::PerSpace;
 pub use table::{Applied, Outcome, Refusal, Table, TableEvent, TableSnapshot};
 pub(crate) use unpack::{unpack_claims, unpack_log};
+pub use view::feed;
 pub use view::{EventBatch, IngestError, OwnerStatus, PresenceCounts, PresenceEvent, PresenceView, WatchInput};

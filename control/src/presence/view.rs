@@ -41,7 +41,6 @@ use claims::{Claim, Claims};
 pub use counts::PresenceCounts;
 use entry::{OwnerEntry, any_valid};
 pub use event::{EventBatch, PresenceEvent};
-pub use hidden::HIDDEN_MAX;
 use hidden::Hidden;
 pub use input::{IngestError, WatchInput};
 use owner::Owner;

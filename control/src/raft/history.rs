@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_file_of_release_0_2_0_is_read() {
-        let dir = crate::testing::released::dir("0.2.0/recovered").join("data/raft/0");
+        let dir = crate::testing::stored::dir("0.2.0/recovered").join("data/raft/0");
         let history = HistoryFile::in_dir(&dir).read().expect("readable").history.expect("a history");
         assert_eq!((history.id().0, history.lost.len()), (1, 2));
     }

@@ -102,6 +102,7 @@ impl WatchMetrics {
 
     /// The number of rejections for this reason.
     #[must_use]
+    #[cfg(test)]
     pub fn refused(&self, reason: RefusedReason) -> u64 {
         self.refused.get_or_create(&Refused { reason }).get()
     }

@@ -13,8 +13,8 @@ mod service;
 #[cfg(test)]
 mod tests;
 
+pub use follower::Follower;
 pub(crate) use follower::OpsBucket;
-pub use follower::{ChannelSource, Follower};
 pub use metrics::{RefusedReason, WatchMetrics};
 pub use service::WatchService;
 

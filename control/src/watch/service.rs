@@ -50,20 +50,8 @@ impl std::fmt::Debug for WatchService {
 
 impl WatchService {
     /// Serves `log` until `cancel` fires. Heartbeats advertise the live peers of `view` and this node's entry in `usability`.
-    #[must_use]
-    pub fn new(
-        log: OwnerLog,
-        view: Arc<PresenceView>,
-        usability: Arc<UsabilityBoard>,
-        clock: WallClock,
-        metrics: WatchMetrics,
-        cancel: CancellationToken,
-    ) -> Self {
-        Self::with_ticker(log, view, usability, clock, metrics, cancel, Ticker::new())
-    }
-
-    /// As [`Self::new`], with heartbeats aligned to the node's other periodic work.
-    pub(crate) fn with_ticker(
+    /// `ticker` aligns them to the node's other periodic work.
+    pub(crate) fn new(
         log: OwnerLog,
         view: Arc<PresenceView>,
         usability: Arc<UsabilityBoard>,
@@ -77,7 +65,7 @@ impl WatchService {
     }
 
     /// The gRPC service, for the mesh server's routes.
-    pub(crate) fn into_live_server(self) -> WatchServer<Self> {
+    pub(crate) fn into_server(self) -> WatchServer<Self> {
         WatchServer::new(self).max_decoding_message_size(WATCH_MESSAGE_SIZE_MAX).max_encoding_message_size(WATCH_MESSAGE_SIZE_MAX)
     }
 

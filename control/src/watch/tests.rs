@@ -24,6 +24,7 @@ use crate::base::config::WallClock;
 use crate::base::discovery::{NodeEntry, NodeSet};
 use crate::base::identity::{Alpn, FleetTrust, MeshTls, NodeKey};
 use crate::base::peers::{ChannelUse, PeerChannels};
+use crate::base::ticker::Ticker;
 use crate::base::usability::{SelfReport, Usability, UsabilityBoard};
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::presence::owner_log::RING_OPS_MAX;
@@ -120,8 +121,9 @@ impl Node {
             Arc::clone(&clock),
             metrics.clone(),
             cancel.clone(),
+            Ticker::new(),
         )
-        .into_live_server();
+        .into_server();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let (accepted, incoming) = mpsc::channel(4);
@@ -381,6 +383,7 @@ async fn only_the_node_of_the_certificate_may_follow() {
         Arc::clone(&a.clock),
         a.metrics.clone(),
         a.cancel.clone(),
+        Ticker::new(),
     );
     let refusal = v1::watch_server::Watch::follow(&service, tonic::Request::new(request_of(&b))).await.err().unwrap();
     assert_eq!(refusal.code(), Code::Unauthenticated);

@@ -23,9 +23,6 @@ use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 
-// Aliases for code that was written against the names in release 96b31bc.
-pub use {MeshPort as MeshDoor, MeshPortParts as MeshDoorParts};
-
 /// The most concurrent handshakes. Peers are few, and unknown connections must not crowd them out.
 const HANDSHAKES_MAX: usize = 256;
 
@@ -86,11 +83,7 @@ impl MeshPort {
     ///
     /// # Errors
     /// A handler for gRPC is already registered.
-    pub fn open(parts: MeshPortParts) -> Result<Arc<Self>, ProtocolError> {
-        Self::with_hurry(parts, CancellationToken::new())
-    }
-
-    pub(super) fn with_hurry(mut parts: MeshPortParts, hurry: CancellationToken) -> Result<Arc<Self>, ProtocolError> {
+    pub(super) fn open(mut parts: MeshPortParts, hurry: CancellationToken) -> Result<Arc<Self>, ProtocolError> {
         let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
         let (tasks, control, metrics) = (parts.tasks.clone(), parts.control.clone(), parts.metrics.clone());
         parts.protocols.add_connections(Alpn::GRPC, move |stream, peer| {

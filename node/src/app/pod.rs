@@ -82,7 +82,7 @@ mod tests {
         fs::write(identity.join("evicted"), "")?;
         assert!(!rejoins(&old)?, "a restarted container");
         for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
-            fs::copy(causeway_control::testing::released::dir(release).join("data/pod"), dir.path().join("pod"))?;
+            fs::copy(causeway_control::testing::stored::dir(release).join("data/pod"), dir.path().join("pod"))?;
             assert!(!rejoins(&old)?, "the file of release {release}");
         }
         assert!(rejoins(&new)?);

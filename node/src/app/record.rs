@@ -10,12 +10,13 @@ use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::v1;
 
 use super::listeners::Bound;
+use super::mesh_port;
 use super::reach::Reach;
 use super::settings::Config;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::base::telemetry::traces::{inject, proposal};
-use crate::ingress::{mesh, stun};
+use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;
 
 /// The node's record; the control plane fills in its identity. `pin` is that of a self-signed certificate.
@@ -37,7 +38,7 @@ pub(super) fn node_record(
             latitude: region.latitude,
             longitude: region.longitude,
         }),
-        mesh_addr: mesh_addr(advertise, bound.get(mesh::LABEL)),
+        mesh_addr: mesh_addr(advertise, bound.get(mesh_port::LABEL)),
         relay: Some(v1::RelayEndpoint {
             host_name: advertise.host_name.clone(),
             ipv4: advertise.ipv4.clone(),

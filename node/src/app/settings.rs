@@ -27,7 +27,6 @@ use crate::server::{admission, certificates, http, listener};
 
 pub use environment::environment_overrides;
 pub use source::Source;
-pub(crate) use source::changed_fields;
 pub(super) use source::restart_keys;
 
 /// Declares the struct for the file and the one for the validated configuration, with one line per section.

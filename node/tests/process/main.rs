@@ -12,7 +12,7 @@ mod limits;
 mod operator;
 mod pebble;
 mod relay;
-mod released;
 mod startup;
 mod stock_metrics;
+mod stored;
 mod traces;

@@ -11,7 +11,7 @@ pub(crate) enum Reported {
 }
 
 impl Reported {
-    /// Classifies a node's refusal of a change by its message, because released nodes use one status code for every refusal.
+    /// Classifies a node's refusal of a change by its message, because nodes use one status code for every refusal.
     pub(crate) fn by_node(status: &tonic::Status) -> Self {
         if causeway_rpc::order::is_unauthorised(status.message()) { Self::Unauthorised } else { Self::Other }
     }
@@ -21,7 +21,7 @@ impl Reported {
         if last_error.ends_with("received fatal alert: CertificateRevoked") { Self::Evicted } else { Self::Other }
     }
 
-    /// Classifies a failed quicpipe registration. `RegisterError::Unreachable` is part of a released API, and carries only text.
+    /// Classifies a failed quicpipe registration. `RegisterError::Unreachable` carries only text.
     pub(crate) fn by_quicpipe(why: &str) -> Self {
         if why.contains("certificate") { Self::UntrustedCertificate } else { Self::Other }
     }

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 
 use causeway_proto::text::printable;
 use causeway_proto::tx3::Place;
-use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use crate::base::values::{ClientArg, number, parse_socket_address};
 use crate::client::connection::Global;
@@ -52,11 +52,11 @@ pub use fleet::Changes;
 pub(crate) use fleet::{
     ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
-pub(crate) use machine::{BirthArgs, DevAction, DevArgs, DevNode, LocalCommand, MeshKeyArgs, StateDir, StatusArgs};
+pub(crate) use machine::{DevAction, DevArgs, DevNode, LocalCommand, StatusArgs};
 pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
-pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
+pub(crate) use remote::{HereCommand, MachineCommand};
 pub(crate) use setup::{InitArgs, JoinArgs, TokenCommand};
 #[cfg(target_os = "linux")]
 pub(crate) use setup::{NodeArgs, Proxy};
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Cli::command().debug_assert();
-        help::lay_out(crate::cli::Cli::command()).debug_assert();
+        help::lay_out(Cli::command()).debug_assert();
         definition().debug_assert();
     }
 

@@ -264,11 +264,6 @@ impl Operator {
         Ok(status.details.and_then(|details| details.rollout))
     }
 
-    /// Replaces the underlying gRPC client.
-    pub(crate) fn with_client(self, client: OperatorClient<Channel>) -> Self {
-        Self { client, ..self }
-    }
-
     /// Sets the channel over which the client reaches the other gRPC services of the operator API.
     pub(crate) fn with_channel(self, channel: Channel) -> Self {
         Self { channel: Some(channel), ..self }

@@ -6,7 +6,7 @@ mod rules;
 use clap::ValueEnum;
 use serde::Serialize;
 
-pub use plan::{NoPlan, Plan};
+pub use plan::Plan;
 
 /// What a plan may do only if that is allowed by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]

@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_times_of_release_0_5_0_are_read() {
-        let stored = causeway_test_support::document("control/tests/released/0.5.0/manager/default.public.json");
+        let stored = causeway_test_support::document("control/tests/stored/0.5.0/manager/default.public.json");
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("default.public.json"), &stored).expect("written");
         let regions = PublicRegions::open(&dir.path().join("default.yaml"), None, &[]);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use causeway_ops::testing::Authority;
-use causeway_ops::testing::Role;
+use causeway_ops::internals::Authority;
+use causeway_ops::internals::Role;
 use causeway_rpc::wire::v1::operator_server::OperatorServer;
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
@@ -27,7 +27,7 @@ fn mesh_identity() -> (String, CertificateDer<'static>, PrivateKeyDer<'static>) 
     let uri = "causeway://node/0000000000000a01".try_into().expect("ia5");
     params.subject_alt_names = vec![rcgen::SanType::URI(uri)];
     let node = params.signed_by(&node_key, &issuer).expect("certificate");
-    let pem = causeway_ops::testing::certificate_pem(ca.der());
+    let pem = causeway_ops::internals::certificate_pem(ca.der());
     (pem, node.der().clone(), PrivateKeyDer::Pkcs8(node_key.serialize_der().into()))
 }
 

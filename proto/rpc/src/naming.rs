@@ -22,12 +22,9 @@ impl<'a> Named<'a> {
     /// The node that `summary` describes, or `None` if it has no record.
     #[must_use]
     pub fn of(summary: &'a v1::NodeSummary) -> Option<Self> {
-        Some(Self::of_record(summary.node.as_ref()?, summary.heard))
-    }
-
-    pub(crate) fn of_record(record: &'a v1::NodeRecord, heard: bool) -> Self {
+        let record = summary.node.as_ref()?;
         let region = record.region.as_ref().map_or("", |region| &region.code);
-        Self { id: NodeId(record.node_id), name: &record.name, region, heard }
+        Some(Self { id: NodeId(record.node_id), name: &record.name, region, heard: summary.heard })
     }
 }
 

@@ -5,8 +5,8 @@
 
 use crate::wire::v1::{self, LeaseKind};
 
-pub(crate) const LEAVES: &str = "leaves the fleet";
-pub(crate) const IS_REPLACED: &str = "makes room for its successor";
+const LEAVES: &str = "leaves the fleet";
+const IS_REPLACED: &str = "makes room for its successor";
 /// The prefix of a rollout's reason. The version follows it.
 const ROLLOUT: &str = "rollout of ";
 

@@ -7,6 +7,22 @@ use data_encoding::HEXLOWER;
 
 use crate::key::NodePublic;
 
+/// The bytes of a key: a DERP client key, a certificate digest, a session id, padded to 32 bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PresenceKey(pub [u8; 32]);
+
+impl From<NodePublic> for PresenceKey {
+    fn from(key: NodePublic) -> Self {
+        Self(*key.as_bytes())
+    }
+}
+
+impl fmt::Debug for PresenceKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&NodePublic::from_bytes(self.0), f)
+    }
+}
+
 /// The namespace of a key. Equal bytes in different key spaces are unrelated keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]

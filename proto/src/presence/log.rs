@@ -125,7 +125,6 @@ mod tests {
 
     use super::*;
     use crate::key::NodePublic;
-    use crate::presence::{Op, PresenceKey, pack_ops, unpack_known_ops, unpack_ops};
     use crate::testing::log_op;
 
     fn unpacked(packed: &[u8]) -> Result<Vec<LogOp>, UnpackError> {
@@ -146,21 +145,17 @@ mod tests {
             let packed = pack_log([op]);
             assert_eq!(packed, [[tag].as_slice(), &rest].concat());
             assert_eq!(unpacked(&packed), Ok(vec![op]));
-            assert_eq!(unpack_ops(&packed).map(|ops| pack_ops(&ops)), Ok(packed));
         }
     }
 
     #[test]
-    fn a_release_tells_its_space_to_those_who_know_spaces() {
+    fn a_release_keeps_its_key_space() {
         let release = |key| LogOp::Release { key, clock_us: 7, clean: true };
         let packed = pack_log([release(ClaimKey::session([1; 8])), release(NodePublic::from_bytes([1; 32]).into())]);
         assert_eq!(
             unpacked(&packed),
             Ok(vec![release(ClaimKey::session([1; 8])), release(NodePublic::from_bytes([1; 32]).into())])
         );
-        assert_eq!(unpack_ops(&packed), Err(UnpackError::Tag(0xc2)));
-        let client = Op::Release { key: PresenceKey([1; 32]), clock_us: 7, clean: true };
-        assert_eq!(unpack_known_ops(&packed), Ok(vec![None, Some(client)]));
     }
 
     proptest! {

@@ -34,7 +34,7 @@ use crate::limits::{
 };
 use crate::link::frame::{LinkDecoder, LinkFrame, encode as encode_link};
 use crate::network::{NAME_LEN_MAX, clean_name, key_prefix, names_in_line, resembles_key};
-use crate::presence::{LogOp, pack_log, pack_ops, unpack_log, unpack_ops};
+use crate::presence::{LogOp, pack_log, unpack_log};
 use crate::proxy_protocol::ProxyHeader;
 use crate::quicpipe::direct::{ADDRESSES_MAX, IDS_MAX, Reach};
 use crate::quicpipe::mesh::Record;
@@ -335,9 +335,6 @@ pub fn derp_map_yaml(data: &[u8]) {
 pub fn presence_ops(data: &[u8]) {
     if let Ok(Ok(ops)) = unpack_log(data).map(Iterator::collect::<Result<Vec<LogOp>, _>>) {
         assert_eq!(pack_log(&ops), data);
-    }
-    if let Ok(ops) = unpack_ops(data) {
-        assert_eq!(pack_ops(&ops), data);
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use causeway_ops::testing::ready::FleetNode;
+use causeway_ops::internals::ready::FleetNode;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::metrics::http_get;
 use parking_lot::Mutex;

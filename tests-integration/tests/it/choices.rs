@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::tx3::{ConnectError, Identity, Peer};
-use causeway_control::testing::released;
+use causeway_control::testing::stored;
 use causeway_proto::key::{MeshKey, NodePrivate};
 use causeway_tests_integration::cluster::{DEADLINE, wait_for};
 use causeway_tests_integration::files::write_private;
@@ -29,7 +29,7 @@ impl Server {
     /// With the data of a node of the last release that had no policy.
     fn upgraded() -> anyhow::Result<Self> {
         let server = Self(tempfile::tempdir()?);
-        released::copy(&released::dir("0.6.0/recovered"), server.0.path())?;
+        stored::copy(&stored::dir("0.6.0/recovered"), server.0.path())?;
         Ok(server)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use causeway_client::{Client, ClientBuilder, ClientEvent, ConnectionInfo, Event};
-use causeway_ops::testing::{FLAGS, Kind};
+use causeway_ops::internals::{FLAGS, Kind};
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::stun::message::{binding_request, parse_binding_response};
 use causeway_test_support::fixture;

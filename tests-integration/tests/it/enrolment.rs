@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::enrolment::{Channel, server_config};
-use causeway_ops::testing::ready::NodeReady;
+use causeway_ops::internals::ready::NodeReady;
 use causeway_proto::enrolment::{Message, Nonce};
 use causeway_proto::key::MeshKey;
 use causeway_tests_integration::cluster::wait_for;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use causeway_node::testing::inputs::FileConfig;
-use causeway_node::testing::inputs::{Declaration, Declared as _};
+use causeway_node::internals::FileConfig;
+use causeway_node::internals::{Declaration, Declared as _};
 use causeway_ops::Invocation;
 use causeway_proto::transfer::Code;
 use causeway_proto::units::Unit;
@@ -188,7 +188,7 @@ async fn every_file_option_refuses_what_is_no_such_file() -> anyhow::Result<()> 
     output_of(in_dir_of(&cluster, "sh")?.args(["-ec", PREPARE]))?;
     let all = [
         options("causeway", &Invocation::definition()),
-        options("causewayd", &causeway_node::testing::inputs::Cli::command()),
+        options("causewayd", &causeway_node::internals::Cli::command()),
         fields("", &FileConfig::DECLARATION),
     ];
     ensure!(all.iter().all(|found| found.len() >= 3), "{all:?}");
@@ -260,7 +260,7 @@ async fn the_reason_for_a_drain_stays_on_its_line() -> anyhow::Result<()> {
 
 #[test]
 fn every_size_and_rate_takes_a_unit() -> anyhow::Result<()> {
-    let parse = |set: String| causeway_node::testing::inputs::parse::<FileConfig>(Path::new(""), "", &[set]);
+    let parse = |set: String| causeway_node::internals::parse::<FileConfig>(Path::new(""), "", &[set]);
     let mut sets = vec![("admission.networks=[{ rate_bits_per_second = VALUE }]".to_owned(), Unit::BitsPerSecond)];
     for (name, section) in FileConfig::DECLARATION.sections {
         sets.extend(

@@ -6,7 +6,7 @@ pub(crate) mod remote;
 use std::process::Output;
 
 use causeway_client::{Trust, load_map};
-use causeway_control::testing::released;
+use causeway_control::testing::stored;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
@@ -172,7 +172,7 @@ async fn settings_of_a_fleet_are_kept_in_a_file_and_given_to_another() -> anyhow
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_release_1405f52_is_restored_whole() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &[]).await?;
-    let files = [released::dir("0.1.0+1405f52").join("backup.toml"), cluster.dir().join("backup.toml")];
+    let files = [stored::dir("0.1.0+1405f52").join("backup.toml"), cluster.dir().join("backup.toml")];
     let [old, new] = files.each_ref().map(|file| file.to_str().expect("a path"));
     cluster.causeway_json("a-1", &["cluster", "restore", old]).await?;
     cluster.causeway_json("a-1", &["cluster", "backup", new, "--without-key"]).await?;

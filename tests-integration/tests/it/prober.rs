@@ -52,7 +52,7 @@ pub(crate) async fn restart_with(cluster: &Cluster, node: &str, set: &str) -> an
 /// Leaves `a-1` with only a new mesh key, while the others still have the old one beside it.
 async fn rotate_halfway(cluster: &Cluster) -> anyhow::Result<()> {
     let next = cluster.dir().join("next.key");
-    causeway_ops::testing::write_atomically(&next, &MeshKey::generate().expose_hex(), 0o600)?;
+    causeway_ops::internals::write_atomically(&next, &MeshKey::generate().expose_hex(), 0o600)?;
     let set = async |node: &str, field: &str| {
         let config = cluster.node_dir(node).join("node.toml");
         let text = std::fs::read_to_string(&config)?;

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_ops::testing::Authority;
+use causeway_ops::internals::Authority;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;

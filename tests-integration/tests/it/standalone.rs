@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::{Connection, Event};
-use causeway_ops::testing::Authority;
+use causeway_ops::internals::Authority;
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::wait_for;

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::{ClientBuilder, Event, Trust, load_map};
-use causeway_ops::testing::FleetDir;
-use causeway_ops::testing::Identity;
+use causeway_ops::internals::FleetDir;
+use causeway_ops::internals::Identity;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;

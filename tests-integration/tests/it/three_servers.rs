@@ -9,7 +9,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_ops::testing::leash;
+use causeway_ops::internals::leash;
 use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::{PROBES, wait_for};
 use causeway_tests_integration::files::write_program;

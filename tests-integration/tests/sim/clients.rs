@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use causeway_control::presence::PresenceView;
-use causeway_node::testing::parts::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
+use causeway_node::internals::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};

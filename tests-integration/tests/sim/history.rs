@@ -154,7 +154,11 @@ impl World {
     pub(crate) fn write_secret(&mut self, machine: usize) {
         let (secrets, number) = (self.process(machine).unwrap().handles.tx3_identities.clone(), self.history.secrets.len());
         if number < SECRETS_MAX {
-            self.write(machine, |history| &mut history.secrets, async move { secrets.put(&secret(number), None).await.is_ok() });
+            self.write(
+                machine,
+                |history| &mut history.secrets,
+                async move { secrets.store(&secret(number), None).await.is_ok() },
+            );
         }
     }
 

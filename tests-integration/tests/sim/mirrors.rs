@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use causeway_control::presence::view::feed::{Change, Feed, FeedEnded, Scope};
+use causeway_control::presence::feed::{Change, Feed, FeedEnded, Scope};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, KeySpace, Rank};
 use futures::FutureExt;

@@ -7,6 +7,7 @@ use causeway_control::testing::sim::{self, is_rebuilding};
 use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use futures::FutureExt;
 use rand::seq::IndexedRandom;
@@ -165,18 +166,23 @@ impl World {
         let may_hold_lease = !self.operator.drained.insert(id);
         let unavailable = voters.iter().flatten().copied().find(|voter| *voter != id && self.is_unavailable(*voter));
         let disturbed_at = self.disturbed_at;
-        self.command(machine, "node drain".to_owned(), async move { admin.take_lease("test").await }, move |world, reply| {
-            let is_unchanged = world.disturbed_at == disturbed_at
-                && world.process(machine).is_some_and(|process| sim::voter_sets(&process.handles) == voters);
-            let is_unsafe = reply.is_ok() && is_unchanged && !may_hold_lease && voters.iter().any(|set| set.contains(&id));
-            let other = unavailable.filter(|_| is_unsafe);
-            invariant!(
-                other.is_none(),
-                "truthful status: the voter n{machine} may be drained, but {} is unavailable",
-                other.unwrap()
-            );
-            Ok(())
-        })
+        self.command(
+            machine,
+            "node drain".to_owned(),
+            async move { admin.take_lease_for(Reason::Maintenance("test")).await },
+            move |world, reply| {
+                let is_unchanged = world.disturbed_at == disturbed_at
+                    && world.process(machine).is_some_and(|process| sim::voter_sets(&process.handles) == voters);
+                let is_unsafe = reply.is_ok() && is_unchanged && !may_hold_lease && voters.iter().any(|set| set.contains(&id));
+                let other = unavailable.filter(|_| is_unsafe);
+                invariant!(
+                    other.is_none(),
+                    "truthful status: the voter n{machine} may be drained, but {} is unavailable",
+                    other.unwrap()
+                );
+                Ok(())
+            },
+        )
     }
 
     pub(crate) fn evict_machine(&mut self, machine: usize) -> bool {
@@ -187,8 +193,7 @@ impl World {
     pub(crate) fn evict(&mut self, machine: usize, node: NodeId) -> bool {
         let (admin, name) = (self.process(machine).unwrap().handles.admin.clone(), format!("node evict {node}"));
         *self.operator.evictions.entry(node).or_default() += 1;
-        let evict =
-            async move { admin.evict_accepting(&node.to_string(), EvictionCost { alive: true, lose_quorum: false }).await };
+        let evict = async move { admin.evict_node(&node.to_string(), EvictionCost { alive: true, lose_quorum: false }).await };
         self.command(machine, name, evict, move |world, reply| {
             if matches!(reply, Err(AdminError::Refused(_) | AdminError::NotFound(_) | AdminError::Invalid(_))) {
                 *world.operator.evictions.entry(node).or_default() -= 1;

@@ -66,9 +66,9 @@ impl Secrets {
     /// Stores a secret, unless one of this kind exists. Any node may call this.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] if one exists, otherwise as [`Self::put`].
+    /// [`AdminError::Refused`] if one exists, otherwise as [`Self::store`].
     pub async fn put_first(&self, secret: &Secret) -> Result<(), AdminError> {
-        self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await.map_err(AdminError::without_retry)
+        self.fleet.change(Change::FirstSecret(self.sealed(secret)), None).await
     }
 
     /// Stores a secret, replacing any of the same name, and waits briefly for this node to apply the change.

@@ -13,7 +13,7 @@ async fn a_standalone_node_forms_its_own_fleet_and_an_evicted_one_stops() {
     all_healthy(&nodes).await;
     nodes[0].claim(key(6));
     eventually("a committed claim", async || nodes[0].committed(key(6)).await.is_some_and(|claims| claims.len() == 1)).await;
-    nodes[0].handles.admin.evict("a1").await.unwrap();
+    nodes[0].handles.admin.evict_node("a1", ANY_COST).await.unwrap();
     let mut fatal = nodes[0].handles.fatal.clone();
     tokio::time::timeout(PATIENCE, fatal.wait_for(|fatal| *fatal == Some(Fatal::Evicted))).await.unwrap().unwrap();
     nodes.into_iter().for_each(|node| drop(node.kill()));
@@ -34,7 +34,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
     let mut open = v1::watch_client::WatchClient::new(channel.clone()).follow(follow.clone()).await.unwrap().into_inner();
     open.message().await.unwrap().expect("a hello");
     // Only voters may change the fleet's membership.
-    let refused = nodes[2].handles.admin.evict("b1").await.unwrap_err().to_string();
+    let refused = nodes[2].handles.admin.evict_node("b1", ANY_COST).await.unwrap_err().to_string();
     assert!(["does not vote", "node `a1`", "node `b1`", "node `d1`"].iter().all(|part| refused.contains(part)), "{refused}");
     let leader = NodeId(nodes[0].cluster().leader);
     let to_leader = nodes[2].handles.peers.channel(leader, crate::ChannelUse::Fleet).unwrap();
@@ -50,7 +50,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
     other_voter.handles.admin.set_map_settings(settings.clone(), false).await.unwrap();
     eventually("the settings at every node", async || nodes.iter().all(|node| node.handles.admin.map_settings() == settings))
         .await;
-    other_voter.handles.admin.evict("c1").await.unwrap();
+    other_voter.handles.admin.evict_node("c1", ANY_COST).await.unwrap();
     let ended = async { while let Ok(Some(_)) = open.message().await {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the open stream is cut within 5 s");
     // Its own follower may have replaced that stream already. What matters is that the node stays out permanently.

@@ -12,7 +12,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     let asked = v1::InitClusterRequest { voters: ["a1", "a2", "b1"].map(str::to_owned).to_vec(), ..init(4) };
     nodes[0].handles.admin.form_fleet(asked).await.unwrap();
     all_healthy(&nodes).await;
-    let ask = async |node: &TestNode| node.handles.admin.take_lease("a new disk").await;
+    let ask = async |node: &TestNode| node.handles.admin.take_lease_for(Reason::Maintenance("a new disk")).await;
     let holders = |node: &TestNode| node.cluster().leases.iter().map(|lease| NodeId(lease.node_id)).collect::<Vec<_>>();
     let [a1, a2, b1, b2] = &nodes[..] else { panic!("four nodes") };
 
@@ -41,7 +41,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     eventually("the end of a lease", async || holders(b1) == [a1.id()]).await;
     assert!(matches!(ask(b1).await, Err(AdminError::Refused(why)) if why.contains("at most one voter")));
     assert_eq!(ask(b2).await, Ok(()));
-    a1.handles.admin.evict(&b2.id().to_string()).await.unwrap();
+    a1.handles.admin.evict_node(&b2.id().to_string(), ANY_COST).await.unwrap();
     eventually("the end with its node", async || holders(a2) == [a1.id()]).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

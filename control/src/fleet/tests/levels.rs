@@ -26,7 +26,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
         assert!(!node.handles.status.may(Feature::RulesBeforeLog));
     }
     let id_of_b1 = nodes[1].id();
-    let raise = async |node: &TestNode| node.handles.admin.raise_feature_level().await;
+    let raise = async |node: &TestNode| node.handles.admin.raise_level().await;
     let refusal = async |node: &TestNode| raise(node).await.expect_err("not everybody knows it").to_string();
 
     // Simulate a release that advertises no level.

@@ -17,7 +17,7 @@ async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_t
     own[1..].iter().for_each(|node| assert!(node.handles.mesh_keys.take_up(&old, Some(&new))));
     // The node stays a member until it is evicted. After that, the rotation no longer waits for it.
     eventually("the last one is named", async || warned(&own[0], "is not known to node `d1` yet")).await;
-    own[0].handles.admin.evict("d1").await.unwrap();
+    own[0].handles.admin.evict_node("d1", ANY_COST).await.unwrap();
     for node in own {
         eventually("the next key is in use everywhere", async || warned(node, "every node uses the next mesh key")).await;
     }

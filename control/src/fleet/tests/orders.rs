@@ -47,7 +47,7 @@ async fn formed(fleet: &mut TestFleet, operators: &Operators) -> Vec<TestNode> {
 }
 
 async fn raise_level(nodes: &[TestNode]) {
-    eventually("the level", async || nodes[0].handles.admin.raise_feature_level().await.is_ok()).await;
+    eventually("the level", async || nodes[0].handles.admin.raise_level().await.is_ok()).await;
     eventually("it everywhere", async || nodes.iter().all(|node| node.handles.status.may(crate::Feature::SignedChanges))).await;
 }
 
@@ -99,10 +99,16 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     // The signature covers the typed name, whichever node the forwarder resolves it to.
     let evict =
         |even_if_alive| Wish::EvictNode(v1::EvictNodeRequest { node: "c1".to_owned(), even_if_alive, ..Default::default() });
-    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(false), now))).evict("c1").await, "a different change");
-    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict("a1").await, "a different change");
+    refused(
+        b1.handles.admin.signed(Some(sign(b1, &alice, evict(false), now))).evict_node("c1", ANY_COST).await,
+        "a different change",
+    );
+    refused(
+        b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict_node("a1", ANY_COST).await,
+        "a different change",
+    );
     assert_eq!(a1.cluster().nodes.len(), 3);
-    b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict("c1").await.unwrap();
+    b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict_node("c1", ANY_COST).await.unwrap();
     eventually("the eviction", async || a1.cluster().nodes.len() == 2).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
@@ -120,7 +126,7 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     eventually("signatures are asked for", async || access(a1, &alice, demand.clone()).await.is_ok()).await;
     eventually("it everywhere", async || nodes.iter().all(|node| node.cluster().signed_changes)).await;
     refused(a1.handles.admin.set_map_settings(settings(60), false).await, "--cert FILE --key FILE");
-    refused(a1.handles.admin.take_lease("a new disk").await, "--cert FILE --key FILE");
+    refused(a1.handles.admin.take_lease_for(Reason::Maintenance("a new disk")).await, "--cert FILE --key FILE");
     let drain = v1::Drain { why: "a new disk".to_owned(), ..v1::Drain::default() };
     let wish = Wish::DrainNode(v1::DrainNodeRequest { node: "b1".to_owned(), drain: Some(drain.clone()) });
     let signed = Some(sign(b1, &alice, wish, Duration::ZERO));
@@ -130,7 +136,7 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
         "it was changed on the way"
     );
     refused(b1.handles.admin.signed(signed.clone()).take_lease_for(Reason::Leave).await, "for a different change");
-    b1.handles.admin.signed(signed).take_lease("a new disk").await.unwrap();
+    b1.handles.admin.signed(signed).take_lease_for(Reason::Maintenance("a new disk")).await.unwrap();
     let leave = Wish::DrainNode(v1::DrainNodeRequest { node: "b1".to_owned(), drain: Some(Reason::Leave.into()) });
     b1.handles.usability.say(Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() });
     b1.handles.admin.signed(Some(sign(b1, &alice, leave, Duration::ZERO))).take_lease_for(Reason::Leave).await.unwrap();

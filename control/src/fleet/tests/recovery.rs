@@ -77,7 +77,7 @@ async fn the_voters_that_a_recovery_gave_up_cannot_keep_its_survivor_from_starti
         nodes.push(fleet.restart(killed).await);
     }
     eventually("the old majority evicts the survivor", async || {
-        drop(nodes[0].handles.admin.evict(&id).await);
+        drop(nodes[0].handles.admin.evict_node(&id, ANY_COST).await);
         nodes.iter().all(|node| node.handles.admin.was_evicted(&id))
     })
     .await;

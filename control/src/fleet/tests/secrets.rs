@@ -52,12 +52,12 @@ async fn the_first_secret_is_kept_whoever_offers_it_and_further_ones_by_voters()
         eventually("the same everywhere", async || known(node) == [first.clone()]).await;
     }
 
-    let learner = nodes[1].handles.tx3_identities.put(&secret("second"), None).await.unwrap_err().to_string();
+    let learner = nodes[1].handles.tx3_identities.store(&secret("second"), None).await.unwrap_err().to_string();
     assert!(learner.contains("run the command at node `a1`"), "{learner}");
     let voter = &nodes[0].handles.tx3_identities;
-    voter.put(&secret("second"), None).await.unwrap();
+    voter.store(&secret("second"), None).await.unwrap();
     eventually("both, in order", async || known(&nodes[2]) == [first.as_str(), "second"]).await;
-    voter.remove(first, None).await.unwrap();
+    voter.delete(first, None).await.unwrap();
     eventually("one of them", async || known(&nodes[2]) == ["second"]).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
     assert!(["a1", "b1", "c1"].iter().all(|name| !shows(&fleet.data_dir(name))));

@@ -80,7 +80,7 @@ async fn voters_that_were_given_up_keep_their_links_until_they_rejoin_or_are_evi
     }
     assert!(nodes[2].handles.admin.rejoin(true).unwrap_err().to_string().contains("nothing to rejoin"));
 
-    nodes[2].handles.admin.evict("b1").await.unwrap();
+    nodes[2].handles.admin.evict_node("b1", ANY_COST).await.unwrap();
     eventually("the exit", async || *nodes[1].handles.fatal.borrow() == Some(Fatal::Evicted)).await;
     assert!(!nodes[2].handles.view.has_valid_claim(&key(2)));
     let evicted = nodes.remove(1).kill();
@@ -216,11 +216,11 @@ async fn a_rejoin_discards_the_changes_that_a_restored_voter_lacks() {
 async fn an_evicted_seed_that_refuses_a_member_neither_stops_nor_freezes_it() {
     let (mut fleet, mut nodes) = formed(&[("a1", 1), ("b1", 2)]).await;
     let evicted = nodes.pop().unwrap().kill();
-    nodes[0].handles.admin.evict("b1").await.unwrap();
+    nodes[0].handles.admin.evict_node("b1", ANY_COST).await.unwrap();
     let (id, member) = (nodes[0].id(), nodes.remove(0).kill());
     let evicted = fleet.restart(evicted).await;
     recover(&evicted).await;
-    eventually("the counter-eviction", async || evicted.handles.admin.evict(&id.to_string()).await.is_ok()).await;
+    eventually("the counter-eviction", async || evicted.handles.admin.evict_node(&id.to_string(), ANY_COST).await.is_ok()).await;
     fleet.seeds = vec![evicted.addr.to_string()];
     let nodes = [fleet.restart(member).await, evicted];
     assert!(nodes[0].finds(Code::FleetSplit).await.contains("evicted each other"));
@@ -237,7 +237,7 @@ async fn a_lone_survivor_neither_yields_to_an_empty_fleet_nor_rejoins_it() {
     let (mut fleet, mut nodes) = formed(&[("a1", 1), ("b1", 2)]).await;
     set_derp_map(&nodes, settings(77)).await;
     let evicted = nodes.pop().unwrap().kill();
-    nodes[0].handles.admin.evict("b1").await.unwrap();
+    nodes[0].handles.admin.evict_node("b1", ANY_COST).await.unwrap();
     let survivor = nodes.remove(0).kill();
     fs::remove_dir_all(fleet.data_dir("b1")).unwrap();
     fleet.seeds.clear();

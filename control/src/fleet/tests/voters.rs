@@ -32,7 +32,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let (careful, nothing) = (|node: &TestNode| node.handles.admin.clone(), EvictionCost::default());
-    let why = refused(careful(&nodes[0]).evict_accepting("b1", nothing).await);
+    let why = refused(careful(&nodes[0]).evict_node("b1", nothing).await);
     assert!(why.contains("is running") && why.ends_with("To proceed, add --even-if-alive"), "{why}");
 
     // Rebuild each machine in turn, without an operator's help.
@@ -53,7 +53,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
         assert!(told.iter().all(|part| both.contains(part)), "{both}");
         let problems = nodes[0].cluster().problems;
         assert!(problems.iter().any(|problem| problem.ends_with(&format!("(`causeway node evict {lost}`)"))), "{problems:?}");
-        careful(&nodes[0]).evict_accepting(&lost.to_string(), nothing).await.unwrap();
+        careful(&nodes[0]).evict_node(&lost.to_string(), nothing).await.unwrap();
         nodes.push(rebuilt);
         all_healthy(&nodes).await;
     }
@@ -61,7 +61,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     // While one of three voters is down, no other may be removed.
     let gone = nodes.pop().unwrap().kill();
     eventually("the loss is told", async || nodes[0].cluster().voters_unreachable.len() == 1).await;
-    let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, nothing).await);
+    let why = refused(careful(&nodes[0]).evict_node(&nodes[1].name, nothing).await);
     let told = [
         "2 of the 3 voters are needed, and of the others 1 is available",
         "`causeway cluster voters a1`",
@@ -69,11 +69,11 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     ];
     assert!(told.iter().all(|part| why.contains(part)), "{why}");
     let alive = EvictionCost { alive: true, ..nothing };
-    assert!(refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await).ends_with("add --lose-quorum"));
-    careful(&nodes[0]).evict_accepting(&gone.name, nothing).await.unwrap();
+    assert!(refused(careful(&nodes[0]).evict_node(&nodes[1].name, alive).await).ends_with("add --lose-quorum"));
+    careful(&nodes[0]).evict_node(&gone.name, nothing).await.unwrap();
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1]]).await;
     assert!(nodes[0].cluster().warnings.iter().any(|warning| warning.contains("2 nodes vote")));
-    let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await);
+    let why = refused(careful(&nodes[0]).evict_node(&nodes[1].name, alive).await);
     assert!(why.contains("2 of the 2 voters are needed, and of the others 1 is available"), "it could not be voted out: {why}");
     // Two voters are no safer than one, so the next node that joins becomes the third.
     nodes.push(fleet.start("d1", 4).await);
@@ -103,7 +103,7 @@ async fn the_fleet_finds_its_voters_by_itself_and_replaces_those_that_are_lost()
         let old = nodes.iter().position(|node| node.id() == leader).unwrap();
         nodes.remove(old).kill();
         eventually_vote(&nodes[0], &[&nodes[0], &nodes[1], &nodes[2]]).await;
-        nodes[0].handles.admin.evict_accepting(&leader.to_string(), EvictionCost::default()).await.unwrap();
+        nodes[0].handles.admin.evict_node(&leader.to_string(), EvictionCost::default()).await.unwrap();
     }
     all_healthy(&nodes).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
@@ -177,7 +177,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
     assert!(warnings.len() == 1 && warnings[0].contains("`a1` is the only voter"), "{warnings:?}");
     assert!(warnings[0].contains("3 nodes will vote automatically"), "{warnings:?}");
     assert!(warnings[0].ends_with("If this warning stays, run `causeway cluster voters a1,b1,c1`"), "{warnings:?}");
-    let only = refused(nodes[0].handles.admin.evict_accepting("a1", EvictionCost { alive: true, lose_quorum: false }).await);
+    let only = refused(nodes[0].handles.admin.evict_node("a1", EvictionCost { alive: true, lose_quorum: false }).await);
     assert!(only.contains("it is the only voter"), "{only}");
 
     for same in [asked(&[], "", b""), asked(&["a1"], "open", b"ca"), asked(&[&nodes[0].id().to_string()], "", b"")] {
@@ -263,7 +263,7 @@ async fn of_two_evictions_at_once_that_together_cost_the_majority_one_is_refused
     let leader = NodeId(nodes[0].cluster().leader);
     let (leader, others): (Vec<&TestNode>, Vec<&TestNode>) = nodes.iter().partition(|node| node.id() == leader);
     let alive = EvictionCost { alive: true, lose_quorum: false };
-    let evict = async |node: &TestNode| leader[0].handles.admin.clone().evict_accepting(&node.name, alive).await;
+    let evict = async |node: &TestNode| leader[0].handles.admin.clone().evict_node(&node.name, alive).await;
     let (one, other) = tokio::join!(evict(others[0]), evict(others[1]));
     let refusal = refused(if one.is_ok() { other } else { one.and(other) });
     assert!(refusal.contains("would leave the fleet without a quorum"), "{refusal}");
@@ -284,10 +284,10 @@ async fn a_node_that_only_others_hear_is_not_taken_for_dead() {
     let tells = |input| view.ingest_watch(witness, Epoch(1), input, Instant::now()).unwrap();
     tells(WatchInput::Hello { boot_id: BootId([7; 16]) });
     tells(WatchInput::Heartbeat { hears: vec![id] });
-    let why = refused(nodes[0].handles.admin.evict_accepting("b1", EvictionCost::default()).await);
+    let why = refused(nodes[0].handles.admin.evict_node("b1", EvictionCost::default()).await);
     assert!(why.contains("is running (reachable through node 0000000000000007, but not directly)"), "{why}");
     tells(WatchInput::Heartbeat { hears: vec![] });
-    assert_eq!(nodes[0].handles.admin.evict_accepting("b1", EvictionCost::default()).await, Ok(id));
+    assert_eq!(nodes[0].handles.admin.evict_node("b1", EvictionCost::default()).await, Ok(id));
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
@@ -306,7 +306,7 @@ async fn whoever_has_the_leader_evicted_is_told_that_it_is_done() {
         leader.kill()
     };
     let name = id.to_string();
-    let (evicted, _) = tokio::join!(nodes[0].handles.admin.evict(&name), ending);
+    let (evicted, _) = tokio::join!(nodes[0].handles.admin.evict_node(&name, ANY_COST), ending);
     assert_eq!(evicted, Ok(id));
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1]]).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
@@ -320,7 +320,7 @@ async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
     all_healthy(&nodes).await;
     let killed = nodes.pop().unwrap().kill();
     eventually("its silence", async || !nodes[0].cluster().healthy).await;
-    nodes[0].handles.admin.evict_accepting("b1", EvictionCost::default()).await.unwrap();
+    nodes[0].handles.admin.evict_node("b1", EvictionCost::default()).await.unwrap();
     let start = async |seeds: Vec<String>| {
         let began = Instant::now();
         loop {

@@ -72,7 +72,7 @@ async fn a_voter_with_a_damaged_log_keeps_its_links_and_evictions_and_follows_a_
     nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
     all_healthy(&nodes).await;
     let evicted = nodes.remove(2).kill();
-    nodes[0].handles.admin.evict_accepting("c1", EvictionCost { alive: true, lose_quorum: false }).await.unwrap();
+    nodes[0].handles.admin.evict_node("c1", EvictionCost { alive: true, lose_quorum: false }).await.unwrap();
     all_healthy(&nodes).await;
     let (killed, _) = fleet.damage(nodes.remove(0)).await;
 

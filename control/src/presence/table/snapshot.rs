@@ -106,6 +106,7 @@ impl TableSnapshot {
     }
 
     /// All claims of one owner, sorted by key.
+    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn claims_of(&self, node: NodeId) -> Vec<LogOp> {
         let packed = node.0.to_be_bytes();

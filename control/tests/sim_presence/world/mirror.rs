@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use causeway_control::presence::PresenceView;
-use causeway_control::presence::view::feed::{Change, ChangedClaim, Feed, FeedEnded, Scope};
+use causeway_control::presence::feed::{Change, ChangedClaim, Feed, FeedEnded, Scope};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::ClaimKey;
 use futures::FutureExt;

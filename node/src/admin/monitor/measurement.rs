@@ -33,8 +33,8 @@ const ADVERTISED_SHARE: f64 = 0.8;
 /// Measures the connection. `None` if it closes meanwhile.
 pub(super) async fn measure(registry: &Registry, connection: &ClientConnection) -> Option<Measurement> {
     let traffic = connection.traffic();
-    let backlog_drops = || dropped(&traffic.drops, DropReason::SENDER_BACKLOG);
-    let queue_drops = || dropped(connection.outbox().drops(), DropReason::QueueHead.label());
+    let backlog_drops = || dropped(&traffic.drops, DropReason::SenderBacklog);
+    let queue_drops = || dropped(connection.outbox().drops(), DropReason::QueueHead);
 
     let socket_before = Sockets::read().await.of(connection);
     let started = Instant::now();
@@ -65,8 +65,8 @@ pub(super) async fn measure(registry: &Registry, connection: &ClientConnection) 
     })
 }
 
-fn dropped(counts: &DropCounts, reason: &str) -> u64 {
-    counts.by_label().remove(reason).unwrap_or(0)
+fn dropped(counts: &DropCounts, reason: DropReason) -> u64 {
+    counts.by_label().remove(reason.label()).unwrap_or(0)
 }
 
 /// Pings the client throughout `window`. Takes that long even if the client cannot be pinged.

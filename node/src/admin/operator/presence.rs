@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use causeway_control::presence::view::feed::{Change, Feed, FeedEnded, Scope};
+use causeway_control::presence::feed::{Change, Feed, FeedEnded, Scope};
 use causeway_control::presence::{Candidate, PresenceCounts};
 use causeway_control::{CommittedClaim, NodeSet};
 use causeway_proto::id::NodeId;

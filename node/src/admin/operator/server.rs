@@ -24,7 +24,6 @@ use tonic::transport::Server;
 
 use crate::base::lifecycle::tasks::grace_over;
 use crate::base::telemetry::grpc::TraceLayer;
-use crate::base::telemetry::grpc_status::RecordStatusLayer;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use authorize::AuthorizeLayer;
@@ -35,9 +34,6 @@ use connection::Connection;
 use limits::{CALLS_MAX, Limits};
 pub use port::OperatorPort;
 pub use socket::{OperatorSocket, SocketError};
-
-// The name that this type had in release 96b31bc.
-pub use OperatorServer as OperatorDoor;
 
 /// Accepted connections that wait for the server.
 const ACCEPT_QUEUE: usize = 32;
@@ -70,15 +66,7 @@ impl std::fmt::Debug for OperatorServer {
 
 impl OperatorServer {
     /// Returns the server, and the future that must be run to serve its connections.
-    pub fn new(
-        routes: Routes,
-        metrics: IngressMetrics,
-        cancel: CancellationToken,
-    ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        Self::with_hurry(routes, metrics, cancel, CancellationToken::new())
-    }
-
-    pub(crate) fn with_hurry(
+    pub(crate) fn new(
         routes: Routes,
         metrics: IngressMetrics,
         cancel: CancellationToken,
@@ -93,7 +81,6 @@ impl OperatorServer {
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .layer(TraceLayer::STARTS)
-            .layer(RecordStatusLayer)
             .layer(AuthorizeLayer { limits })
             .add_routes(routes)
             .serve_with_incoming_shutdown(ReceiverStream::new(incoming), cancel.clone().cancelled_owned());

@@ -174,12 +174,7 @@ impl Enforcer {
         let enforced = stored.unwrap_or_else(|why| Enforced::lost(why, local));
         enforced.rules.admission.keep_deny_lists(data_dir);
         let enforcer = Arc::new(Self {
-            admission: Policy::with_networks(
-                &enforced.rules.admission,
-                Arc::clone(clients.networks()),
-                runtime.clone(),
-                tasks.clone(),
-            ),
+            admission: Policy::new(&enforced.rules.admission, Arc::clone(clients.networks()), runtime.clone(), tasks.clone()),
             store,
             others: OtherNodes::new(control),
             usage: OnceLock::new(),

@@ -259,7 +259,7 @@ fn the_usage_of_each_release_is_read() {
 }
 
 fn read_usage_of(release: &str) {
-    let (dir, release) = (tempfile::tempdir().unwrap(), causeway_control::testing::released::dir(release));
+    let (dir, release) = (tempfile::tempdir().unwrap(), causeway_control::testing::stored::dir(release));
     let file = dir.path().join("usage.redb");
     fs::copy(release.join("data/usage.redb"), &file).unwrap();
     let reported: serde_json::Value = serde_json::from_slice(&fs::read(release.join("usage.json")).unwrap()).unwrap();

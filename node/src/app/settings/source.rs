@@ -81,8 +81,8 @@ fn is_live(path: &str) -> bool {
 }
 
 /// TOML paths of the fields in which two configurations differ.
-pub(crate) fn changed_fields<T: serde::Serialize>(old: &T, new: &T) -> Vec<String> {
-    let table = |file: &T| toml::Value::try_from(file).unwrap_or_else(|_| toml::Value::Table(toml::Table::new()));
+fn changed_fields(old: &FileConfig, new: &FileConfig) -> Vec<String> {
+    let table = |file: &FileConfig| toml::Value::try_from(file).unwrap_or_else(|_| toml::Value::Table(toml::Table::new()));
     let mut changed = Vec::new();
     compare(None, Some(&table(old)), Some(&table(new)), &mut changed);
     changed

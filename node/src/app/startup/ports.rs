@@ -27,7 +27,7 @@ impl Startup<'_> {
     pub(super) async fn operator_server(&self, parts: OperatorParts, control: &Handles) -> anyhow::Result<OperatorPort> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
         let routes = OperatorService::routes(parts).await?;
-        let (server, serve) = OperatorServer::with_hurry(routes, self.metrics.clone(), tasks.cancel.clone(), self.hurry.clone());
+        let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.cancel.clone(), self.hurry.clone());
         tasks.spawn_on(runtime, serve);
         let (path, cancel) = (self.config.operator.socket.clone(), tasks.cancel.clone());
         let socket = match OperatorSocket::bind(&path) {
@@ -49,7 +49,7 @@ impl Startup<'_> {
 
     pub(super) fn mesh_port(&self, control: &Handles, routes: Routes, protocols: Protocols) -> anyhow::Result<Arc<MeshPort>> {
         let node = &self.config.node;
-        Ok(MeshPort::with_hurry(
+        Ok(MeshPort::open(
             MeshPortParts {
                 tls: Arc::clone(&control.mesh_tls),
                 enrolment: EnrolmentResponder::new(&node.name, incarnation(&node.data_dir), control.mesh_keys.clone())?,

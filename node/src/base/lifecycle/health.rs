@@ -124,17 +124,12 @@ impl Health {
         matches!(self.stance.get(), Stance::Standby(reason) if self.not_ready_because() == [reason])
     }
 
-    /// Adds a condition that degrades the service but leaves the node ready.
-    pub fn add_warning(&self, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        self.add_check(Code::NodeWarning, condition);
-    }
-
-    /// As [`Self::add_warning`], for a condition whose messages all have this code.
+    /// Adds a condition that degrades the service but leaves the node ready. Its messages all have this code.
     pub(crate) fn add_check(&self, code: Code, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         self.add_findings(move || condition().into_iter().map(|warning| code.of_fleet(warning)).collect());
     }
 
-    /// As [`Self::add_warning`], for a check that chooses the codes and severities itself. A failure makes the fleet
+    /// As [`Self::add_check`], for a check that chooses the codes and severities itself. A failure makes the fleet
     /// unhealthy, but the node keeps serving.
     pub(crate) fn add_findings(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
         self.warnings.write().push(Box::new(check));
@@ -146,25 +141,13 @@ impl Health {
         self.add_findings(move || Vec::from_iter(job.finding()));
     }
 
-    /// The current warnings: problems that degrade the service, and reasons other than faults for which new clients are refused.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        messages(self.warning_findings())
-    }
-
-    /// The findings behind [`Self::warnings`].
+    /// Problems that degrade the service, and reasons other than faults for which new clients are refused.
     pub(crate) fn warning_findings(&self) -> Vec<Finding> {
         let transient = self.findings(|cause| cause.keeps_clients_out() && !cause.is_fault());
         self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect()
     }
 
     /// Faults that clients see if they connect directly, and that a proxy in front may hide.
-    #[must_use]
-    pub fn doubts(&self) -> Vec<String> {
-        messages(self.doubt_findings())
-    }
-
-    /// The findings behind [`Self::doubts`].
     pub(crate) fn doubt_findings(&self) -> Vec<Finding> {
         self.findings(|cause| cause == Cause::UnseenCertificate)
     }
@@ -204,12 +187,6 @@ impl Health {
     }
 
     /// The faults that must be fixed before clients can use the node.
-    #[must_use]
-    pub fn faults_for_clients(&self) -> Vec<String> {
-        messages(self.fault_findings())
-    }
-
-    /// The findings behind [`Self::faults_for_clients`].
     pub(crate) fn fault_findings(&self) -> Vec<Finding> {
         self.findings(|cause| cause.keeps_clients_out() && cause.is_fault())
     }
@@ -233,12 +210,8 @@ impl Health {
     }
 
     fn reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
-        messages(self.findings(of))
+        self.findings(of).into_iter().map(|finding| finding.message).collect()
     }
-}
-
-fn messages(findings: Vec<Finding>) -> Vec<String> {
-    findings.into_iter().map(|finding| finding.message).collect()
 }
 
 #[cfg(test)]
@@ -264,14 +237,11 @@ mod tests {
         health.add(Cause::Fleet, || vec!["no quorum".into()]);
         health.add(Cause::UnseenCertificate, || vec!["expired behind a proxy".into()]);
         assert!(health.lets_clients_in());
-        assert_eq!(health.doubts(), ["expired behind a proxy"]);
         assert_eq!(health.doubt_findings(), [Code::CertificateDoubtful.of_fleet("expired behind a proxy".into())]);
         health.add(Cause::Full, || vec!["full".into()]);
-        assert!(!health.lets_clients_in() && health.faults_for_clients().is_empty());
-        assert_eq!(health.warnings(), ["full"]);
+        assert!(!health.lets_clients_in() && health.fault_findings().is_empty());
         assert_eq!(health.warning_findings(), [Code::NodeFull.of_fleet("full".into())]);
         health.add(Cause::Certificate, || vec!["expired".into()]);
-        assert_eq!(health.faults_for_clients(), ["expired"]);
         assert_eq!(health.fault_findings(), [Code::CertificateUnusable.of_fleet("expired".into())]);
         assert_eq!(health.not_ready_because().len(), 4);
     }

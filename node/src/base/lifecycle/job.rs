@@ -1,7 +1,6 @@
 //! Tracks a background job that retries by itself, and raises a warning while it keeps failing.
 
 use std::fmt::Display;
-use std::panic::UnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +19,6 @@ pub(crate) struct Job {
     grace: Duration,
     outage: Arc<Mutex<Outage>>,
 }
-
-// Public types that contain a `Job` were released as `UnwindSafe`, and must stay so. This is sound, because a panic cannot leave
-// an outage half recorded.
-impl UnwindSafe for Job {}
 
 impl Job {
     /// A job that needs only this machine.

@@ -1,16 +1,20 @@
-//! A span for each traced gRPC request, in the trace of its caller.
+//! A span for each traced gRPC request, in the trace of its caller. It records the status, and ends with the response.
 
-use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use http::Request;
-use opentelemetry::trace::TraceContextExt;
+use bytes::Bytes;
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
+use opentelemetry::trace::{Status, TraceContextExt};
+use tonic::Code;
+use tonic::body::Body;
 use tonic::service::Routes;
-use tower::{Layer, Service};
+use tower::{BoxError, Layer, Service};
 use tracing::Instrument;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-use super::grpc_status::RecordStatusLayer;
 use super::traces::{TARGET, extract, sample};
 
 /// A Tower layer that opens a span for each traced gRPC request.
@@ -28,7 +32,7 @@ impl TraceLayer {
     /// Applies the layer to all services of `routes`.
     #[must_use]
     pub fn on(self, routes: Routes) -> Routes {
-        Routes::from(routes.into_axum_router().layer(RecordStatusLayer).layer(self))
+        Routes::from(routes.into_axum_router().layer(self))
     }
 }
 
@@ -64,22 +68,73 @@ fn span_of<B>(request: &Request<B>, starts: bool) -> Option<tracing::Span> {
     Some(span)
 }
 
-impl<S, B> Service<Request<B>> for Trace<S>
+fn record_status(span: &tracing::Span, status: &tonic::Status) {
+    span.set_attribute("rpc.grpc.status_code", status.code() as i64);
+    if status.code() != Code::Ok {
+        // Omit the message, which may quote a client's whole key or an operator's input.
+        span.set_status(Status::error(format!("{:?}", status.code())));
+    }
+}
+
+fn record_headers(span: &tracing::Span, headers: &HeaderMap) {
+    if let Some(status) = tonic::Status::from_header_map(headers) {
+        record_status(span, &status);
+    }
+}
+
+/// Holds the span of a request that has no response yet. If it is dropped because the caller gives up or the deadline passes, it
+/// records the request as cancelled.
+struct Unanswered(Option<tracing::Span>);
+
+impl Unanswered {
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        if let Some(span) = &self.0 {
+            record_status(span, &tonic::Status::cancelled(""));
+        }
+    }
+}
+
+/// The status is in the headers if the call fails at once, and in the trailers otherwise.
+fn traced(response: Response<Body>, span: tracing::Span) -> Response<Body> {
+    record_headers(&span, response.headers());
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            if let Some(trailers) = frame.trailers_ref() {
+                record_headers(&span, trailers);
+            }
+            frame
+        }))
+    })
+}
+
+impl<S, B, R> Service<Request<B>> for Trace<S>
 where
-    S: Service<Request<B>, Future: Send + 'static>,
+    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static>,
+    R: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    type Response = S::Response;
+    type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<S::Response, S::Error>> + Send>>;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        match span_of(&request, self.starts) {
-            Some(span) => Box::pin(span.in_scope(|| self.inner.call(request)).instrument(span.clone())),
-            None => Box::pin(self.inner.call(request)),
-        }
+        let Some(span) = span_of(&request, self.starts) else {
+            return Box::pin(self.inner.call(request).map_ok(|response| response.map(Body::new)));
+        };
+        let call = span.in_scope(|| self.inner.call(request)).instrument(span.clone());
+        let mut unanswered = Unanswered(Some(span.clone()));
+        Box::pin(call.map_ok(move |response| {
+            unanswered.disarm();
+            traced(response.map(Body::new), span)
+        }))
     }
 }

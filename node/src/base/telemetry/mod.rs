@@ -5,7 +5,6 @@ pub(crate) mod config;
 pub(crate) mod export;
 pub mod exporter;
 pub mod grpc;
-pub(crate) mod grpc_status;
 pub(crate) mod headers;
 pub(crate) mod line;
 pub mod logs;

@@ -44,6 +44,7 @@ pub struct ClientFacts {
 
 impl ClientFacts {
     /// A client that answers pings and has no other flag set.
+    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub const fn ordinary(key: NodePublic, remote: SocketAddr) -> Self {
         let (socket, round_trip) = (None, Duration::ZERO);

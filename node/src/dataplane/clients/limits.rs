@@ -2,7 +2,6 @@
 
 use super::pace::Rates;
 use crate::dataplane::limits::bucket::Rate;
-pub use crate::dataplane::limits::config::CONNECTIONS_PER_KEY;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::pump::queues::QueueLimits;
 

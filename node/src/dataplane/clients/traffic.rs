@@ -55,9 +55,6 @@ impl PacketCount {
     }
 }
 
-// `Traffic` was released as `RefUnwindSafe`, and must stay so. This is sound, because a panic leaves no field half updated.
-impl std::panic::RefUnwindSafe for Traffic {}
-
 impl Traffic {
     /// Bytes of frames that came from the client.
     #[must_use]

@@ -24,8 +24,8 @@ use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::PumpShared;
 use config::Derper;
 pub use link::DerperLink;
+pub use table::Derpers;
 pub(crate) use table::ExternalLink;
-pub use table::{Derpers, KeysFull};
 
 /// The dependencies of the links.
 #[derive(Clone)]

@@ -63,13 +63,6 @@ impl Tally {
         self.bytes[kind] += payload.len() as u64;
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
-        for kind in 0..PacketKind::ALL.len() {
-            self.packets[kind] += other.packets[kind];
-            self.bytes[kind] += other.bytes[kind];
-        }
-    }
-
     /// Packets and payload bytes.
     pub(crate) const fn of_kind(&self, kind: PacketKind) -> (u64, u64) {
         (self.packets[kind as usize], self.bytes[kind as usize])
@@ -165,7 +158,6 @@ struct Shard {
     delivered: [AtomicU64; Neighbour::ALL.len()],
     delivered_bytes: [AtomicU64; Neighbour::ALL.len()],
     dropped: [DroppedCounts; DropReason::ALL.len()],
-    dropped_for_backlog: DroppedCounts,
     writes: [AtomicU64; WRITE_BOUNDS.len() + 1],
     written_frames: AtomicU64,
     /// The bits of an `f64` moving average in milliseconds, or 0 before the first sample.
@@ -184,7 +176,6 @@ pub struct Accounting {
 
 /// A snapshot of the packet accounting.
 #[derive(Clone, Debug, PartialEq, Default)]
-#[non_exhaustive]
 pub struct PacketTotals {
     /// Packets by the [`Neighbour`] they came from.
     pub accepted: [u64; Neighbour::ALL.len()],
@@ -198,8 +189,6 @@ pub struct PacketTotals {
     pub delivered_bytes: [u64; Neighbour::ALL.len()],
     /// By [`DropReason`], in the order of [`DropReason::ALL`].
     pub dropped: [Tally; DropReason::ALL.len()],
-    /// Packets that were dropped deliberately, so that their sender slows down.
-    pub dropped_for_backlog: Tally,
     /// A histogram of frames per write to clients and nodes, with a bucket for each of [`WRITE_BOUNDS`] and one for the rest.
     pub writes: [u64; WRITE_BOUNDS.len() + 1],
     /// The total number of frames in those writes.
@@ -212,6 +201,7 @@ pub struct PacketTotals {
 
 impl PacketTotals {
     /// Packets that are accepted but neither delivered, dropped nor queued. Zero when no packet is in motion.
+    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn imbalance(&self) -> i128 {
         let sum = |counts: &[u64]| counts.iter().map(|count| i128::from(*count)).sum::<i128>();
@@ -220,24 +210,20 @@ impl PacketTotals {
     }
 
     /// Packets dropped for `reason`.
-    #[must_use]
+    #[cfg(test)]
     pub const fn dropped_for(&self, reason: DropReason) -> u64 {
         self.dropped[reason as usize].packets()
     }
 
     /// Packets and payload bytes of one kind dropped for `reason`.
-    #[must_use]
+    #[cfg(test)]
     pub const fn dropped_of(&self, reason: DropReason, kind: PacketKind) -> (u64, u64) {
         self.dropped[reason as usize].of_kind(kind)
     }
 
     /// All drops, by the metric label of their reason.
     pub(crate) fn drops(&self) -> impl Iterator<Item = (&'static str, Tally)> {
-        DropReason::ALL
-            .into_iter()
-            .map(DropReason::label)
-            .zip(self.dropped)
-            .chain([(DropReason::SENDER_BACKLOG, self.dropped_for_backlog)])
+        DropReason::ALL.into_iter().map(DropReason::label).zip(self.dropped)
     }
 }
 
@@ -302,11 +288,6 @@ impl Accounting {
         self.end_spans(payload.span_slot(), Outcome::Dropped(reason.label()));
     }
 
-    pub(crate) fn dropped_for_backlog(&self, payload: &Payload) {
-        self.shard().dropped_for_backlog.count(&Tally::of(payload));
-        self.end_spans(payload.span_slot(), Outcome::Dropped(DropReason::SENDER_BACKLOG));
-    }
-
     /// Counts dropped packets that were queued.
     pub(crate) fn dropped_from_queue(&self, reason: DropReason, dropped: Leaving) {
         let shard = self.shard();
@@ -352,12 +333,7 @@ impl Accounting {
             add(&mut totals.accepted_disco, &shard.accepted_disco);
             add(&mut totals.delivered, &shard.delivered);
             add(&mut totals.delivered_bytes, &shard.delivered_bytes);
-            for (sums, counts) in totals
-                .dropped
-                .iter_mut()
-                .zip(&shard.dropped)
-                .chain([(&mut totals.dropped_for_backlog, &shard.dropped_for_backlog)])
-            {
+            for (sums, counts) in totals.dropped.iter_mut().zip(&shard.dropped) {
                 add(&mut sums.packets, &counts.packets);
                 add(&mut sums.bytes, &counts.bytes);
             }

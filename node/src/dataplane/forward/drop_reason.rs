@@ -2,6 +2,7 @@
 
 /// Why a packet accepted by this node was not delivered. Each is a value of the metric label `reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum DropReason {
     /// No node has a valid claim on the destination.
     UnknownDest,
@@ -27,14 +28,13 @@ pub enum DropReason {
     Stale,
     /// Its header is inconsistent, or does not match the node that sent it.
     BadHeader,
+    /// It was dropped deliberately, so that a sender with a backlog slows down.
+    SenderBacklog,
 }
 
 impl DropReason {
-    /// The label of drops that slow down a sender with a backlog. This enum is released and exhaustive, so it has no variant for them.
-    pub(crate) const SENDER_BACKLOG: &'static str = "sender_backlog";
-
     /// Every reason, in the order of their metric labels.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::UnknownDest,
         Self::UnknownDestOnForward,
         Self::GoneDisconnected,
@@ -47,6 +47,7 @@ impl DropReason {
         Self::PathFull,
         Self::Stale,
         Self::BadHeader,
+        Self::SenderBacklog,
     ];
 
     /// The metric label.
@@ -65,6 +66,7 @@ impl DropReason {
             Self::PathFull => "path_full",
             Self::Stale => "stale",
             Self::BadHeader => "bad_header",
+            Self::SenderBacklog => "sender_backlog",
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) mod spans;
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
-pub use accounting::{Accounting, Neighbour, PacketTotals};
+pub use accounting::{Accounting, Neighbour};
 pub(crate) use burst_tail::BurstTail;
 pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;

@@ -4,7 +4,6 @@
 //! A packet carries only the number of its slot here, which takes no room in a queue.
 
 use std::num::NonZeroU16;
-use std::panic::AssertUnwindSafe;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::packet::{ClientPacket, Payload, TraceContext};
@@ -100,10 +99,8 @@ impl Slots {
 }
 
 /// The spans of the sampled packets that are at this node. Unsampled packets never touch it.
-///
-/// `AssertUnwindSafe` preserves the auto traits of the released public types that contain this one.
 #[derive(Debug, Default)]
-pub(crate) struct PacketSpans(AssertUnwindSafe<Mutex<Slots>>);
+pub(crate) struct PacketSpans(Mutex<Slots>);
 
 impl PacketSpans {
     /// Opens this node's span for `packet`, or replaces its step if it has one. Returns the context for the outgoing header.

@@ -169,7 +169,7 @@ mod tests {
     fn the_names_of_each_release_are_loaded() {
         for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
             let networks = Networks::default();
-            PushedNames::new(&causeway_control::testing::released::dir(release).join("data")).load(&networks);
+            PushedNames::new(&causeway_control::testing::stored::dir(release).join("data")).load(&networks);
             let mut key = [0; 32];
             key[31] = 7;
             let machine = networks.default_network().machine(&NodePublic::from_bytes(key)).expect("a machine");

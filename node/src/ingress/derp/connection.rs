@@ -417,8 +417,8 @@ impl ConnectionHandler {
         let is_bulk = is_measured && is_bulk(&packet.payload);
         if is_bulk && Backlog::current(&mut self.backlog, Transfer::Upload, now).takes_drop(now) {
             parts.router.trace_unrouted(&mut packet, "the sender has a backlog, and a drop slows it down");
-            parts.accounting.dropped_for_backlog(&packet.payload);
-            self.connection().traffic().drops.add_for_backlog();
+            parts.accounting.dropped(DropReason::SenderBacklog, &packet.payload);
+            self.connection().traffic().drops.add(DropReason::SenderBacklog, 1);
             return Ok(());
         }
         let mut tail =

@@ -111,7 +111,7 @@ impl Door for DerpDoor {
             keep_alive: if is_proxied { KEEP_ALIVE_PROXIED } else { KEEP_ALIVE },
         };
         let outside_logins = OutsideLogins::new(node.status.clone(), &node.advertise);
-        let server = DerpServer::with(parts, node.handles.get(), Some(outside_logins), is_proxied);
+        let server = DerpServer::new(parts, node.handles.get(), Some(outside_logins), is_proxied);
         node.handles.register(server.probed_ports.clone());
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);

@@ -119,13 +119,13 @@ impl DerpMetrics {
     }
 
     /// How many connections were closed before login for `reason`.
-    #[must_use]
+    #[cfg(test)]
     pub fn refused_for(&self, reason: &'static str) -> u64 {
         self.refused.get_or_create(&Reason { reason }).get()
     }
 
     /// How many connections ended after login for `reason`.
-    #[must_use]
+    #[cfg(test)]
     pub fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()
     }

@@ -91,13 +91,7 @@ pub struct DerpServer {
 }
 
 impl DerpServer {
-    /// A door that is open.
-    #[must_use]
-    pub fn new(parts: DerpParts) -> Arc<Self> {
-        Self::with(parts, None, None, false)
-    }
-
-    fn with(parts: DerpParts, probers: Option<ProberKeys>, outside_logins: Option<OutsideLogins>, is_proxied: bool) -> Arc<Self> {
+    fn new(parts: DerpParts, probers: Option<ProberKeys>, outside_logins: Option<OutsideLogins>, is_proxied: bool) -> Arc<Self> {
         Arc::new(Self {
             parts,
             probers,

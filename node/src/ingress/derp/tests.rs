@@ -20,6 +20,7 @@ use causeway_proto::derp::handshake::client::ClientHandshake;
 use causeway_proto::derp::handshake::server::MeshKeys;
 use causeway_proto::derp::info::{ClientInfo, ServerInfo};
 use causeway_proto::key::{MeshKey, NodePrivate};
+use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{DISCO_LEN_MIN, DISCO_MAGIC};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,14 +36,15 @@ use crate::dataplane::limits::config::Limits;
 use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::transport::Transport;
-use crate::server::admission::{Applicant, Decision, Denial, Open};
+use crate::server::admission::testing::Open;
+use crate::server::admission::{Applicant, Denial, Denied};
 use crate::testing::{LoneNode, NoLinks};
 
 struct DenyAll;
 
 impl Admission for DenyAll {
-    fn decide(&self, _: Applicant) -> futures::future::BoxFuture<'_, Decision> {
-        Box::pin(std::future::ready(Decision::Deny(Denial::NotListed)))
+    fn network_of<'a>(&'a self, _: Applicant, _: &'a str) -> futures::future::BoxFuture<'a, Result<NetworkId, Denied>> {
+        Box::pin(std::future::ready(Err(Denial::NotListed.into())))
     }
 }
 
@@ -73,7 +75,7 @@ impl TestNode {
         tracker.spawn(events::follow(Arc::clone(&registry), view, id, cancel.clone()));
         let mesh_key = MeshKey::generate();
         let mesh_keys = MeshKeys { current: Some(mesh_key.clone()), previous: None };
-        let server = DerpServer::new(DerpParts {
+        let parts = DerpParts {
             identity: Arc::new(ServerIdentity::new(NodePrivate::generate(), mesh_keys)),
             mesh_sources: vec!["127.0.0.0/8".parse().unwrap()],
             admission,
@@ -83,7 +85,8 @@ impl TestNode {
             spawner: PacketSpawner::new(tracker.clone(), tokio::runtime::Handle::current()),
             cancel,
             keep_alive: KEEP_ALIVE,
-        });
+        };
+        let server = DerpServer::new(parts, None, None, false);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let gate = ConnectionGate::new(ConnectionLimits::of(&Limits::default(), 8));
         Self { server, gate, listener, pump, mesh_key, tracker }

@@ -251,6 +251,7 @@ pub(super) struct SourceAnswers {
 
 impl SourceAnswers {
     /// Creates answers that are neither written to disk nor shared with other nodes.
+    #[cfg(test)]
     pub(super) fn detached(lifetime: Duration) -> Self {
         Arc::<Approvals>::default().of(&[], lifetime)
     }

@@ -93,11 +93,7 @@ struct Memory {
 
 impl<S: Source> Cached<S> {
     /// Wraps `source` in an empty cache.
-    pub fn new(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics) -> Self {
-        Self::with_stored(source, lifetimes, metrics, SourceAnswers::detached(lifetimes.stale))
-    }
-
-    pub(super) fn with_stored(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics, stored: SourceAnswers) -> Self {
+    pub(super) fn new(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics, stored: SourceAnswers) -> Self {
         let memory = Memory {
             allowed: Generations::with_max(CACHED_MAX),
             denied: Generations::with_max(CACHED_MAX),
@@ -108,15 +104,7 @@ impl<S: Source> Cached<S> {
         Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability, stored }) }
     }
 
-    /// Returns the cached decision, or else queries the source.
-    pub async fn decide(&self, applicant: Applicant) -> Decision {
-        match self.judge(applicant).await {
-            Verdict::Approved | Verdict::Unchecked => Decision::Allow,
-            Verdict::Denied(denial) => Decision::Deny(denial),
-        }
-    }
-
-    /// As [`Self::decide`], but distinguishes the source's approval from failing open.
+    /// Returns the cached verdict, or else queries the source.
     pub(super) async fn judge(&self, applicant: Applicant) -> Verdict {
         let question = {
             let mut memory = self.shared.memory.lock();

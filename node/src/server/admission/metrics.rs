@@ -129,25 +129,25 @@ impl AdmissionMetrics {
     }
 
     /// How many logins were refused for `denial`.
-    #[must_use]
+    #[cfg(test)]
     pub fn refused_for(&self, denial: Denial) -> u64 {
         self.refused.get_or_create(&Reason { reason: denial.label() }).get()
     }
 
     /// The number of list reloads that succeeded (`good`) or failed.
-    #[must_use]
+    #[cfg(test)]
     pub fn reloads_that_were(&self, good: bool) -> u64 {
         self.reloads.get_or_create(&Outcome { outcome: reload(good) }).get()
     }
 
     /// The number of rechecks of connected clients.
-    #[must_use]
+    #[cfg(test)]
     pub fn rechecks(&self) -> u64 {
         self.rechecked.get()
     }
 
     /// The number of decisions of `source` with the outcome `came`.
-    #[must_use]
+    #[cfg(test)]
     pub fn questions_to(&self, source: &'static str, came: Came) -> u64 {
         self.questions.get_or_create(&Asked { source, outcome: came.label() }).get()
     }

@@ -210,18 +210,8 @@ impl From<Denial> for Denied {
 
 /// Decides on logins. Tailscale's derper servers that present the DERP mesh key are not checked.
 pub trait Admission: Send + Sync {
-    /// Decides on a login. A decision that misses the login deadline counts as a denial.
-    fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision>;
-
-    /// As [`Self::decide`], but returns the network that admits the client.
-    fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
-        Box::pin(async move {
-            match self.decide(applicant).await {
-                Decision::Allow => Ok(NetworkId::DEFAULT),
-                Decision::Deny(denial) => Err(denial.into()),
-            }
-        })
-    }
+    /// Returns the network that admits the client. A decision that misses the login deadline counts as a denial.
+    fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>>;
 
     /// Probes each source with `key`, which belongs to no client, and describes those that cannot decide. The answers are not
     /// cached.
@@ -243,19 +233,5 @@ pub trait Admission: Send + Sync {
     /// A counter that changes whenever earlier decisions may have become outdated.
     fn generation(&self) -> u64 {
         0
-    }
-}
-
-/// Admits every client that authenticates.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Open;
-
-impl Admission for Open {
-    fn admits_strangers(&self) -> bool {
-        true
-    }
-
-    fn decide(&self, _: Applicant) -> BoxFuture<'_, Decision> {
-        Box::pin(std::future::ready(Decision::Allow))
     }
 }

@@ -66,14 +66,9 @@ struct Refusals {
 }
 
 impl Policy {
-    /// Creates the policy for `config`. Queries to its sources run on `runtime`.
-    #[must_use]
-    pub fn new(config: &config::Admission, runtime: Handle, tasks: Tasks) -> Arc<Self> {
-        Self::with_networks(config, Arc::default(), runtime, tasks)
-    }
-
-    /// As [`Self::new`], but also applies the network settings of this and every later configuration to `networks`.
-    pub(crate) fn with_networks(config: &config::Admission, networks: Arc<Networks>, runtime: Handle, tasks: Tasks) -> Arc<Self> {
+    /// Creates the policy for `config`. Queries to its sources run on `runtime`. The network settings of this and every later
+    /// configuration are applied to `networks`.
+    pub(crate) fn new(config: &config::Admission, networks: Arc<Networks>, runtime: Handle, tasks: Tasks) -> Arc<Self> {
         let policy = Self {
             rules: watch::Sender::default(),
             networks,
@@ -309,12 +304,6 @@ impl Admission for Policy {
             let rules = self.rules();
             let probes: Vec<_> = rules.all().map(|network| network.faults(key)).collect();
             join_all(probes).await.concat()
-        })
-    }
-
-    fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision> {
-        Box::pin(async move {
-            self.network_of(applicant, "").await.map_or_else(|denied| Decision::Deny(denied.denial), |_| Decision::Allow)
         })
     }
 

@@ -342,13 +342,13 @@ impl Rule {
         match source {
             AdmissionSource::AllowFile(file) => list(ListKind::Allow, file),
             AdmissionSource::DenyFile(file) => list(ListKind::Deny, file),
-            AdmissionSource::VerifyUrl { url, tls } => Self::VerifyUrl(Cached::with_stored(
+            AdmissionSource::VerifyUrl { url, tls } => Self::VerifyUrl(Cached::new(
                 VerifyUrl::new(url.clone(), fail_open, Arc::clone(tls), runtime, tasks),
                 lifetimes,
                 metrics,
                 stored(&["verify_url", &url.to_string()]).with_key_only_flag(),
             )),
-            AdmissionSource::Tailscaled(socket) => Self::Tailscaled(Cached::with_stored(
+            AdmissionSource::Tailscaled(socket) => Self::Tailscaled(Cached::new(
                 Tailscaled::new(socket.clone(), runtime, tasks),
                 lifetimes,
                 metrics,
@@ -359,7 +359,7 @@ impl Rule {
                 let denials_only = Lifetimes { allow: Duration::ZERO, ..lifetimes };
                 let stored = stored(&["tailscale_api", &api.base_url, &api.client_id]);
                 let devices = Devices::new(api.clone(), lifetimes, stored.clone(), runtime, tasks);
-                Self::Devices(Cached::with_stored(devices, denials_only, metrics, stored))
+                Self::Devices(Cached::new(devices, denials_only, metrics, stored))
             }
         }
     }

@@ -1,4 +1,5 @@
-//! A mock HTTP server, over TCP, TLS or a Unix socket, that answers as a test directs and records the requests.
+//! Support for tests: open admission, and a mock HTTP server, over TCP, TLS or a Unix socket, that answers as a test directs and
+//! records the requests.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -8,13 +9,46 @@ use std::path::Path;
 use std::sync::Arc;
 
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
+
+use super::cache::{Cached, Source};
+use super::{Admission, Applicant, Decision, Denied, Policy, Verdict};
+
+/// Admits every client that authenticates.
+pub(crate) struct Open;
+
+impl Admission for Open {
+    fn network_of<'a>(&'a self, _: Applicant, _: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
+        Box::pin(ready(Ok(NetworkId::DEFAULT)))
+    }
+
+    fn admits_strangers(&self) -> bool {
+        true
+    }
+}
+
+impl Policy {
+    pub(super) async fn decide(&self, applicant: Applicant) -> Decision {
+        self.network_of(applicant, "").await.map_or_else(|denied| Decision::Deny(denied.denial), |_| Decision::Allow)
+    }
+}
+
+impl<S: Source> Cached<S> {
+    pub(super) async fn decide(&self, applicant: Applicant) -> Decision {
+        match self.judge(applicant).await {
+            Verdict::Approved | Verdict::Unchecked => Decision::Allow,
+            Verdict::Denied(denial) => Decision::Deny(denial),
+        }
+    }
+}
 
 /// What the server does with a request.
 #[derive(Clone, Debug)]

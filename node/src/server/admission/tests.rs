@@ -76,8 +76,7 @@ struct Node {
 impl Node {
     fn start(text: &str) -> Self {
         let (registry, tasks, runtime) = (LoneNode::default().registry, Tasks::default(), Handle::current());
-        let policy =
-            Policy::with_networks(&settings(text).unwrap(), Arc::clone(registry.networks()), runtime.clone(), tasks.clone());
+        let policy = Policy::new(&settings(text).unwrap(), Arc::clone(registry.networks()), runtime.clone(), tasks.clone());
         tasks.spawn_on(&runtime, watch::services(Arc::clone(&policy), tasks.cancel.clone()));
         tasks.spawn_on(&runtime, watch::clients(Arc::clone(&policy), Arc::clone(&registry), tasks.cancel.clone()));
         Self { policy, registry, data_dir: tempfile::tempdir().unwrap() }

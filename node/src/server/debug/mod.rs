@@ -119,7 +119,7 @@ impl DebugPages {
     pub(crate) fn idle(exporter: Exporter) -> Self {
         let crate::testing::LoneNode { registry, view, .. } = Default::default();
         let started = SystemTime::now();
-        let (admission, server_key) = (Arc::new(crate::server::admission::Open), NodePublic::from_bytes([1; 32]));
+        let (admission, server_key) = (Arc::new(crate::server::admission::testing::Open), NodePublic::from_bytes([1; 32]));
         Self::new(DebugParts { exporter, registry, view, admission, server_key, started, clock: SystemTime::now })
     }
 }

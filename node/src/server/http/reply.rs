@@ -8,7 +8,6 @@ use super::response::{HTML, Response, reason_phrase};
 use crate::server::debug::traffic::TrafficPage;
 
 /// How the connection should handle a request.
-#[expect(missing_debug_implementations, reason = "holds a future")]
 pub enum Reply {
     /// Send this response, and possibly serve further requests. The string is the metric label.
     Respond(&'static str, Response),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::command_line::Reader;
 pub(crate) use super::known::known_flags;
-pub use super::known::{FLAGS, Flag, Kind, VARIABLES};
+pub use super::known::{FLAGS, Kind, VARIABLES};
 use super::mappings::Mappings;
 
 /// A parsed derper command line.

@@ -10,6 +10,5 @@ pub(crate) mod image;
 mod known;
 mod mappings;
 
-pub use convert::{Fate, Imported, Note, Options, Secret};
+pub use convert::{Fate, Imported, Note, Options};
 pub use flags::Flags;
-pub use known::{FLAGS, VARIABLES};

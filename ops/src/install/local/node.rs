@@ -8,7 +8,6 @@ use super::spec::NodeSpec;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
 use crate::install::host::detached::Detached;
-pub use crate::install::host::process::POLL_INTERVAL;
 use crate::install::host::process::{Identity, STOP_GRACE, Stopped, launch};
 pub use crate::install::host::programs::{CAUSEWAYD_VARIABLE, causeway, causewayd, named_causewayd};
 use crate::install::host::{StartError, wait_ready};

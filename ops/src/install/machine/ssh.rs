@@ -6,7 +6,6 @@ mod output;
 mod pinned;
 
 use std::fs::File;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -96,8 +95,7 @@ pub struct Ssh<'a> {
     /// The destination for `ssh`.
     host: &'a str,
     dir: TempDir,
-    /// `AssertUnwindSafe` keeps `Ssh` unwind-safe, because its auto traits are part of the released API.
-    login: AssertUnwindSafe<Arc<Login>>,
+    login: Arc<Login>,
 }
 
 impl<'a> Ssh<'a> {
@@ -155,14 +153,14 @@ impl<'a> Ssh<'a> {
     /// be trusted.
     fn with_key(machine: &'a Machine, key: Option<&str>) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
-        let login = AssertUnwindSafe(Login::pinned(&machine.ssh, key)?);
+        let login = Login::pinned(&machine.ssh, key)?;
         Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, login })
     }
 
     /// Connects as `ssh DESTINATION` would. Within [`sharing_logins`], all connections to one destination share a login.
     pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
-        Ok(Self { machine: None, name: destination, host: destination, dir, login: AssertUnwindSafe(Login::to(destination)) })
+        Ok(Self { machine: None, name: destination, host: destination, dir, login: Login::to(destination) })
     }
 
     fn is_root(&self) -> bool {

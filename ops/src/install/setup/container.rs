@@ -234,7 +234,7 @@ mod tests {
     /// If the record were not recognised, an upgrade would apply the container's command again.
     #[test]
     fn the_command_that_release_0_5_0_recorded_is_recognised() {
-        let stored = causeway_test_support::document("control/tests/released/0.5.0/container/setup/command.json");
+        let stored = causeway_test_support::document("control/tests/stored/0.5.0/container/setup/command.json");
         let volume = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(volume.path().join("setup")).expect("created");
         std::fs::write(volume.path().join("setup/command.json"), stored).expect("written");

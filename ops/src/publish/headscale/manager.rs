@@ -291,7 +291,7 @@ mod tests {
     fn read_files_of(release: &str, dirs: &[&str]) {
         let dir = tempfile::tempdir().expect("a directory");
         let here = dir.path().to_str().expect("UTF-8");
-        let stored = |name: &str| causeway_test_support::document(&format!("control/tests/released/{release}/manager/{name}"));
+        let stored = |name: &str| causeway_test_support::document(&format!("control/tests/stored/{release}/manager/{name}"));
         let moved = |name: &str| dirs.iter().fold(stored(name), |text, dir| text.replace(dir, here));
         for name in ["default.state.json", "default.status.json"] {
             std::fs::write(dir.path().join(name), moved(name)).expect("written");

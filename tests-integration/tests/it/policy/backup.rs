@@ -104,7 +104,7 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
 async fn a_backup_warns_and_keeps_its_predecessor_while_a_rollback_could_not_read_it() -> anyhow::Result<()> {
     let (dir, address) = (tempfile::tempdir()?, causeway_test_support::own_loopback());
     let (dir, data, key) = (dir.path(), dir.path().join("data"), dir.path().join("mesh.key"));
-    causeway_ops::testing::write_atomically(&key, &causeway_proto::key::MeshKey::generate().expose_hex(), 0o600)?;
+    causeway_ops::internals::write_atomically(&key, &causeway_proto::key::MeshKey::generate().expose_hex(), 0o600)?;
     let text = format!(
         "name = 'a-1'\nadmission.open = true\ndata_dir = {data:?}\nmesh_key_file = {key:?}\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
          advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:0'\n\

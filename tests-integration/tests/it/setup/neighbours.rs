@@ -1,6 +1,6 @@
 //! A node shares its machine with Headscale, and its fleet with the nodes of Terraform.
 
-use causeway_control::testing::released;
+use causeway_control::testing::stored;
 
 use super::*;
 
@@ -72,7 +72,7 @@ async fn init_reads_overrides_as_the_node_does_and_knows_its_file_of_each_releas
         shell.run(&format!("{init} --set '{set}'"), code, printed).await?;
     }
     for (release, has_metrics_port) in [("0.3.0/init", false), ("0.4.0/init", true), ("0.5.0/init", true), ("0.6.0/init", true)] {
-        released::copy(&released::dir(release), &shell.dir.path().join("node"))?;
+        stored::copy(&stored::dir(release), &shell.dir.path().join("node"))?;
         let printed = shell.run(init, 0, "Written by").await?;
         ensure!(printed.contains("/srv/causeway") && printed.contains("19090") == has_metrics_port, "{printed}");
     }

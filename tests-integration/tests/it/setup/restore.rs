@@ -1,6 +1,6 @@
 //! `cluster backup` and `init --restore`.
 
-use causeway_control::testing::released;
+use causeway_control::testing::stored;
 
 use super::*;
 use crate::verify_service::VerifyService;
@@ -143,7 +143,7 @@ fn a_backup_of_release_0_3_0_is_restored_with_its_key_in_place_and_another_heads
     Host::new()?.run_within(2 * DEADLINE, async || {
         let shell = Shell::on_loopback()?;
         let headscale = VerifyService::start(Vec::new()).await?;
-        released::copy(&released::dir("0.3.0"), &shell.dir.path().join("old"))?;
+        stored::copy(&stored::dir("0.3.0"), &shell.dir.path().join("old"))?;
         let restore = "causeway init --restore old/backup.toml --mesh-key-file node/mesh.key --dir node";
         shell.run(&format!("mkdir node; cp old/mesh.key node; {restore}"), 2, "HOST is missing").await?;
         shell.run(&format!("{restore} 127.0.0.1 --open"), 2, "admits clients in another way").await?;

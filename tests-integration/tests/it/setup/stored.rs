@@ -1,6 +1,6 @@
-//! The policy, tokens and backup that releases since 0.3.0 stored in `control/tests/released`.
+//! The policy, tokens and backup that releases since 0.3.0 stored in `control/tests/stored`.
 
-use causeway_control::testing::released;
+use causeway_control::testing::stored;
 use serde_json::Value;
 
 use super::*;
@@ -22,7 +22,7 @@ async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_hol
     let restore_with_key = "causeway cluster restore node/backup-with-key.toml --passphrase-file node/passphrase --overwrite";
     let start = async |release: &str, lost: &str, setting: &str| {
         println!("{release} without {lost:?}");
-        released::copy(&released::dir(release), &dir)?;
+        stored::copy(&stored::dir(release), &dir)?;
         shell.run(&format!("rm -rf {lost}"), 0, "").await?;
         let line = format!("causewayd --config node.toml --set data_dir=$PWD/node/data --set {setting}");
         shell.start(&line, "serving").await.map(|(node, _)| node)

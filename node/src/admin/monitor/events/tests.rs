@@ -190,7 +190,7 @@ fn the_events_of_each_release_are_read() {
 }
 
 fn read_events_of(release: &str) {
-    let release = causeway_control::testing::released::dir(release);
+    let release = causeway_control::testing::stored::dir(release);
     let reported: Vec<serde_json::Value> = serde_json::from_slice(&std::fs::read(release.join("events.json")).unwrap()).unwrap();
     let stored = store::load(&release.join("data/events"));
     // The node was killed, so the file may lack the newest.

@@ -18,7 +18,7 @@ use tracing_subscriber::layer::SubscriberExt;
 
 use super::*;
 use crate::base::telemetry::traces::SPANS_MAX;
-use crate::dataplane::forward::{Neighbour, PacketTaker};
+use crate::dataplane::forward::{DropReason, Neighbour, PacketTaker};
 use crate::dataplane::pump::queues::QueueLimits;
 use crate::dataplane::router::RouterParts;
 use crate::testing::{LoneNode, NoLinks, connect};
@@ -95,7 +95,7 @@ async fn each_dropped_packet_has_one_failed_span_with_the_reason_of_the_metric()
     }
     let mut unrouted = packet(key(9));
     router.trace_unrouted(&mut unrouted, "a test");
-    node.pump.accounting.dropped_for_backlog(&unrouted.payload);
+    node.pump.accounting.dropped(DropReason::SenderBacklog, &unrouted.payload);
 
     // A queue overflows. Its packets are then routed again, and their connection closes.
     let (registration, sent) = (connect(&node.registry, key(2)), QueueLimits::CLIENT.data + 10);

@@ -19,7 +19,7 @@ const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::
 /// A node that asks `sources`, and decides again every `recheck`.
 async fn node(sources: Vec<AdmissionSource>, recheck: Duration) -> (TestNode, Arc<Policy>) {
     let config = config::Admission { sources, fail_open: false, lifetimes: FORGETFUL, recheck, networks: Default::default() };
-    let policy = Policy::new(&config, Handle::current(), Tasks::default());
+    let policy = Policy::new(&config, Arc::default(), Handle::current(), Tasks::default());
     let node = TestNode::start_with(Arc::<Policy>::clone(&policy)).await;
     let cancel = node.server.parts.cancel.clone();
     node.tracker.spawn(watch::lists(Arc::clone(&policy), cancel.clone()));

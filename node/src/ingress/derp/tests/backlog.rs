@@ -13,7 +13,7 @@ enum Slow {
 async fn proxied_node(sender_backlog_ms: u32) -> TestNode {
     let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
     node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
-    node.server = DerpServer::with(node.server.parts.clone(), None, None, true);
+    node.server = DerpServer::new(node.server.parts.clone(), None, None, true);
     node
 }
 
@@ -54,8 +54,8 @@ async fn lost(slow: Slow, bulk_len: usize, sender_backlog_ms: u32) -> u64 {
         }
     }
     let totals = node.totals_at_rest().await;
-    let counted = if slow == Slow::Sender { totals.dropped_for_backlog } else { totals.dropped[DropReason::QueueHead as usize] };
-    assert_eq!(counted.packets(), lost);
+    let reason = if slow == Slow::Sender { DropReason::SenderBacklog } else { DropReason::QueueHead };
+    assert_eq!(totals.dropped_for(reason), lost);
     lost
 }
 

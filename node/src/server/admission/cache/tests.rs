@@ -42,7 +42,7 @@ type Questions = mpsc::Receiver<(Applicant, oneshot::Sender<Result<Decision, Fai
 fn cached() -> (Cached<Asked>, Questions, AdmissionMetrics) {
     let (ask, questions) = mpsc::channel(1_024);
     let metrics = AdmissionMetrics::default();
-    (Cached::new(Asked(ask), LIFETIMES, metrics.clone()), questions, metrics)
+    (Cached::new(Asked(ask), LIFETIMES, metrics.clone(), SourceAnswers::detached(LIFETIMES.stale)), questions, metrics)
 }
 
 fn applicant(n: u16) -> Applicant {

@@ -23,7 +23,7 @@ fn node(address: SocketAddr, approvals: &Arc<Approvals>) -> Cached<VerifyUrl> {
     let lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::from_secs(3600) };
     let stored = approvals.of(&["url"], lifetimes.stale).with_key_only_flag();
     let source = VerifyUrl::new(url, false, tls, Handle::current(), Tasks::default());
-    Cached::with_stored(source, lifetimes, AdmissionMetrics::default(), stored)
+    Cached::new(source, lifetimes, AdmissionMetrics::default(), stored)
 }
 
 async fn test(node: &Cached<VerifyUrl>) -> Option<bool> {

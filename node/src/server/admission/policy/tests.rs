@@ -21,7 +21,7 @@ const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::
 fn policy(sources: Vec<AdmissionSource>, fail_open: bool, lifetimes: Lifetimes) -> Arc<Policy> {
     let config =
         config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300), networks: Default::default() };
-    Policy::new(&config, Handle::current(), Tasks::default())
+    Policy::new(&config, Arc::default(), Handle::current(), Tasks::default())
 }
 
 fn url(address: impl std::fmt::Display) -> AdmissionSource {

@@ -1,4 +1,4 @@
-//! Test fixtures: the data directories that earlier releases wrote, which are kept in `control/tests/released`.
+//! Test fixtures: the data directories that earlier releases wrote, which are kept in `control/tests/stored`.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ pub const RELEASES: [&str; 7] = ["0.1.0", "0.1.0+1405f52", "0.2.0", "0.3.0", "0.
 /// What a release wrote: `data/`, its mesh key, and what `causeway` reported about the fleet.
 #[must_use]
 pub fn dir(release: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(release)
 }
 
 /// A file of the first release.

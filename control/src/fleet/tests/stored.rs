@@ -1,4 +1,4 @@
-//! Every data directory that an earlier release wrote (`control/tests/released/make`) must still open with all its contents.
+//! Every data directory that an earlier release wrote (`control/tests/stored/make`) must still open with all its contents.
 
 #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
@@ -7,11 +7,11 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::*;
-use crate::testing::released;
+use crate::testing::stored;
 
 /// What that release's `causeway` reported about the fleet at the end.
 fn said(release: &str, file: &str) -> Vec<Value> {
-    serde_json::from_slice(&fs::read(released::dir(release).join(file)).unwrap()).unwrap()
+    serde_json::from_slice(&fs::read(stored::dir(release).join(file)).unwrap()).unwrap()
 }
 
 fn id_of(node: &Value) -> NodeId {
@@ -38,8 +38,7 @@ async fn the_data_directories_of_releases_since_0_2_0_open_whole() {
         assert_eq!(tunnels.invitations.keys().collect::<Vec<_>>(), ["alice"]);
         if level >= 7 {
             // It has expired, so no command lists it.
-            let token: Value =
-                serde_json::from_slice(&fs::read(released::dir(release).join("join-token.json")).unwrap()).unwrap();
+            let token: Value = serde_json::from_slice(&fs::read(stored::dir(release).join("join-token.json")).unwrap()).unwrap();
             assert_eq!(node.handles.admin.token(token["id"].as_str().unwrap()).unwrap().uses_max, 5);
         }
         node.kill();
@@ -57,10 +56,10 @@ async fn a_fleet_that_a_release_recovered_stays_recovered() {
 
 async fn open_recovered(release: &str) {
     let mut fleet = TestFleet::new();
-    fleet.mesh_key = fs::read_to_string(released::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
-    released::copy(&released::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
+    fleet.mesh_key = fs::read_to_string(stored::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
+    stored::copy(&stored::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
     let node = fleet.start("a-1", 901).await;
-    eventually("it leads again", async || node.handles.status.raft().state == "leader").await;
+    eventually("it leads again", async || node.handles.status.raft_status().state == "leader").await;
     let mut lost: Vec<NodeId> = said(release, "nodes.json").iter().map(id_of).filter(|id| *id != node.id()).collect();
     lost.sort();
     assert_eq!(lost.len(), 2);
@@ -78,7 +77,7 @@ async fn open_with_secrets(fleet: &mut TestFleet, release: &str, level: u32) -> 
     assert_eq!(unsealed, said(release, "tx3-certificates.json"));
     let status = node.cluster();
     assert_eq!(status.joining(), v1::JoinPolicy::Closed);
-    let backup = released::dir(release).join("backup.toml");
+    let backup = stored::dir(release).join("backup.toml");
     assert_eq!(status.operator_ca_der, CertificateDer::from_pem_file(backup).unwrap().as_ref());
     assert_eq!(status.leases.iter().map(|lease| &lease.why).collect::<Vec<_>>(), ["new disk"]);
     node
@@ -86,8 +85,8 @@ async fn open_with_secrets(fleet: &mut TestFleet, release: &str, level: u32) -> 
 
 /// Starts a node on the data of `release`, and checks what the data of every release holds.
 async fn open(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
-    fleet.mesh_key = fs::read_to_string(released::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
-    released::copy(&released::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
+    fleet.mesh_key = fs::read_to_string(stored::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
+    stored::copy(&stored::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
     let nodes = said(release, "nodes.json");
     let own = nodes.iter().find(|node| node["name"] == "a-1").unwrap();
 
