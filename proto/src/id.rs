@@ -66,6 +66,14 @@ impl fmt::Display for RegionId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
 
+#[doc(hidden)]
+impl Epoch {
+    /// The file that stores the counter, relative to the data directory. Every release rewrites it at each start.
+    pub const FILE: &str = "identity/epoch";
+    /// Precedes the number in that file. Releases before 0.7.0 accept the sign but do not write it, which shows that one ran last.
+    pub const SIGN: char = '+';
+}
+
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use causeway_proto::derpmap::DerpMap;
-use causeway_proto::id::{BootId, NodeId};
+use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_rpc::wire::v1;
 use futures::future::BoxFuture;
 use rand::RngCore;
@@ -30,7 +30,7 @@ use crate::base::level::TooNew;
 use crate::base::peers::PeerChannels;
 use crate::base::refusals::CallsRefused;
 use crate::base::task::spawn;
-use crate::fleet::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, belongs_to_node, is_marked_evicted, raft_storage};
+use crate::fleet::data_dir::{DataDir, NODE_KEY_FILE, belongs_to_node, is_marked_evicted, raft_storage};
 use crate::fleet::directory::Directory;
 use crate::fleet::error::{Fatal, StartError};
 use crate::fleet::records::record::TX3;
@@ -54,7 +54,7 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
         if key.exists() {
             NodeKey::load_or_create(&key)?;
         }
-        EpochCounter::last(&path.join(EPOCH_FILE))?;
+        EpochCounter::last(&path.join(Epoch::FILE))?;
         raft_storage(path).refuse_newer()?;
     }
     Ok(())

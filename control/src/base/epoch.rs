@@ -27,7 +27,7 @@ pub enum EpochError {
     },
     /// The file holds no positive decimal number.
     #[error(
-        "epoch file {path} is damaged: it must hold one positive decimal number; write the highest epoch that `causeway node get` shows at a peer into it"
+        "epoch file {path} is damaged: it must hold one positive decimal number; write `+` and the highest epoch that `causeway node get` shows at a peer into it"
     )]
     Damaged {
         /// The counter's file.
@@ -54,7 +54,7 @@ impl EpochCounter {
         if self.is_stored {
             return Ok(());
         }
-        let text = format!("{}\n", self.epoch);
+        let text = format!("{}{}\n", Epoch::SIGN, self.epoch);
         let stored = write_durably(&self.path, text.as_bytes());
         // If the disk is full, overwrite the file in place, which most file systems still allow. That keeps the next process from
         // reusing this epoch. The original error is still returned.

@@ -5,7 +5,7 @@
 //! DATA_DIR/version              version of this layout; 1 if missing, because release 0.1.0 did not write it
 //! DATA_DIR/identity/node.key    Ed25519 identity key
 //! DATA_DIR/identity/name        the node's name, written on first start
-//! DATA_DIR/identity/epoch       counter raised at each start
+//! DATA_DIR/identity/epoch       counter raised at each start; without a leading `+` if a release before 0.7.0 wrote it
 //! DATA_DIR/identity/incarnation  ID derived from the machine's enrolment nonce, if it was enrolled
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
@@ -17,6 +17,8 @@
 //! DATA_DIR/checkpoint/          the last members, evictions and settings, for a start without Raft
 //! DATA_DIR/restart              marker from an exiting process, which lets the next one skip its startup queries
 //! DATA_DIR/derpmap.json         the last DERP map that was served
+//! DATA_DIR/ran-open.json        what has stayed open to strangers since a release before 0.7.0
+//! DATA_DIR/deny-HEX             the last keys of a deny file, which apply if it is emptied; HEX is a digest of its path
 //! ```
 
 use std::fs::{File, OpenOptions};
@@ -24,6 +26,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use causeway_proto::id::Epoch;
 use causeway_secret_file::input;
 use rustix::fs::{FlockOperation, flock};
 
@@ -40,7 +43,6 @@ pub(crate) const VOTER_FILE: &str = "identity/voter";
 pub(crate) const CHECKPOINT_DIR: &str = "checkpoint";
 const NEXT_KEY_IN_USE_FILE: &str = "identity/next-key-in-use";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
-pub(crate) const EPOCH_FILE: &str = "identity/epoch";
 pub(crate) const INCARNATION_FILE: &str = "identity/incarnation";
 pub(crate) const SEALING_KEYS_FILE: &str = "identity/sealing-keys";
 pub(crate) const MESH_KEY_FILE: &str = "mesh.key";
@@ -220,7 +222,7 @@ impl DataDir {
     /// Where the epoch counter is kept.
     #[must_use]
     pub fn epoch_file(&self) -> PathBuf {
-        self.path.join(EPOCH_FILE)
+        self.path.join(Epoch::FILE)
     }
 
     /// Where the last DERP map is kept.
@@ -318,7 +320,7 @@ mod tests {
         assert_eq!(check_data_dir(&path, "b1").expect_err("another node's").to_string(), error);
         check_data_dir(&path, "a1").expect("its own");
         check_data_dir(&dir.path().join("none"), "a1").expect("none yet");
-        fs::write(path.join(EPOCH_FILE), "nonsense").expect("damage");
+        fs::write(path.join(Epoch::FILE), "nonsense").expect("damage");
         assert!(matches!(check_data_dir(&path, "a1"), Err(StartError::Epoch(_))));
         DataDir::open(&path, "a1").expect("free again");
     }

@@ -11,7 +11,7 @@ use super::doors::OpenDoors;
 use super::settings::{Config, Source};
 use crate::admin::operator::{NetworksService, Reloaded};
 use crate::admin::policy::{Enforced, Enforcer, Rules};
-use crate::base::config::{EVERYBODY, Files, RanOpen};
+use crate::base::config::Files;
 use crate::base::telemetry::logs::LogFilter;
 use crate::ingress::tx3::config::Tx3;
 use crate::server::admission::Admission as _;
@@ -109,18 +109,15 @@ impl Reloader {
     /// Stores what is still open since an earlier release. A policy that refuses strangers ends that permanently, so that removing
     /// the policy does not admit them again. A tx3 listener that is no more open than `[admission]` follows it from then on.
     fn record_what_stays_open(&mut self) {
-        let (file, admits_strangers) = (&self.source.file, self.policy.admission.admits_strangers());
-        if self.config.ran_open.admission && self.policy.enforced().sets_admission && !admits_strangers {
+        if self.config.ran_open.admission && self.policy.enforced().sets_admission && !self.policy.admission.admits_strangers() {
             self.config.ran_open.admission = false;
             self.config.admission.networks.is_default_closed = true;
-            self.policy.set_local(self.config.local(file));
+            self.policy.set_local(self.config.local(&self.source.file));
         }
         if self.config.ran_open.tx3 && self.policy.admission.is_open() {
             self.config.ran_open.tx3 = false;
             self.config.tx3.iter_mut().for_each(Tx3::follow_admission);
         }
-        let chosen =
-            RanOpen { admission: file.admission.open == Some(true) && admits_strangers, tx3: file.tx3.allow == [EVERYBODY] };
-        self.config.ran_open.store(chosen, &self.config.node.data_dir);
+        self.config.ran_open.store(&self.config.node.data_dir);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use causeway_proto::id::Epoch;
 use causeway_secret_file::input;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -55,7 +56,7 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     };
     let file = out.join("causewayd.toml");
     if replaces_derper {
-        let epoch_file = data_dir.join("identity/epoch");
+        let epoch_file = data_dir.join(Epoch::FILE);
         let imported = import(derper_arguments, variables, data_dir, &out)?;
         for secret in imported.secrets {
             add(out.join(secret.file_name), secret.text);

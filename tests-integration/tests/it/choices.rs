@@ -211,15 +211,20 @@ async fn a_tx3_listener_that_ran_open_on_a_restricted_node_stays_open_until_it_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_was_open_by_choice_stays_open_only_through_a_rollback() -> anyhow::Result<()> {
+async fn a_directory_that_ran_open_after_a_rollback_stays_open() -> anyhow::Result<()> {
     let server = Server::new()?;
-    for (settings, stays_open) in [("admission.default_network = false", false), ("admission.open = true", true)] {
+    let file = server.path("data/identity/epoch");
+    for settings in ["admission.default_network = false", "admission.open = true"] {
         drop(server.start(settings).await?);
+        let epoch: u64 = fs::read_to_string(&file)?.trim().parse()?;
+        // A start of this release raises the epoch too, and may be interrupted right afterwards.
+        fs::write(&file, format!("+{}\n", epoch + 1))?;
         ensure!(server.refusal("", &["--check"]).await?.is_some(), "{settings}");
         // A start of the earlier release leaves only this trace.
-        let epoch: u64 = fs::read_to_string(server.path("data/identity/epoch"))?.trim().parse()?;
-        fs::write(server.path("data/identity/epoch"), format!("{}\n", epoch + 1))?;
-        assert_eq!(admits_strangers(&server.start("").await?).await, stays_open, "{settings}");
+        fs::write(&file, format!("{}\n", epoch + 2))?;
+        for _ in 0..2 {
+            ensure!(admits_strangers(&server.start("").await?).await, "{settings}");
+        }
     }
     Ok(())
 }

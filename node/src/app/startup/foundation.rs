@@ -26,7 +26,7 @@ use crate::app::reach::{self, MapPin, Reach};
 use crate::app::record;
 use crate::app::reload::metrics::ConfigMetrics;
 use crate::app::settings::Config;
-use crate::base::config::{Files, RanOpen};
+use crate::base::config::Files;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::{Cause, Health};
 use crate::base::telemetry::export::EXPORTING_TRACES;
@@ -63,7 +63,7 @@ pub(super) struct Core {
 
 impl Startup<'_> {
     pub(super) async fn core(&self, bound: &Bound) -> anyhow::Result<Core> {
-        RanOpen::mark_new(&self.config.node.data_dir);
+        self.config.ran_open.store(&self.config.node.data_dir);
         restrict_files(&self.config.node.data_dir);
         let identity = self.identity(bound)?;
         let reach = Reach::new(self.config, bound);

@@ -5,6 +5,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use causeway_proto::id::Epoch;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
@@ -12,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::Files;
 
 const FILE: &str = "ran-open.json";
-/// Every release rewrites this file at each start.
-const EPOCH_FILE: &str = "identity/epoch";
 const VERSION: u32 = 1;
 
 /// What stays open to strangers although the configuration does not say so.
@@ -25,53 +24,39 @@ pub struct RanOpen {
     pub(crate) tx3: bool,
 }
 
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
     kept: RanOpen,
-    /// What is kept instead if an earlier release has run since `epoch`. A rollback removes the keys that chose to be open.
-    after_rollback: RanOpen,
-    epoch: Option<String>,
 }
 
 impl RanOpen {
-    /// What `data_dir` may keep open. A record that cannot be read keeps nothing open.
+    /// What `data_dir` may keep open: everything if an earlier release ran last, as also after a rollback. A record that cannot be
+    /// read keeps nothing open.
     pub(crate) fn load(data_dir: &Path, files: Files) -> Self {
+        let (epoch_file, all) = (data_dir.join(Epoch::FILE), Self { admission: true, tx3: true });
         if !files.exists(&data_dir.join(FILE)) {
-            let has_run = files.exists(&data_dir.join(EPOCH_FILE));
-            return Self { admission: has_run, tx3: has_run };
+            return if files.exists(&epoch_file) { all } else { Self::default() };
         }
-        let select = |stored: Stored| if stored.epoch == epoch(data_dir) { stored.kept } else { stored.after_rollback };
-        read(data_dir).map(select).unwrap_or_default()
+        let was_rolled_back = input::read_string(epoch_file).is_ok_and(|epoch| !epoch.starts_with(Epoch::SIGN));
+        if was_rolled_back { all } else { read(data_dir).unwrap_or_default() }
     }
 
-    /// Marks a new data directory, so that an interrupted first start is not mistaken for one of an earlier release.
-    pub(crate) fn mark_new(data_dir: &Path) {
-        // If the directory cannot be created, the control plane reports that next.
-        if !data_dir.join(EPOCH_FILE).exists() && DirBuilder::new().recursive(true).mode(0o700).create(data_dir).is_ok() {
-            Self::default().store(Self::default(), data_dir);
+    /// Stores this value. Call it before the epoch is raised, so that an interrupted start neither opens nor closes anything. A
+    /// failure is not fatal, because a node must start on a full disk.
+    pub(crate) fn store(self, data_dir: &Path) {
+        // If the directory cannot be created, the control plane reports that.
+        if read(data_dir) == Some(self) || DirBuilder::new().recursive(true).mode(0o700).create(data_dir).is_err() {
+            return;
         }
-    }
-
-    /// Stores this value, and what is open because the configuration has `chosen` that. A failure is not fatal, because a node must
-    /// start on a full disk.
-    pub(crate) fn store(self, chosen: Self, data_dir: &Path) {
-        let after_rollback = Self { admission: self.admission || chosen.admission, tx3: self.tx3 || chosen.tx3 };
-        let stored = Stored { version: VERSION, kept: self, after_rollback, epoch: epoch(data_dir) };
-        let (file, text) = (data_dir.join(FILE), serde_json::json!(stored).to_string());
-        if read(data_dir) != Some(stored)
-            && let Err(error) = atomic_file::replace(&file, text.as_bytes(), Mode::Masked(0o600))
-        {
+        let (file, text) = (data_dir.join(FILE), serde_json::json!(Stored { version: VERSION, kept: self }).to_string());
+        if let Err(error) = atomic_file::replace(&file, text.as_bytes(), Mode::Masked(0o600)) {
             tracing::warn!(file = %file.display(), %error, "failed to record what the node keeps open; retrying at the next start");
         }
     }
 }
 
-fn read(data_dir: &Path) -> Option<Stored> {
+fn read(data_dir: &Path) -> Option<RanOpen> {
     let stored: Stored = serde_json::from_str(&input::read_string(data_dir.join(FILE)).ok()?).ok()?;
-    (stored.version == VERSION).then_some(stored)
-}
-
-fn epoch(data_dir: &Path) -> Option<String> {
-    input::read_string(data_dir.join(EPOCH_FILE)).ok()
+    (stored.version == VERSION).then_some(stored.kept)
 }
