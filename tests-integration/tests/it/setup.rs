@@ -230,7 +230,7 @@ async fn one_server_grows_to_three_regions_and_a_refused_join_leaves_nothing() -
     fra.stop(first).await?;
     hs.until(&sync, 0, "up to date").await?;
     nyc.until("causeway status", 1, "2 of 3 relays").await?;
-    nyc.run(&format!("causeway token revoke {link}"), 0, "").await?;
+    nyc.run(&format!("causeway token revoke {link}"), 4, "reconnect to the fleet: fra-1").await?;
     hs.until(&sync, 1, "is revoked").await.map(drop)
 }
 

@@ -215,7 +215,7 @@ pub(crate) enum TokenCommand {
     Ls,
     /// Revoke a token.
     ///
-    /// The nodes that have joined with it stay.
+    /// The nodes that have joined with it stay. Exits with 4 if a node does not answer, and so may still accept the token.
     Revoke {
         /// An ID from `causeway token ls`, or the token itself.
         id: String,

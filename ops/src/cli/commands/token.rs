@@ -7,6 +7,7 @@ use causeway_rpc::wire::tokens::Token;
 use causeway_rpc::wire::tokens::token_change::Action;
 use serde::Serialize;
 
+use super::tunnel::check_applied;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, note, timestamp};
 use crate::cli::args::TokenCommand;
@@ -43,7 +44,8 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
             let ticket = [Kind::Join, Kind::Link].into_iter().find_map(|kind| Ticket::parse(kind, &id).ok());
             let id = ticket.map_or(id, |ticket| token_id(&secret_hash(ticket.secret())));
             operator.change_tokens(Action::Revoke(id.clone())).await?;
-            return Ok(output.one(&serde_json::json!({ "revoked": id }), || format!("the token {id} is revoked"))?);
+            output.one(&serde_json::json!({ "revoked": id }), || format!("the token {id} is revoked"))?;
+            return check_applied(operator, true).await;
         }
     };
     output.one(&created, || created.token.clone())?;

@@ -84,8 +84,8 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
 }
 
 /// Reports the nodes that do not answer, and fails if the change `withdraws` access. A node that is cut off from the fleet keeps
-/// using its old list of invitations.
-async fn check_applied(operator: &Operator, withdraws: bool) -> Result<(), Failure> {
+/// using its old invitations and tokens.
+pub(super) async fn check_applied(operator: &Operator, withdraws: bool) -> Result<(), Failure> {
     let unanswered = match operator.tunnels(true).await {
         Ok(status) => status.active.unwrap_or_default().unanswered,
         Err(_) => vec!["the connected node".to_owned()],

@@ -58,7 +58,8 @@ async fn the_policy_and_tokens_of_each_release_are_read_from_each_place_that_hol
         if has_token {
             let token = reported("link-token.json")?;
             shell.until("causeway token ls", 0, token["id"].as_str().context("an ID")?).await?;
-            shell.run(&format!("causeway token revoke {}", token["token"]), 0, "").await?;
+            // The other members of the stored fleet do not run.
+            shell.run(&format!("causeway token revoke {} || test $? = 4", token["token"]), 0, "is revoked").await?;
         }
         // The node only warns about approvals, probe results, links' reports and entries that it cannot read.
         shell.run("grep -e 'starting without them' -e 'serving only the current one' log", 1, "").await?;
