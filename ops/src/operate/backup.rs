@@ -392,17 +392,17 @@ pub(crate) async fn restore(
         .iter()
         .for_each(|what| note(&format!("not restored, because the fleet has its own: {what} (--overwrite does it)")));
     let restored = Restored { join_policy: backup.join, operator_ca: !ca.is_empty() && !has_other_ca, outcome };
-    let Outcome { changed, failed, .. } = &restored.outcome;
+    let Outcome { changed, failed, absent, .. } = &restored.outcome;
     output.one(&restored, || match changed.as_slice() {
         [] if failed.is_empty() => "restored; no setting has changed".to_owned(),
         [] => "no setting has changed".to_owned(),
         changed => format!("restored: {}", changed.join("; ")),
     })?;
     if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(anyhow::anyhow!("failed to restore {}", failed.join("\nfailed to restore ")).into())
+        return Ok(());
     }
+    let text = format!("failed to restore {}", failed.join("\nfailed to restore "));
+    Err(if *absent == failed.len() { Failure::Unreachable(text) } else { anyhow::anyhow!(text).into() })
 }
 
 /// Restores access and the DERP map settings. Returns a phrase for each change.

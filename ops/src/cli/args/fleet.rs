@@ -80,7 +80,8 @@ pub(crate) enum ClusterCommand {
     /// Restore the fleet's settings from a backup.
     ///
     /// Connect to a voter. A fleet that already has an operator CA keeps it. A backup that requires signed changes needs
-    /// --cert and --key. A node whose keys differ from those in the backup gets them back, and restarts.
+    /// --cert and --key. A node whose keys differ from those in the backup gets them back, and restarts. If the backup has
+    /// keys of a node that does not run, the rest is restored, and the command exits with 4.
     Restore {
         /// File from `causeway cluster backup`, or `-` for standard input.
         file: PathBuf,

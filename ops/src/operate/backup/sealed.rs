@@ -108,6 +108,9 @@ pub(super) struct Outcome {
     /// The items that were not restored, because the fleet has its own.
     pub(super) kept: Vec<String>,
     pub(super) failed: Vec<String>,
+    /// How many of `failed` are nodes that did not answer.
+    #[serde(skip)]
+    pub(super) absent: usize,
 }
 
 /// The items to restore.
@@ -115,7 +118,6 @@ pub(super) struct Restorer<'a> {
     of_fleet: Vec<Item>,
     of_nodes: BTreeMap<String, Vec<Item>>,
     keys: &'a Keys,
-    is_one_node: bool,
     overwrite: bool,
 }
 
@@ -129,7 +131,7 @@ impl<'a> Restorer<'a> {
             }
         }
         let all = Self::overwriting(decode(&sealed)?, keys);
-        Ok(Self { is_one_node: selection.node.is_some(), overwrite: selection.overwrite, ..all })
+        Ok(Self { overwrite: selection.overwrite, ..all })
     }
 
     pub(super) fn overwriting(items: Vec<Item>, keys: &'a Keys) -> Self {
@@ -137,7 +139,7 @@ impl<'a> Restorer<'a> {
         for item in items.into_iter().filter(|item| item.kind != SETUP_ITEM) {
             of_nodes.entry(item.node.clone()).or_default().push(item);
         }
-        Self { of_fleet: of_nodes.remove("").unwrap_or_default(), of_nodes, keys, is_one_node: true, overwrite: true }
+        Self { of_fleet: of_nodes.remove("").unwrap_or_default(), of_nodes, keys, overwrite: true }
     }
 
     /// Restores as much as it can. `is_same_fleet`: the backup is of this fleet, whose state is therefore newer.
@@ -186,11 +188,12 @@ impl<'a> Restorer<'a> {
             let replaced = match open().await?.restore(restoration(items)).await {
                 Ok(restored) if restored.replaced.is_empty() => continue,
                 Ok(restored) => format!("the {} of node `{node}`", restored.replaced.join(" and ")),
-                // The fleet need not have the same nodes.
-                Err(status) if status.code() == Code::NotFound && !self.is_one_node => {
-                    note(&format!(
-                        "warning: the keys of node `{node}` are not restored: once it runs, repeat this with --node {node}"
-                    ));
+                Err(status) if matches!(status.code(), Code::NotFound | Code::Unavailable) => {
+                    let why = status.message();
+                    outcome
+                        .failed
+                        .push(format!("the keys of node `{node}`: {why}. Once it runs, repeat this with --node {node}"));
+                    outcome.absent += 1;
                     continue;
                 }
                 Err(status) => {

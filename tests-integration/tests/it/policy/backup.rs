@@ -87,6 +87,7 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
         expect(&save(file).await?, 4, "left out: the keys of node `b-1`")?;
     }
     ensure!(fs::read_to_string(&backup)? == complete && fs::read_to_string(&first)?.contains("left_out"));
+    expect(&cluster.causeway("a-1", &["cluster", "restore", &backup]).await?, 4, "repeat this with --node b-1")?;
     let backup = format!("{backup}.incomplete");
     fs::remove_dir_all(&tls)?;
     cluster.start_node("b-1").await?;
