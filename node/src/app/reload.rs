@@ -8,8 +8,8 @@ use causeway_control::{Admin, MeshKeys};
 use tokio::sync::watch;
 
 use super::doors::OpenDoors;
-use super::settings::{Config, Source};
-use crate::admin::operator::{NetworksService, Reloaded};
+use super::settings::{Config, FileConfig, Source, changed_fields};
+use crate::admin::operator::{Changes, NetworksService, Reloaded};
 use crate::admin::policy::{Enforced, Enforcer, Rules};
 use crate::base::config::Files;
 use crate::base::telemetry::logs::LogFilter;
@@ -53,18 +53,21 @@ impl Reloader {
         let outcome = match reloaded {
             Ok((_, changed)) if changed.is_empty() => {
                 tracing::info!("the configuration has not changed");
-                Ok(changed)
+                Ok(Changes::default())
             }
             Ok((config, changed)) => {
                 self.take_up(config, &changed);
                 tracing::info!(?changed, "reloaded the configuration");
-                for field in changed.iter().filter(|field| self.policy.enforced().overrides(field)) {
+                // Removing a field that the policy sets is not meant to have an effect.
+                let mut overridden = changed_fields(&FileConfig::default(), &self.source.file);
+                overridden.retain(|field| changed.contains(field) && self.policy.enforced().overrides(field));
+                for field in &overridden {
                     tracing::warn!(
                         field,
                         "the change has no effect, because the fleet's policy sets this field; use `causeway policy apply`"
                     );
                 }
-                Ok(changed)
+                Ok(Changes { changed, overridden })
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to reload the configuration; keeping the current one");

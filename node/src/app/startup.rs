@@ -98,7 +98,6 @@ impl Startup<'_> {
             events,
             links.clone(),
         );
-        let reload = reload.under(core.policy.subscribe());
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let key_files = Arc::new(self.key_files());
         let backup = BackupService {

@@ -95,9 +95,15 @@ async fn a_spent_node_is_not_counted_and_its_remedy_names_the_policy() -> anyhow
 
     for (node, is_overridden) in [("a-1", false), ("a-2", true)] {
         let file = cluster.node_dir(node).join("node.toml");
-        std::fs::write(&file, std::fs::read_to_string(&file)? + "\n[limits]\negress_bytes_per_month = 1000000000000\n")?;
-        let said = String::from_utf8(cluster.causeway(node, &["node", "reload"]).await?.stdout)?;
-        ensure!(said.contains("reloaded limits.") && said.contains("has no effect") == is_overridden, "{said}");
+        let before = std::fs::read_to_string(&file)?;
+        let edited = format!("{before}\n[limits]\negress_bytes_per_month = 1000000000000\n");
+        // Neither an unchanged file nor the removal of the key fails.
+        for (text, fails) in [(&edited, is_overridden), (&edited, false), (&before, false)] {
+            std::fs::write(&file, text)?;
+            let done = cluster.causeway(node, &["node", "reload"]).await?;
+            ensure!(done.status.code() == Some(if fails { 4 } else { 0 }), "{done:?}");
+            ensure!(String::from_utf8_lossy(&done.stderr).contains("has no effect") == fails, "{done:?}");
+        }
     }
     let expected = Expected::default().line("monthly egress budget").line("the change has no effect");
     cluster.finish(&["a-1", "a-2"], &expected).await

@@ -53,7 +53,7 @@ pub(crate) use backup::{BackupService, KeyFiles, ReadConfig};
 pub(crate) use drain::{CLIENTS_CHECKED, ListDependents};
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
-pub use reload::{ConfigurationService, ReloadHandle, Reloaded};
+pub use reload::{Changes, ConfigurationService, ReloadHandle, Reloaded};
 pub(crate) use tokens::{OpenMeshPort, TokenPort};
 pub(crate) use tunnels::TunnelsService;
 pub use tx3::Tx3Service;

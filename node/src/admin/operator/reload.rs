@@ -1,22 +1,28 @@
 //! Reloads the configuration of this node or another one at an operator's request. The effect is the same as that of SIGHUP.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{ChannelUse, Status as ControlStatus};
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::configuration_client::ConfigurationClient;
 use causeway_rpc::wire::v1::configuration_server::{Configuration, ConfigurationServer};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Request, Response, Status};
 
 use super::server::Caller;
 use super::{OperatorParts, audit, forwarded_caller};
-use crate::admin::policy::Enforced;
 use crate::base::config::ConfigError;
 
-/// The fields that were applied, or why the reload failed.
-pub type Reloaded = Result<Vec<String>, ConfigError>;
+/// What a reload has changed, or why it failed.
+pub type Reloaded = Result<Changes, ConfigError>;
+
+/// The fields that a reload has changed.
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub(crate) changed: Vec<String>,
+    /// Those whose new value has no effect, because the fleet's policy sets them.
+    pub(crate) overridden: Vec<String>,
+}
 
 /// The most reload requests that may queue behind the current one.
 const WAITING_MAX: usize = 4;
@@ -28,7 +34,6 @@ const DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct ReloadHandle {
     asked: mpsc::Sender<oneshot::Sender<Reloaded>>,
-    rules: Option<watch::Receiver<Arc<Enforced>>>,
 }
 
 impl ReloadHandle {
@@ -36,23 +41,14 @@ impl ReloadHandle {
     #[must_use]
     pub fn new() -> (Self, mpsc::Receiver<oneshot::Sender<Reloaded>>) {
         let (asked, asks) = mpsc::channel(WAITING_MAX);
-        (Self { asked, rules: None }, asks)
-    }
-
-    /// Makes each outcome name the changed fields that the fleet's policy overrides.
-    pub(crate) fn under(self, rules: watch::Receiver<Arc<Enforced>>) -> Self {
-        Self { rules: Some(rules), ..self }
+        (Self { asked }, asks)
     }
 
     async fn reload(&self, status: &ControlStatus) -> Result<v1::ReloadOutcome, Status> {
         let (asked, answer) = oneshot::channel();
         self.asked.try_send(asked).map_err(|_| Status::unavailable("other reloads are in progress: try again"))?;
         let reloaded = answer.await.map_err(|_| Status::unavailable("the node is shutting down"))?;
-        let mut outcome = outcome(status, reloaded);
-        if let Some(rules) = &self.rules {
-            outcome.overridden = outcome.changed.iter().filter(|field| rules.borrow().overrides(field)).cloned().collect();
-        }
-        Ok(outcome)
+        Ok(outcome(status, reloaded))
     }
 }
 
@@ -61,7 +57,7 @@ fn outcome(status: &ControlStatus, reloaded: Reloaded) -> v1::ReloadOutcome {
     let next_mesh_key = next_mesh_key.unwrap_or_default();
     let own = v1::ReloadOutcome { node_id: status.own().0, mesh_key, next_mesh_key, ..v1::ReloadOutcome::default() };
     match reloaded {
-        Ok(changed) => v1::ReloadOutcome { changed, ..own },
+        Ok(Changes { changed, overridden }) => v1::ReloadOutcome { changed, overridden, ..own },
         Err(error) => v1::ReloadOutcome {
             file: error.file.display().to_string(),
             problems: error

@@ -139,7 +139,8 @@ pub(crate) enum NodeCommand {
     },
     /// Reload a node's configuration, as SIGHUP does.
     ///
-    /// If the node rejects the new configuration, it keeps the current one and the command exits with code 1.
+    /// If the node rejects the new configuration, it keeps the current one and the command exits with code 1. It exits with 4
+    /// if the fleet's policy overrides a new value.
     Reload {
         /// Name or ID of the node; only voters forward the request to another node [default: the connected node].
         node: Option<String>,

@@ -289,14 +289,6 @@ impl ReloadView {
     }
 
     fn text(&self) -> String {
-        let mut text = self.result();
-        for field in &self.overridden {
-            text += &format!("warning: {field} has no effect, because the fleet's policy sets it: use `causeway policy apply`\n");
-        }
-        text
-    }
-
-    fn result(&self) -> String {
         let name = &self.name;
         match (self.problems.as_slice(), self.changed.as_slice()) {
             ([], []) => format!("{name}: the configuration has not changed\n"),
@@ -357,8 +349,14 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             let request = v1::ReloadConfigurationRequest { node: node.unwrap_or_default() };
             let view = ReloadView::new(operator.reload_configuration(request).await?.into_inner(), &names);
             output.one(&view, || view.text())?;
-            match view.problems.as_slice() {
-                [] => Ok(()),
+            match (view.problems.as_slice(), view.overridden.join(", ")) {
+                ([], fields) if fields.is_empty() => Ok(()),
+                ([], fields) => Err(Failure::Other {
+                    code: 4,
+                    text: format!(
+                        "the change of {fields} has no effect, because the fleet's policy overrides it: use `causeway policy apply`"
+                    ),
+                }),
                 _ => Err(Failure::Failed(anyhow::anyhow!("{} rejected the new configuration", view.name))),
             }
         }
