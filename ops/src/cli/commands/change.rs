@@ -37,18 +37,25 @@ impl Rerun<'_> {
         let Self { args, node, .. } = self;
         // In a container, this code runs only after the operator has edited its command, which counts as confirmation.
         let is_confirmed = node.is_confirmed || args.container.is_some();
-        let may_change = is_confirmed || args.dry_run || prompt::is_interactive();
-        if !may_change || !installation.is_changeable() {
+        let may_change = installation.is_changeable() && (is_confirmed || args.dry_run || prompt::is_interactive());
+        // `init` recognises other arguments by its recorded command line.
+        if !may_change && self.line.is_some() {
             return Ok(false);
         }
         let previous = installation.origin().unwrap_or_default();
         let request = self.request(&previous)?;
         let change = stop.run_until_cancelled(Change::plan(&request, installation)).await.context("interrupted")??;
         let is_same_command = self.line.is_none_or(|line| line == previous && self.admission.is_some());
-        if change.diff.is_empty() && is_same_command && (args.dry_run || !is_confirmed) {
+        if change.diff.is_empty() && is_same_command && (args.dry_run || !is_confirmed || !may_change) {
             return Ok(false);
         }
         let preview = preview(&change);
+        if !may_change {
+            note(&preview);
+            let remedy = if installation.is_changeable() { "add --yes" } else { "edit that file, and restart the node" };
+            let file = installation.file.display();
+            return Err(anyhow!("nothing was changed: the arguments differ from {file}. To change the node, {remedy}").into());
+        }
         if change.may_restart() {
             print_proxy_block(args.proxy, &change.new.get(key::ADVERTISE_HOST_NAME).unwrap_or_default(), &change.new);
         }

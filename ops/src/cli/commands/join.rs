@@ -8,7 +8,6 @@ use super::change::Rerun;
 use super::setup::{container, options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note, one_line};
-use crate::base::prompt;
 use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::connection::Settings;
@@ -84,12 +83,7 @@ async fn set_up(
             if stop.run_until_cancelled(join::return_if_outside(&request, installation)).await.context("interrupted")?? {
                 note(&format!("this node has joined the fleet again, and {} stays as it is", installation.file.display()));
             } else {
-                let hint = if installation.is_changeable() && !prompt::is_interactive() {
-                    "; with --yes, other arguments change it"
-                } else {
-                    ""
-                };
-                note(&format!("this node is in the fleet already, so {} stays as it is{hint}", installation.file.display()));
+                note(&format!("this node is in the fleet already, so {} stays as it is", installation.file.display()));
             }
         }
     }

@@ -192,7 +192,8 @@ async fn two_servers_rename_their_region_and_change_their_addresses() -> anyhow:
     let _b = b.start(&join("--region fra"), VERIFIED).await?;
     let budget = "printf '[regions.fra.limits]\\negress_bytes_per_month = 1000000000000'";
     a.run(&format!("causeway token revoke {token}; (causeway policy get; {budget}) | causeway policy apply -"), 0, "").await?;
-    b.run(&join("--region eu"), 0, "stays as it is").await?;
+    b.run(&join("--region fra"), 0, "stays as it is").await?;
+    b.run(&join("--region-name Europe"), 1, "To change the node, add --yes").await?;
     b.run(&join("--region eu --yes"), 1, "on a voter").await?;
 
     a.until("causeway node drain fra-2 --why disk", 0, "").await?;
