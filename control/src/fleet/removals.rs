@@ -8,7 +8,7 @@ mod access;
 mod deny_lists;
 mod ledger;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use causeway_rpc::wire::policy::{Content, Draft};
 use sha2::{Digest, Sha256};
 
 use super::error::AdminError;
-use access::{Access, Client};
+use access::{Access, Client, Service};
 pub(super) use ledger::Ledger;
 
 /// Access that has been withdrawn.
@@ -34,6 +34,8 @@ enum Subject {
     Client(Client),
     /// The whole network was removed or closed.
     Network,
+    /// The same, for a network that asked this service. It identifies the network under any ID.
+    Service(Service),
     /// A source of this kind was added to the network, and so keeps out clients that it used to admit.
     Source(String),
 }
@@ -43,7 +45,7 @@ impl Removal {
     fn name(&self) -> String {
         match &self.subject {
             Subject::Client(client) => client.name(),
-            Subject::Network => format!("network:{}", self.network),
+            Subject::Network | Subject::Service(_) => format!("network:{}", self.network),
             Subject::Source(kind) => format!("source:{}/{kind}", self.network),
         }
     }
@@ -58,6 +60,7 @@ impl Removal {
         let (network, mut ids) = (new.network(&self.network), Vec::new());
         let is_undone_here = match &self.subject {
             Subject::Network => network.is_some(),
+            Subject::Service(service) => new.asking(service).is_some(),
             Subject::Source(kind) => network.is_some_and(|network| !network.has_source(kind)),
             Subject::Client(client) if self.network.is_empty() => {
                 return Vec::from_iter(new.may_admit_anywhere(client).then_some(DEFAULT_NETWORK));
@@ -95,13 +98,35 @@ fn made_by(old: &Access, new: &Access) -> Vec<Removal> {
         };
         let mut subjects: Vec<_> = before.allowed().filter(has_lost_access).cloned().map(Subject::Client).collect();
         match after {
-            None => subjects.push(Subject::Network),
+            None => {
+                let dropped = before.services.iter().filter(|service| new.asking(service).is_none());
+                subjects.extend(dropped.copied().map(Subject::Service).chain([Subject::Network]));
+            }
             Some(after) => subjects
                 .extend(after.sources().filter(|kind| !before.has_source(kind)).map(|kind| Subject::Source(kind.to_owned()))),
         }
         made.extend(subjects.into_iter().map(|subject| Removal { network: Arc::clone(id), subject }));
     }
     made
+}
+
+/// Moves the removals of keys, apps and sources from each network that `new` lacks to the one that takes over its service.
+fn follow_services(removals: &mut [Removal], old: &Access, new: &Access) {
+    let removed = removals.iter().filter_map(|removal| match &removal.subject {
+        Subject::Service(service) => Some((&removal.network, service)),
+        _ => None,
+    });
+    let current = old.networks().flat_map(|(id, network)| network.services.iter().map(move |service| (id, service)));
+    let mut successors = HashMap::new();
+    for (id, service) in removed.chain(current).filter(|(id, _)| new.network(id).is_none()) {
+        let takes_over = |next: &&Arc<str>| old.network(next).is_none_or(|before| !before.services.contains(service));
+        successors.extend(new.asking(service).filter(takes_over).map(|next| (Arc::clone(id), next)));
+    }
+    for removal in removals.iter_mut().filter(|removal| matches!(removal.subject, Subject::Client(_) | Subject::Source(_))) {
+        if let Some(&next) = successors.get(&removal.network) {
+            removal.network = Arc::clone(next);
+        }
+    }
 }
 
 /// A draft's full content, and its effect on the fleet's removals.
@@ -125,6 +150,7 @@ impl Resolution {
         let (old, mut new) = (Access::of(current), Access::of(&content));
         let mut removals = ledger.0;
         removals.extend(old.denials());
+        follow_services(&mut removals, &old, &new);
 
         let mut kept_out = BTreeSet::new();
         if keep_removals {

@@ -7,6 +7,7 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::key_list::{self, Entry, Purpose};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::wire::policy::Content;
+use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
 use super::{Removal, Subject};
@@ -18,6 +19,9 @@ const SOURCES: [(&str, &str); 4] = [
     ("tailscaled", "tailscaled_socket"),
     ("tailscale_api", "tailscale_client_id"),
 ];
+
+/// The digest of a verify URL without its query, or of the address of another service that a network asks. A URL may hold a secret.
+pub(super) type Service = [u8; 32];
 
 /// An entry of a list.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -74,6 +78,7 @@ pub(super) struct Network {
     allowed: Option<HashSet<Client>>,
     denied: HashSet<Client>,
     sources: Vec<&'static str>,
+    pub(super) services: Vec<Service>,
 }
 
 impl Network {
@@ -104,6 +109,7 @@ pub(super) struct Access {
     listed: HashMap<Client, Vec<Arc<str>>>,
     /// The IDs of the networks without an allow list.
     unlisted: Vec<Arc<str>>,
+    asking: HashMap<Service, Arc<str>>,
 }
 
 impl Access {
@@ -123,10 +129,15 @@ impl Access {
         let is_used = |(kind, key): &(&str, &str)| {
             if is_default { named().any(|name| name == *kind) } else { !text_of(table, key).is_empty() }
         };
+        let service = |(kind, key): (&str, &str)| -> Service {
+            let address = text_of(table, key).split('?').next().unwrap_or_default().trim_end_matches('/');
+            Sha256::digest(format!("{kind} {address}")).into()
+        };
         let mut network = Network {
             allowed: list("allow_file", Purpose::Allow),
             denied: list("deny_file", Purpose::Deny).unwrap_or_default(),
             sources: SOURCES.into_iter().filter(is_used).map(|(kind, _)| kind).collect(),
+            services: SOURCES.into_iter().filter(is_used).filter(|(kind, _)| *kind != "allow_file").map(service).collect(),
         };
         let is_closed = if is_default {
             self.denied = std::mem::take(&mut network.denied);
@@ -141,6 +152,9 @@ impl Access {
         let id = Arc::<str>::from(id);
         for client in network.allowed().filter(|client| !is_denied(client)) {
             self.listed.entry(client.clone()).or_insert_with(|| Vec::with_capacity(1)).push(Arc::clone(&id));
+        }
+        for service in &network.services {
+            self.asking.entry(*service).or_insert_with(|| Arc::clone(&id));
         }
         self.unlisted.extend(network.allowed.is_none().then(|| Arc::clone(&id)));
         self.networks.insert(id, network);
@@ -157,6 +171,11 @@ impl Access {
 
     pub(super) fn networks(&self) -> impl Iterator<Item = (&Arc<str>, &Network)> {
         self.networks.iter()
+    }
+
+    /// The ID of the first network that asks `service`.
+    pub(super) fn asking(&self, service: &Service) -> Option<&Arc<str>> {
+        self.asking.get(service)
     }
 
     /// The removals that the deny lists show.

@@ -28,11 +28,15 @@ impl Ledger {
     /// Reads the ledger of a stored revision. `None` if a release without ledgers has committed it.
     pub(in crate::fleet) fn decode(stored: &[u8]) -> Option<Self> {
         let mut removals = Vec::new();
-        for RemovalGroup { network, keys, apps, sources, whole } in StoredRemovals::decode(stored).ok()?.removals?.groups {
+        for RemovalGroup { network, keys, apps, sources, whole, services } in
+            StoredRemovals::decode(stored).ok()?.removals?.groups
+        {
             let network = Arc::<str>::from(network);
             let keys = keys.as_chunks::<KEY_LEN>().0.iter().map(|key| Client::Key(NodePublic::from_bytes(*key)));
             let clients = keys.chain(apps.into_iter().map(Client::App)).map(Subject::Client);
-            let subjects = clients.chain(sources.into_iter().map(Subject::Source)).chain(whole.then_some(Subject::Network));
+            let services = services.iter().filter_map(|service| service[..].try_into().ok()).map(Subject::Service);
+            let sources = sources.into_iter().map(Subject::Source);
+            let subjects = clients.chain(sources).chain(services).chain(whole.then_some(Subject::Network));
             removals.extend(subjects.map(|subject| Removal { network: Arc::clone(&network), subject }));
         }
         Some(Self(removals))
@@ -62,6 +66,7 @@ impl Ledger {
             let len = match &removal.subject {
                 Subject::Client(Client::Key(_)) => KEY_LEN,
                 Subject::Client(Client::App(name)) | Subject::Source(name) => name.len() + 2,
+                Subject::Service(service) => service.len() + 2,
                 Subject::Network => 0,
             };
             let Some(left) = room.checked_sub(group_len + len) else {
@@ -85,6 +90,7 @@ fn group(removals: &[&Removal]) -> RemovalGroup {
             Subject::Client(Client::Key(key)) => keys.extend_from_slice(key.as_bytes()),
             Subject::Client(Client::App(name)) => group.apps.push(name.clone()),
             Subject::Source(kind) => group.sources.push(kind.clone()),
+            Subject::Service(service) => group.services.push(service.to_vec().into()),
             Subject::Network => group.whole = true,
         }
     }

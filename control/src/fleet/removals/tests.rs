@@ -68,11 +68,20 @@ fn the_last_change_of_a_history_readmits_exactly_these() {
         (&["? -1 /a ?", "? /a ? -1"], "1"),
         (&["! /a ? -1", "!", "! /a ?"], "network:a 1"),
         (&["! /a +1", "!", "! /b +1"], "1"),
+        (&["! /a ?1", "!", "! /b ?2", "! /b ?2 /c ?1"], "network:a"),
+        (&["! /a ?1", "!", "?1"], "network:a"),
+        (&["! /a ? -1", "!", "! /b ?"], "network:a 1"),
+        (&["! /a ? -1", "! /b ?"], "1"),
+        (&["! /a ? +1", "!", "! /b ?"], "network:a 1"),
         (&["/a +1", "! /a +1", "/a +1"], "network:default"),
         (&["", "?", ""], "source:default/verify_url"),
         (&["! /a ?", "! /a ? +1", "! /a ?"], "source:a/allow_file"),
         // Nobody returns.
         (&["+1", "+12"], ""),
+        (&["! /a ?1", "!", "! /b ?2"], ""),
+        (&["! /a ?1", "! /b ?1"], ""),
+        (&["! /a ?1", "!", "! /b ?1", "! /b ?1 /c ?2"], ""),
+        (&["! /a ? -1 /b ?", "! /b ?"], ""),
         (&["?1", "?2", "?1"], ""),
         (&["?", ""], ""),
         (&["+12", "+12 -2", "+1"], ""),
@@ -100,6 +109,15 @@ fn a_key_is_kept_out_only_of_the_network_that_it_was_removed_from() {
     let denials = Access::of(&kept.content).denials();
     assert_eq!(denials.iter().map(|removal| (&*removal.network, removal.name())).collect::<Vec<_>>(), [("a", entry('2'))]);
     assert!(kept.kept_out == [entry('2')] && kept.readmitted.is_empty());
+}
+
+#[test]
+fn a_removed_url_is_recognised_with_another_query_and_is_not_stored() {
+    let removed = after(&["! /a ?secret", "!"]);
+    assert!(!String::from_utf8_lossy(&removed.ledger.encode_after(&removed.content)).contains("secret"));
+    let mut content = policy("! /b ?secret");
+    content.toml = content.toml.replace("/verify", "/verify?fleet:b.query");
+    assert_eq!(follow(&removed, content, true).readmitted, ["network:a"]);
 }
 
 #[test]
