@@ -116,6 +116,11 @@ impl Config {
         self.item(key.name).and_then(Item::as_array).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
+    /// Whether `admission.sources` has a source other than a deny list, which alone would admit strangers.
+    pub(crate) fn verifies_clients(&self) -> bool {
+        self.list(key::ADMISSION_SOURCES).iter().any(|source| source != "deny_file")
+    }
+
     /// Whether both configurations have the same values, regardless of comments, order and notation.
     pub(crate) fn has_same_values(&self, other: &Self) -> bool {
         self.values() == other.values()

@@ -74,13 +74,12 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
 /// Adds `admission.open = false` to `config` if it verifies no clients, but the node has run with a `previous` file that did. The node
 /// would otherwise assume that a volume of a release before 0.7.0 had run open. Each start rewrites `epoch_file`.
 fn keep_closed(config: String, previous: &Path, epoch_file: &Path) -> anyhow::Result<String> {
-    let verifies = |config: &Config| config.list(key::ADMISSION_SOURCES).iter().any(|source| source != "deny_file");
     let modified = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok();
     let before: Config = input::read_string(previous).unwrap_or_default().parse().unwrap_or_default();
     let has_run = modified(epoch_file) >= modified(previous);
-    let was_closed = before.get(key::ADMISSION_OPEN) == Some(false) || (has_run && verifies(&before));
+    let was_closed = before.get(key::ADMISSION_OPEN) == Some(false) || (has_run && before.verifies_clients());
     let mut parsed: Config = config.parse()?;
-    if verifies(&parsed) || !was_closed {
+    if parsed.verifies_clients() || !was_closed {
         return Ok(config);
     }
     parsed.set(key::ADMISSION_OPEN, false);

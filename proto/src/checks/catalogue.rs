@@ -99,7 +99,7 @@ catalogue! {
         "raise `limits.connections` or the budget, or add a node";
     AdmissionUnavailable, "admission_unavailable", Warning,
         "a node cannot read or query an admission source, so it refuses new clients, admits all, or keeps its last list",
-        "fix the file or the service; `/debug/check` shows the error";
+        "fix the file or the service that the finding names";
     EgressBudgetLow, "egress_budget_low", Warning,
         "a node has used 80 % of its monthly egress budget",
         "see the forecast in `causeway budget`, and the users in `causeway usage`";

@@ -57,16 +57,16 @@ impl Work<'_> {
         }
         self.kept("verify-client-url", "admission.verify_url");
         self.kept("verify-client-url-fail-open", "admission.fail_open");
+        if !sources.is_empty() {
+            self.config.set(key::ADMISSION_SOURCES, sources);
+        }
         // A container is converted at each start, with no operator to read the report, so it needs a variable for this.
-        if sources.iter().all(|source| source == "deny_file") && !self.flags.is_in_container {
+        if !self.config.verifies_clients() && !self.flags.is_in_container {
             self.config.set(key::ADMISSION_OPEN, true);
             let text = "admission.open = true: any client can use this relay, because the derper verifies none";
             self.note("-verify-clients".to_owned(), Fate::Kept, text);
         } else {
             self.kept("verify-clients", "admission.sources");
-        }
-        if !sources.is_empty() {
-            self.config.set(key::ADMISSION_SOURCES, sources);
         }
     }
 
