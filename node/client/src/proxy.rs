@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use data_encoding::BASE64;
 use ipnet::IpNet;
+use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tokio_util::either::Either as Stream;
 
@@ -100,11 +101,7 @@ impl Proxy {
         }
         let endpoint = Endpoint::of_url(&url)?;
         let over_tls = url.scheme() == "https";
-        let authorization = match user_info {
-            Some(user_info) => Some(basic(user_info)?),
-            None => None,
-        };
-        Some(Self { endpoint, over_tls, authorization, bypass: Vec::new() })
+        Some(Self { endpoint, over_tls, authorization: user_info.map(basic), bypass: Vec::new() })
     }
 
     pub(crate) const fn endpoint(&self) -> &Endpoint {
@@ -163,29 +160,10 @@ impl Proxy {
 }
 
 /// `Basic` authorization of `USER[:PASSWORD]`, whose `%XX` are decoded.
-fn basic(user_info: &str) -> Option<String> {
+fn basic(user_info: &str) -> String {
     let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
-    let mut plain = percent_decode(user)?;
-    plain.push(b':');
-    plain.extend(percent_decode(password)?);
-    Some(format!("Basic {}", BASE64.encode(&plain)))
-}
-
-fn percent_decode(text: &str) -> Option<Vec<u8>> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        if byte == b'%' {
-            let digits = [bytes.next()?, bytes.next()?];
-            if !digits.iter().all(u8::is_ascii_hexdigit) {
-                return None;
-            }
-            decoded.push(u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?);
-        } else {
-            decoded.push(byte);
-        }
-    }
-    Some(decoded)
+    let plain: Vec<u8> = percent_decode_str(&format!("{user}:{password}")).collect();
+    format!("Basic {}", BASE64.encode(&plain))
 }
 
 /// A rule for servers that are reached without the proxy.
@@ -268,9 +246,9 @@ mod tests {
             ),
             ("http://user@proxy.test", Some(("proxy.test", 80, false, Some("Basic dXNlcjo=")))),
             ("HTTP://a:#/?@proxy.test", Some(("proxy.test", 80, false, Some("Basic YTojLz8=")))),
+            ("http://a%zz:b@proxy.test", Some(("proxy.test", 80, false, Some("Basic YSV6ejpi")))),
             ("socks5://proxy.test", None),
             ("http://proxy.test/path", None),
-            ("http://a%zz:b@proxy.test", None),
             ("http://proxy.test:x", None),
             ("http://", None),
         ];

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use causeway_proto::derp::meta_cert::{self, MetaCert};
 use causeway_proto::text;
 use causeway_secret_file::input;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -214,14 +215,7 @@ pub(crate) fn server_name(text: &str) -> Result<ServerName<'static>, ConfigError
 }
 
 fn parse_pin(hex: &str) -> Option<[u8; 32]> {
-    let mut hash = [0; 32];
-    if hex.len() != 64 || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, digits) in hash.iter_mut().zip(hex.as_bytes().chunks_exact(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
-    Some(hash)
+    HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok()
 }
 
 /// Finds the MetaCert, an extra certificate in which a DERP server sends its public key. Its validity is never checked.

@@ -173,8 +173,7 @@ impl RequestHead {
     /// The first value of a field of the query, `%XX` and `+` decoded; bytes that are not UTF-8 are replaced.
     #[must_use]
     pub fn query_value(&self, name: &str) -> Option<String> {
-        let fields = self.query.split('&').map(|field| field.split_once('=').unwrap_or((field, "")));
-        fields.into_iter().find(|(key, _)| form_decoded(key) == name).map(|(_, value)| form_decoded(value))
+        form_urlencoded::parse(self.query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     }
 
     /// Whether the comma-separated values of a header hold `word`, without regard to case.
@@ -194,25 +193,6 @@ impl RequestHead {
 /// Whether a comma-separated header value holds `word`, without regard to case.
 fn list_contains(value: &str, word: &str) -> bool {
     value.split(',').any(|item| item.trim().eq_ignore_ascii_case(word))
-}
-
-fn form_decoded(text: &str) -> String {
-    let (mut decoded, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let [byte, tail @ ..] = rest {
-        let hex = tail.first_chunk().filter(|_| *byte == b'%').and_then(|digits| from_hex(*digits));
-        decoded.push(match (byte, hex) {
-            (_, Some(byte)) => byte,
-            (b'+', _) => b' ',
-            (byte, None) => *byte,
-        });
-        rest = &tail[if hex.is_some() { 2 } else { 0 }..];
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
-}
-
-fn from_hex(digits: [u8; 2]) -> Option<u8> {
-    let [high, low] = digits.map(|digit| char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok()));
-    Some(high? << 4 | low?)
 }
 
 /// Parses an address, which may have brackets or a port.

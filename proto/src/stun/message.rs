@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::fingerprint::fingerprint;
 use crate::codec::{Reader, UnexpectedEnd};
 use crate::limits::STUN_RESPONSE_LEN_MAX;
 
@@ -225,6 +224,11 @@ fn ipv6_mask(transaction: &TransactionId) -> u128 {
     mask[..4].copy_from_slice(&MAGIC_COOKIE.to_be_bytes());
     mask[4..].copy_from_slice(transaction);
     u128::from_be_bytes(mask)
+}
+
+/// The value of a FINGERPRINT attribute that follows `bytes`.
+fn fingerprint(bytes: &[u8]) -> u32 {
+    crc32fast::hash(bytes) ^ 0x5354_554e
 }
 
 #[cfg(test)]

@@ -1,4 +1,3 @@
 //! The subset of STUN that Tailscale clients use: binding requests and responses (`docs/protocols/stun.md`).
 
-mod fingerprint;
 pub mod message;

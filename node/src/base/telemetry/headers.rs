@@ -1,7 +1,7 @@
 //! Parses `OTEL_EXPORTER_OTLP_HEADERS`. Any part of a malformed list may be a secret, so errors give only a position.
 
-use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::percent_decode;
 
 const HEADERS_MAX: usize = 64;
 
@@ -29,7 +29,8 @@ pub(super) fn parse(list: &[u8]) -> Result<HeaderMap, HeadersError> {
         }
         let equals = entry.iter().position(|byte| *byte == b'=').ok_or(HeadersError::Entry(position))?;
         let name = HeaderName::from_bytes(entry[..equals].trim_ascii()).map_err(|_| HeadersError::Entry(position))?;
-        let mut value = percent_decode(entry[equals + 1..].trim_ascii()).ok_or(HeadersError::Value(position))?;
+        let value: Vec<u8> = percent_decode(entry[equals + 1..].trim_ascii()).collect();
+        let mut value = HeaderValue::from_bytes(&value).map_err(|_| HeadersError::Value(position))?;
         if value.is_empty() {
             return Err(HeadersError::Empty(position));
         }
@@ -37,17 +38,6 @@ pub(super) fn parse(list: &[u8]) -> Result<HeaderMap, HeadersError> {
         headers.append(name, value);
     }
     Ok(headers)
-}
-
-fn percent_decode(encoded: &[u8]) -> Option<HeaderValue> {
-    let mut parts = encoded.split(|byte| *byte == b'%');
-    let mut decoded = parts.next()?.to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        decoded.extend(HEXLOWER_PERMISSIVE.decode(digits).ok()?);
-        decoded.extend(rest);
-    }
-    HeaderValue::from_bytes(&decoded).ok()
 }
 
 #[cfg(any(test, feature = "fuzzing"))]
@@ -70,6 +60,11 @@ mod tests {
             let headers = parse(format!(" {name} = {encoded} ,").as_bytes())?;
             prop_assert_eq!(headers[name.as_str()].as_bytes(), value.as_bytes());
         }
+    }
+
+    #[test]
+    fn a_percent_sign_that_starts_no_escape_is_kept() {
+        assert_eq!(parse(b"a=%zz%41%").expect("valid")["a"], "%zzA%");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Validates each request before routing, as derper does: it must have one host, a clean path, and an unambiguous body length.
 
 use causeway_proto::derp::upgrade::RequestHead;
+use percent_encoding::percent_decode_str;
 
 use super::reply::redirect;
 use super::response::Response;
@@ -72,23 +73,9 @@ fn clean(path: &str) -> String {
 
 /// Percent-decodes a path, except for slashes, which would create new segments. `None` if an escape is invalid.
 fn decoded(path: &str) -> Option<String> {
-    let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first != b'%' {
-            decoded.push(*first);
-            continue;
-        }
-        let (digits, tail) = tail.split_first_chunk::<2>()?;
-        let [high, low] = digits.map(|digit| char::from(digit).to_digit(16));
-        let byte = u8::try_from(high? * 16 + low?).ok()?;
-        rest = tail;
-        match byte {
-            b'/' => decoded.extend_from_slice(b"%2F"),
-            byte => decoded.push(byte),
-        }
-    }
-    Some(String::from_utf8_lossy(&decoded).into_owned())
+    let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    let segments = path.split('/').map(|segment| percent_decode_str(segment).decode_utf8_lossy().replace('/', "%2F"));
+    path.split('%').skip(1).all(is_escape).then(|| segments.collect::<Vec<_>>().join("/"))
 }
 
 #[cfg(any(test, feature = "fuzzing"))]

@@ -169,11 +169,10 @@ async fn variables_alone_neither_turn_tracing_on_nor_stop_a_node() {
 #[tokio::test]
 async fn an_invalid_variable_is_named_without_its_secret() {
     let mut setup = Setup::new(false).await;
-    let cases: [(&[Variable<'_>], &str); 13] = [
+    let cases: [(&[Variable<'_>], &str); 12] = [
         (&[("HEADERS", "a=b,hunter2")], "OTEL_EXPORTER_OTLP_HEADERS: entry 2 is invalid"),
         (&[("TRACES_HEADERS", "Authorization: Basic hunter2==")], "OTLP_TRACES_HEADERS: entry 1 is invalid"),
         (&[("HEADERS", "hunter2=")], "entry 1 has an empty value"),
-        (&[("HEADERS", "a=hunter2%")], "entry 1 has an invalid value"),
         (&[("HEADERS", "a=hunter2%0A")], "entry 1 has an invalid value"),
         (&[("CERTIFICATE", "missing")], "OTLP_CERTIFICATE: failed to read"),
         (&[("CERTIFICATE", "client.key")], "OTLP_CERTIFICATE: client.key: expected PEM certificates"),

@@ -163,32 +163,10 @@ pub fn parse_float(text: &str) -> Option<f64> {
 /// Parses a Go duration: numbers with units (`1h2m3.5s`), or `0`.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Some(Duration::ZERO);
-    }
-    let mut seconds = 0.0;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let unit_at = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(unit_at);
-        let unit_end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_end);
-        let seconds_per_unit = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * seconds_per_unit;
-        rest = after;
-    }
-    Duration::try_from_secs_f64(seconds).ok()
+    let text = text.strip_prefix('+').unwrap_or(text);
+    // Unlike Go, humantime needs a digit before a point, and accepts spaces and further units.
+    let duration = humantime::parse_duration(&format!("{}{text}", if text.starts_with('.') { "0" } else { "" })).ok();
+    duration.filter(|_| text.chars().all(|c| c.is_ascii_digit() || ".nuµmsh".contains(c)))
 }
 
 #[cfg(test)]
@@ -260,7 +238,8 @@ mod tests {
 
     #[test]
     fn times_and_numbers_of_go() {
-        for (text, ms) in [("10m0s", 600_000), ("15s", 15_000), ("1.5s", 1_500), ("1h2m3s", 3_723_000), ("250ms", 250), ("0", 0)]
+        for (text, ms) in
+            [("10m0s", 600_000), ("15s", 15_000), ("1.5s", 1_500), ("1h2m3s", 3_723_000), ("250ms", 250), ("+.5s", 500), ("0", 0)]
         {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }

@@ -28,6 +28,11 @@ fn message(message_type: u16, attributes: &[(u16, &[u8])], with_fingerprint: boo
 }
 
 #[test]
+fn the_fingerprint_is_made_of_the_crc_32_of_ethernet() {
+    assert_eq!(fingerprint(b"123456789") ^ 0x5354_554e, 0xcbf4_3926);
+}
+
+#[test]
 fn the_request_of_every_client_is_taken() {
     let request = binding_request(&TRANSACTION);
     assert_eq!(request.len(), REQUEST_LEN);
