@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bytes::{Buf, BytesMut};
 
+use crate::codec::{Reader, UnexpectedEnd};
 use crate::limits::{PROXY_V1_LEN_MAX, PROXY_V2_BODY_LEN_MAX};
 
 /// What every version 2 header begins with (PROXY protocol section 2.2).
@@ -21,8 +22,6 @@ const V2_PROXY: u8 = 0x21;
 const V2_UNSPECIFIED: u8 = 0x00;
 const V2_TCP_IPV4: u8 = 0x11;
 const V2_TCP_IPV6: u8 = 0x21;
-const V2_IPV4_LEN: usize = 12;
-const V2_IPV6_LEN: usize = 36;
 
 /// The origin of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,32 +151,21 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<(ProxyHeader, usize)>, ProxyError> {
     // Extensions (TLVs) after the addresses are ignored, since none identifies the client.
     let header = match (command, transport) {
         (V2_LOCAL, _) | (V2_PROXY, V2_UNSPECIFIED) => ProxyHeader::Local,
-        (_, V2_TCP_IPV4) => ipv4_ends(body.first_chunk().ok_or(ProxyError::Malformed)?),
-        (_, V2_TCP_IPV6) => ipv6_ends(body.first_chunk().ok_or(ProxyError::Malformed)?),
+        (_, V2_TCP_IPV4) => endpoints::<4>(body).map_err(|_| ProxyError::Malformed)?,
+        (_, V2_TCP_IPV6) => endpoints::<16>(body).map_err(|_| ProxyError::Malformed)?,
         _ => return Err(ProxyError::NotTcp),
     };
     Ok(Some((header, V2_FIXED_LEN + body_len)))
 }
 
-fn ipv4_ends(body: &[u8; V2_IPV4_LEN]) -> ProxyHeader {
-    let [a, b, c, d, e, f, g, h, ports @ ..] = *body;
-    ends(Ipv4Addr::new(a, b, c, d).into(), Ipv4Addr::new(e, f, g, h).into(), ports)
-}
-
-fn ipv6_ends(body: &[u8; V2_IPV6_LEN]) -> ProxyHeader {
-    let (mut source, mut destination, mut ports) = ([0; 16], [0; 16], [0; 4]);
-    source.copy_from_slice(&body[..16]);
-    destination.copy_from_slice(&body[16..32]);
-    ports.copy_from_slice(&body[32..]);
-    ends(Ipv6Addr::from(source).into(), Ipv6Addr::from(destination).into(), ports)
-}
-
-fn ends(source: IpAddr, destination: IpAddr, [a, b, c, d]: [u8; 4]) -> ProxyHeader {
-    let (source_port, destination_port) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
-    ProxyHeader::Proxied {
-        source: SocketAddr::new(source, source_port),
-        destination: SocketAddr::new(destination, destination_port),
-    }
+/// Reads two addresses of `N` bytes, and then their ports.
+fn endpoints<const N: usize>(body: &[u8]) -> Result<ProxyHeader, UnexpectedEnd>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let mut body = Reader::new(body);
+    let (source, destination) = (body.array::<N>()?, body.array::<N>()?);
+    Ok(ProxyHeader::Proxied { source: (source, body.u16()?).into(), destination: (destination, body.u16()?).into() })
 }
 
 #[cfg(test)]

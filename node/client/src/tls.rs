@@ -241,6 +241,8 @@ pub fn offers_alpn(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
 }
 
 /// Implements the signature methods of a client or server certificate verifier that has a field `algorithms`.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(
@@ -248,7 +250,7 @@ macro_rules! verify_signatures {
             message: &[u8],
             certificate: &CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
-        ) -> Result<rustls::client::danger::HandshakeSignatureValid, Error> {
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
             rustls::crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
         }
 
@@ -257,7 +259,7 @@ macro_rules! verify_signatures {
             message: &[u8],
             certificate: &CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
-        ) -> Result<rustls::client::danger::HandshakeSignatureValid, Error> {
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
             rustls::crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
         }
 
@@ -266,7 +268,6 @@ macro_rules! verify_signatures {
         }
     };
 }
-pub(crate) use verify_signatures;
 
 /// Verifies a server's certificate by one rule. Under every rule, the server must hold the certificate's private key.
 #[derive(Debug)]

@@ -12,9 +12,10 @@ use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use clap::Args;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
 use tokio_rustls::TlsConnector;
@@ -402,7 +403,8 @@ fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConf
     roots
         .add(ca::read_certificate(ca).context("--ca")?)
         .with_context(|| format!("--ca {}: not a CA certificate", ca.display()))?;
-    let verifier = FleetVerifier(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build()?);
+    let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build()?;
+    let verifier = FleetVerifier { chain, algorithms: provider.signature_verification_algorithms };
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -414,7 +416,10 @@ fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConf
 
 /// Accepts any node of the fleet: the certificate must chain to the fleet's CA and be valid now; which node it is does not matter.
 #[derive(Debug)]
-struct FleetVerifier(Arc<WebPkiServerVerifier>);
+struct FleetVerifier {
+    chain: Arc<WebPkiServerVerifier>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
 impl ServerCertVerifier for FleetVerifier {
     fn verify_server_cert(
@@ -425,7 +430,7 @@ impl ServerCertVerifier for FleetVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+        match self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             // The name is checked last, after the chain, validity and key usage, so ignoring this error skips no other check.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -434,27 +439,7 @@ impl ServerCertVerifier for FleetVerifier {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+    causeway_client::verify_signatures!();
 }
 
 /// A node to query.

@@ -16,7 +16,7 @@ use rustls::{AlertDescription, CertificateError, CipherSuite, ClientConfig, Dist
 
 use super::error::WrongPeer;
 use super::identity::Identity;
-use crate::tls::verify_signatures;
+use crate::verify_signatures;
 
 /// The TLS server name (SNI) of all tx3 connections.
 pub const SERVER_NAME: &str = "tx3";

@@ -34,12 +34,12 @@ impl Collector for ProcessMetrics {
         let (name, help) = ("causeway_process_cpu_seconds", "User and system CPU time");
         cpu.encode(encoder.encode_descriptor(name, help, None, cpu.metric_type())?)?;
         let gauges = [
-            ("causeway_process_resident_memory_bytes", "Resident memory size", resident_bytes()),
+            ("causeway_process_resident_memory_bytes", "Resident memory size", status_bytes("VmRSS:")),
             ("causeway_process_open_fds", "Open file descriptors", open_fds()),
             ("causeway_process_max_fds", "Limit on open file descriptors", max_fds()),
-            ("causeway_process_virtual_memory_bytes", "Virtual memory size", virtual_bytes()),
+            ("causeway_process_virtual_memory_bytes", "Virtual memory size", status_bytes("VmSize:")),
             ("causeway_process_start_time_seconds", "Start time of the process since the Unix epoch", start_time_seconds()),
-            ("causeway_process_threads", "Threads", threads()),
+            ("causeway_process_threads", "Threads", stat_field(20)),
         ];
         for (name, help, value) in gauges {
             let Some(value) = value else { continue };
@@ -53,15 +53,6 @@ impl Collector for ProcessMetrics {
         let help = "Log lines dropped since start because standard error was blocked or closed";
         lost.encode(encoder.encode_descriptor("causeway_log_lost_lines", help, None, lost.metric_type())?)
     }
-}
-
-/// The resident set size, or `None` if the system does not report it.
-fn resident_bytes() -> Option<u64> {
-    status_bytes("VmRSS:")
-}
-
-fn virtual_bytes() -> Option<u64> {
-    status_bytes("VmSize:")
 }
 
 fn status_bytes(field: &str) -> Option<u64> {
@@ -100,10 +91,6 @@ fn max_fds() -> Option<u64> {
 
 fn open_fds() -> Option<u64> {
     Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64)
-}
-
-fn threads() -> Option<u64> {
-    Some(std::fs::read_dir("/proc/self/task").ok()?.count() as u64)
 }
 
 #[cfg(test)]

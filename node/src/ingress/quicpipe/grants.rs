@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use causeway_client::is_private;
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::quicpipe::mesh::NameId;
 use causeway_proto::quicpipe::token::{Claims, Signed, TokenError};
@@ -169,13 +170,9 @@ fn anonymous(source: IpAddr, now: Instant) -> Allowed {
 /// is the relay's own `port`. Private addresses require `allow_private`.
 pub(super) fn is_reachable(peer: PeerAddress, port: u16, allow_private: bool) -> bool {
     let ip = peer.address.ip().to_canonical();
-    let is_private = match ip {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
-    };
     let is_group = ip.is_multicast() || matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
     let is_own = peer.address.port() == port && (ip.is_loopback() || peer.ours.is_some_and(|ours| ours.to_canonical() == ip));
-    peer.address.port() != 0 && !ip.is_unspecified() && !is_group && !is_own && (allow_private || !is_private)
+    peer.address.port() != 0 && !ip.is_unspecified() && !is_group && !is_own && (allow_private || !is_private(ip))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use causeway_client::is_private;
 use parking_lot::Mutex;
 
 use crate::server::listener::advertise::Advertise;
@@ -90,14 +91,6 @@ impl Sources {
                 *self.only.lock() = None;
             }
         }
-    }
-}
-
-/// Whether an address is private, loopback or link-local.
-fn is_private(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => v4.is_private() || v4.is_loopback() || v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local(),
     }
 }
 

@@ -184,7 +184,7 @@ async fn next_packet<'a>(io: &mut Box<dyn Io>, received: &'a mut BytesMut) -> Re
     peek(received).ok().flatten().ok_or(Refused::Packet)
 }
 
-async fn read_more(io: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<()> {
+pub(super) async fn read_more(io: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<()> {
     received.reserve(READ_LEN);
     if io.read_buf(received).await? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }

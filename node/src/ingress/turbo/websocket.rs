@@ -7,8 +7,9 @@ use bytes::BytesMut;
 use causeway_proto::derp::upgrade::RequestHead;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::Handshake;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
+use super::arrival::read_more;
 use super::metrics::Refused;
 use crate::dataplane::transport::Transport;
 use crate::server::http::Site;
@@ -17,9 +18,6 @@ use crate::server::protocol::websocket::Upgrade;
 
 /// The first bytes of an HTTP request. No session identifier starts with them.
 const GET: &[u8] = b"GET ";
-
-/// Buffer space reserved for each read.
-const READ_LEN: usize = 2048;
 
 /// Returns the carrier's byte stream, the client's address and the bytes already read. The stream is a WebSocket if the
 /// client requests one, otherwise `io` itself. A trusted proxy may supply the address.
@@ -30,7 +28,7 @@ pub(super) async fn unwrap(
 ) -> Result<(Transport, SocketAddr, BytesMut), Refused> {
     let mut received = BytesMut::new();
     while received.len() < GET.len() {
-        read_more(&mut io, &mut received).await?;
+        read_more(&mut io, &mut received).await.map_err(|_| Refused::Silent)?;
     }
     if !received.starts_with(GET) {
         return Ok((io, remote, received));
@@ -38,7 +36,7 @@ pub(super) async fn unwrap(
     let head = loop {
         match RequestHead::take(&mut received) {
             Ok(Some(head)) => break head,
-            Ok(None) => read_more(&mut io, &mut received).await?,
+            Ok(None) => read_more(&mut io, &mut received).await.map_err(|_| Refused::Silent)?,
             Err(error) => return refuse(io, site, Response::error(error.status(), &error.to_string())).await,
         }
     };
@@ -54,14 +52,6 @@ pub(super) async fn unwrap(
     let stream =
         Upgrade { io, buffered: received, head: Box::new(head), handshake }.accept("").await.map_err(|_| Refused::Http)?;
     Ok((Transport::WebSocket(Box::new(stream)), client, BytesMut::new()))
-}
-
-async fn read_more(io: &mut Transport, received: &mut BytesMut) -> Result<(), Refused> {
-    received.reserve(READ_LEN);
-    match io.read_buf(received).await {
-        Ok(len) if len > 0 => Ok(()),
-        Ok(_) | Err(_) => Err(Refused::Silent),
-    }
 }
 
 /// Sends an HTTP error response and closes the connection.

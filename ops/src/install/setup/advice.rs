@@ -35,7 +35,7 @@ async fn redirect_of(url: &Url) -> Option<Url> {
 }
 
 fn without_secrets(url: &Url) -> String {
-    abridged(&format!("{}{}", url.origin().ascii_serialization(), url.path()))
+    abridged(&web::without_secrets(url))
 }
 
 /// A line to append to a failure. Empty unless the configuration in `file` orders a certificate.
