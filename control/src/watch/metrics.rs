@@ -1,13 +1,14 @@
 //! The metrics of watch streams.
 
-use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 /// Why a stream or one of its messages was rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum RefusedReason {
     /// The caller presented no node certificate.
@@ -32,27 +33,9 @@ pub enum RefusedReason {
     Evicted,
 }
 
-impl EncodeLabelValue for RefusedReason {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> std::fmt::Result {
-        let name = match self {
-            Self::NoIdentity => "no_identity",
-            Self::WrongFollower => "wrong_follower",
-            Self::WrongNode => "wrong_node",
-            Self::Malformed => "malformed",
-            Self::TooFarAhead => "too_far_ahead",
-            Self::LowerEpoch => "lower_epoch",
-            Self::OtherBootId => "other_boot_id",
-            Self::Gap => "gap",
-            Self::TooMany => "too_many",
-            Self::Evicted => "evicted",
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Refused {
-    reason: RefusedReason,
+    reason: &'static str,
 }
 
 /// The counters and gauges of watch streams, shared by the service and the followers.
@@ -97,13 +80,13 @@ impl WatchMetrics {
 
     /// Counts a refusal.
     pub(super) fn refuse(&self, reason: RefusedReason) {
-        self.refused.get_or_create(&Refused { reason }).inc();
+        self.refused.get_or_create(&Refused { reason: reason.into() }).inc();
     }
 
     /// The number of rejections for this reason.
     #[must_use]
     #[cfg(test)]
     pub fn refused(&self, reason: RefusedReason) -> u64 {
-        self.refused.get_or_create(&Refused { reason }).get()
+        self.refused.get_or_create(&Refused { reason: reason.into() }).get()
     }
 }

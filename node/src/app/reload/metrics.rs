@@ -1,14 +1,10 @@
 //! The metrics of configuration reloads.
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
-    outcome: &'static str,
-}
+use crate::base::telemetry::labels::Outcome;
 
 /// Counters of the configuration. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -6,6 +6,7 @@ pub(crate) mod export;
 pub mod exporter;
 pub mod grpc;
 pub(crate) mod headers;
+pub(crate) mod labels;
 pub(crate) mod line;
 pub mod logs;
 pub mod process;

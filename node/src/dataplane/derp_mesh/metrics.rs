@@ -1,16 +1,11 @@
 //! Metrics of the links to upstream derpers.
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// A label with a fixed set of values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
-}
+use crate::base::telemetry::labels::Reason;
 
 /// Gauges and counters of the links that this node dials. Their packets are in the node's packet accounting, under `stock_mesh`.
 #[derive(Debug, Default)]

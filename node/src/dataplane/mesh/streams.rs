@@ -36,7 +36,8 @@ pub struct StreamParts {
 }
 
 /// Why a stream was not opened.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum OpenError {
     /// There is no other node with this id.
     #[error("unknown peer node {0}")]
@@ -156,13 +157,7 @@ impl Streams {
 impl OpenError {
     /// The metric label.
     const fn label(&self) -> &'static str {
-        match self {
-            Self::UnknownNode(_) => "unknown_node",
-            Self::TooMany(_) => "too_many",
-            Self::Unreachable(..) => "unreachable",
-            Self::NotSpoken(..) => "not_spoken",
-            Self::ShuttingDown => "shutting_down",
-        }
+        self.into_str()
     }
 }
 

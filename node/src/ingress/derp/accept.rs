@@ -32,7 +32,8 @@ use crate::server::certificates::ServerCertificate;
 use crate::server::listener::round_trips;
 
 /// Why a connection was closed before its login was answered.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 enum AcceptError {
     #[error("login timed out")]
     Timeout,
@@ -65,18 +66,11 @@ enum AcceptError {
 impl AcceptError {
     const fn reason(&self) -> &'static str {
         match self {
-            Self::Timeout => "timeout",
-            Self::Evicted => "evicted",
-            Self::Eof => "eof",
             Self::Login(error) => error.reason(),
-            Self::Replay => "replay",
-            Self::MeshTries => "mesh_tries",
-            Self::DeniedAppName => "denied_app_name",
             Self::Denied(_) | Self::NetworkChanged => "denied",
-            Self::NetworkFull(_) => "network_full",
             Self::Limit(refusal) => refusal.label(),
             Self::Register(RegisterError::OwnerLogFull) => "owner_log_full",
-            Self::Io(_) => "io",
+            _ => self.into_str(),
         }
     }
 

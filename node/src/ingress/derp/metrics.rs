@@ -1,19 +1,13 @@
 //! Metrics of DERP logins and connections.
 
 use causeway_proto::derp::frame::PeerGoneReason;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 use super::Opening;
-
-/// The `reason` label. Its values come from a fixed list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
-}
+use crate::base::telemetry::labels::Reason;
 
 /// The counters of the DERP server.
 #[derive(Debug, Default)]

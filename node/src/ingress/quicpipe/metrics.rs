@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::verdict::Lost;
+use crate::base::telemetry::labels::Reason;
 use crate::dataplane::limits::connections::Refusal;
 
 /// What happened to a datagram.
@@ -86,11 +87,6 @@ const XDP: &str = "xdp";
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct AnswerLabel {
     status: u16,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
 }
 
 /// The relay's metrics. Cheap to clone.

@@ -1,17 +1,18 @@
 //! The `causeway_turbo_*` metrics.
 
 use causeway_client::turbo::SessionEnd;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::base::telemetry::labels::{Outcome as OutcomeLabel, Reason};
 use crate::dataplane::limits::connections;
 use crate::server::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it carried a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(super) enum Refused {
     /// A connection limit was reached.
     Limit(connections::Refusal),
@@ -48,21 +49,14 @@ impl Refused {
         match self {
             Self::Limit(refusal) => refusal.label(),
             Self::Accept(reason) => reason.label(),
-            Self::Silent => "silent",
-            Self::TlsFailed => "tls_failed",
-            Self::Http => "http",
-            Self::Packet => "packet",
-            Self::UnknownSession => "unknown_session",
-            Self::Sessions => "sessions",
-            Self::SessionsOfClient => "sessions_of_client",
-            Self::State => "state",
-            Self::Ending => "ending",
+            _ => self.into_str(),
         }
     }
 }
 
 /// The outcome of a stream that a client opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Outcome {
     /// The stream was connected to its service.
     Joined,
@@ -72,16 +66,6 @@ pub(super) enum Outcome {
     Unreachable,
     /// The client did not name a service in time.
     Silent,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct OutcomeLabel {
-    outcome: &'static str,
 }
 
 /// The Turbo Tunnel metrics. Cheap to clone.
@@ -126,13 +110,7 @@ impl TurboMetrics {
     }
 
     pub(super) fn stream(&self, outcome: Outcome) {
-        let outcome = match outcome {
-            Outcome::Joined => "joined",
-            Outcome::Unknown => "unknown",
-            Outcome::Unreachable => "unreachable",
-            Outcome::Silent => "silent",
-        };
-        self.outcomes.get_or_create(&OutcomeLabel { outcome }).inc();
+        self.outcomes.get_or_create(&OutcomeLabel { outcome: outcome.into() }).inc();
     }
 
     #[cfg(test)]

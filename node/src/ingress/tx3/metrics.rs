@@ -9,11 +9,13 @@ use prometheus_client::registry::Registry;
 use super::mailbox::Farewell;
 use super::rules::Refusal;
 use super::splice::SpliceEnd;
+use crate::base::telemetry::labels::{Outcome, Reason};
 use crate::dataplane::limits::connections;
 use crate::server::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it registered a target or was spliced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(super) enum Refused {
     /// A connection limit was reached.
     Limit(connections::Refusal),
@@ -64,30 +66,18 @@ impl Refused {
         match self {
             Self::Limit(refusal) => refusal.label(),
             Self::Accept(reason) => reason.label(),
-            Self::Silent => "silent",
-            Self::Unknown | Self::Rule(Refusal::Unknown) => "unknown",
-            Self::TlsFailed => "tls_failed",
-            Self::TlsTimeout => "tls_timeout",
-            Self::NotAllowed => "not_allowed",
             Self::Credential | Self::Unconfirmed | Self::Disabled => "credential",
-            Self::NoCredential => "no_credential",
-            Self::PrivateTarget => "private_target",
-            Self::Rule(Refusal::Targets) => "targets",
-            Self::Rule(Refusal::TargetsOfSource) => "targets_of_source",
-            Self::Rule(Refusal::WaitingForTarget) => "waiting_for_target",
-            Self::Rule(Refusal::WaitingOfSource) => "waiting_of_source",
-            Self::Rule(Refusal::Splices) => "splices",
-            Self::NetworkFull => "network_full",
+            Self::Rule(refusal) => refusal.into_str(),
             Self::Deaf => "deaf_target",
             Self::Unreachable => "node_unreachable",
-            Self::Elsewhere => "elsewhere",
-            Self::Ending => "ending",
+            _ => self.into_str(),
         }
     }
 }
 
 /// How a control stream ended. Each variant is a value of a metric label.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(super) enum ControlEnd {
     /// The target closed it.
     Closed,
@@ -106,22 +96,19 @@ pub(super) enum ControlEnd {
 impl ControlEnd {
     pub(super) const fn label(self) -> &'static str {
         match self {
-            Self::Closed => "closed",
-            Self::Spoke => "spoke",
-            Self::Silent => "silent",
-            Self::Stalled => "stalled",
-            Self::Io => "io",
             Self::Farewell(Farewell::Replaced) => "replaced",
             Self::Farewell(Farewell::NotAllowed) => "not_allowed",
             Self::Farewell(Farewell::Revoked | Farewell::Unconfirmed | Farewell::Disabled) => "revoked",
             Self::Farewell(Farewell::Kicked) => "kicked",
             Self::Farewell(Farewell::GoAway(_)) => "go_away",
+            _ => self.into_str(),
         }
     }
 }
 
 /// The outcome for an initiator that waited for its target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Waited {
     /// The target accepted the connection.
     Joined,
@@ -129,16 +116,6 @@ pub(super) enum Waited {
     Expired,
     /// The target disconnected.
     TargetGone,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Outcome {
-    outcome: &'static str,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -179,12 +156,7 @@ impl Tx3Metrics {
     }
 
     pub(super) fn waited(&self, outcome: Waited) {
-        let outcome = match outcome {
-            Waited::Joined => "joined",
-            Waited::Expired => "expired",
-            Waited::TargetGone => "target_gone",
-        };
-        self.waited.get_or_create(&Outcome { outcome }).inc();
+        self.waited.get_or_create(&Outcome { outcome: outcome.into() }).inc();
     }
 
     pub(super) fn control_ended(&self, end: ControlEnd) {

@@ -32,7 +32,8 @@ pub(super) struct Limits {
 }
 
 /// Why a target or an initiator is refused. Each variant is a value of a metric label.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(super) enum Refusal {
     /// The relay has too many targets.
     Targets,

@@ -5,22 +5,14 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use strum::VariantArray;
 
 use super::Denial;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Reason {
-    reason: &'static str,
-}
+use crate::base::telemetry::labels::{Outcome, Reason};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Asked {
     source: &'static str,
-    outcome: &'static str,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
     outcome: &'static str,
 }
 
@@ -35,7 +27,8 @@ const fn reload(good: bool) -> &'static str {
 }
 
 /// How a source's decision was obtained.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Came {
     /// The decision was cached.
     Remembered,
@@ -47,18 +40,6 @@ pub enum Came {
     Stale,
     /// The source failed to decide.
     Failed,
-}
-
-impl Came {
-    const fn label(self) -> &'static str {
-        match self {
-            Self::Remembered => "remembered",
-            Self::Allowed => "allowed",
-            Self::Denied => "denied",
-            Self::Stale => "stale",
-            Self::Failed => "failed",
-        }
-    }
 }
 
 /// Counters of admission. Cheap to clone.
@@ -75,7 +56,7 @@ pub struct AdmissionMetrics {
 impl Default for AdmissionMetrics {
     fn default() -> Self {
         let refused = Family::<Reason, Counter>::default();
-        for denial in Denial::ALL {
+        for denial in Denial::VARIANTS {
             drop(refused.get_or_create(&Reason { reason: denial.label() }));
         }
         Self {
@@ -113,7 +94,7 @@ impl AdmissionMetrics {
     }
 
     pub(super) fn question(&self, source: &'static str, came: Came) {
-        self.questions.get_or_create(&Asked { source, outcome: came.label() }).inc();
+        self.questions.get_or_create(&Asked { source, outcome: came.into() }).inc();
     }
 
     pub(super) fn set_source_up(&self, network: &str, source: &'static str, is_up: bool) {
@@ -149,6 +130,6 @@ impl AdmissionMetrics {
     /// The number of decisions of `source` with the outcome `came`.
     #[cfg(test)]
     pub fn questions_to(&self, source: &'static str, came: Came) -> u64 {
-        self.questions.get_or_create(&Asked { source, outcome: came.label() }).get()
+        self.questions.get_or_create(&Asked { source, outcome: came.into() }).get()
     }
 }

@@ -95,7 +95,8 @@ impl From<Decision> for Verdict {
 }
 
 /// Why a client is not admitted. Each variant is a value of the metric label `reason`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum Denial {
     /// The key is not in the allow list.
     NotListed,
@@ -124,39 +125,10 @@ pub enum Denial {
 }
 
 impl Denial {
-    /// Every reason, in the order of their metric labels.
-    pub const ALL: [Self; 12] = [
-        Self::NotListed,
-        Self::Listed,
-        Self::UrlDenied,
-        Self::UrlStatus,
-        Self::UrlFailing,
-        Self::UrlAnswer,
-        Self::UrlUnreachable,
-        Self::DaemonUnknown,
-        Self::DaemonStatus,
-        Self::DaemonUnreachable,
-        Self::DaemonNotRunning,
-        Self::Expired,
-    ];
-
     /// The metric label.
     #[must_use]
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::NotListed => "not_listed",
-            Self::Listed => "listed",
-            Self::UrlDenied => "url_denied",
-            Self::UrlStatus => "url_status",
-            Self::UrlFailing => "url_failing",
-            Self::UrlAnswer => "url_answer",
-            Self::UrlUnreachable => "url_unreachable",
-            Self::DaemonUnknown => "daemon_unknown",
-            Self::DaemonStatus => "daemon_status",
-            Self::DaemonUnreachable => "daemon_unreachable",
-            Self::DaemonNotRunning => "daemon_not_running",
-            Self::Expired => "expired",
-        }
+        self.into_str()
     }
 
     /// A description of the reason, for operators.

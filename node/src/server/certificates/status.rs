@@ -47,7 +47,8 @@ impl CertificateStatus {
 }
 
 /// Why clients reject a certificate. The `Display` text includes the remedy.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum Fault {
     /// The ACME server has not issued a certificate yet.
     Pending {
@@ -126,19 +127,7 @@ impl Fault {
     /// A stable identifier, for metrics and programs.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
-        match self {
-            Self::Pending { .. } => "pending",
-            Self::Expired { .. } => "expired",
-            Self::NotValidYet { .. } => "not_valid_yet",
-            Self::OtherName { .. } => "other_name",
-            Self::CommonNameAlone { .. } => "common_name_alone",
-            Self::OtherPin { .. } => "other_pin",
-            Self::NotForServers => "not_for_servers",
-            Self::Malformed { .. } => "malformed",
-            Self::IssuerMissing { .. } => "issuer_missing",
-            Self::IssuerOutOfDate { .. } => "issuer_out_of_date",
-            Self::OutdatedSignature => "outdated_signature",
-        }
+        self.into_str()
     }
 }
 

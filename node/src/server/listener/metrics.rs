@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 
 use super::refusal::RefusalReason;
 use super::round_trips::RoundTripMetrics;
+use crate::base::telemetry::labels::Outcome;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Door {
@@ -18,11 +19,6 @@ struct Door {
 struct Refused {
     door: &'static str,
     reason: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct Outcome {
-    outcome: &'static str,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

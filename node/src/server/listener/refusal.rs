@@ -7,7 +7,8 @@ use causeway_proto::proxy_protocol::ProxyError;
 use crate::dataplane::limits::connections::Refusal;
 
 /// The reason for a refusal. Each variant is a value of the `reason` label of `causeway_ingress_refused_connections_total`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum RefusalReason {
     /// A limit on connections.
     Limit(Refusal),
@@ -95,42 +96,11 @@ impl RefusalReason {
     pub const fn label(self) -> &'static str {
         match self {
             Self::Limit(refusal) => refusal.label(),
-            Self::ProxiedTotal => "proxied_total",
-            Self::OpenFiles => "open_files",
-            Self::HandshakeQueue => "handshake_queue",
-            Self::Reactor => "reactor",
-            Self::Shutdown => "shutdown",
-            Self::NotServing => "not_serving",
-            Self::Evicted => "evicted",
-            Self::Silent => "silent",
             Self::ProxyHeader(error) => error.reason(),
-            Self::ProxyHeaderTimeout => "proxy_header_timeout",
-            Self::ProxyHeaderIo => "proxy_header_io",
-            Self::ProxyUntrusted => "proxy_untrusted",
-            Self::TlsFailed => "tls_failed",
-            Self::TlsTimeout => "tls_timeout",
             Self::HttpHead(error) => error.reason(),
-            Self::HttpHeadTimeout => "http_head_timeout",
-            Self::HttpBodyTimeout => "http_body_timeout",
-            Self::HttpWriteTimeout => "http_write_timeout",
-            Self::HttpCutShort => "http_cut_short",
-            Self::HttpIo => "http_io",
-            Self::Http2 => "http2",
-            Self::WebsocketSubprotocol => "websocket_subprotocol",
-            Self::WebsocketProtocol => "websocket_protocol",
-            Self::NoOperatorCa => "no_operator_ca",
-            Self::BadOperatorCa => "bad_operator_ca",
-            Self::OwnCertificate => "own_certificate",
-            Self::NoRole => "no_role",
-            Self::WrongMeshKey => "wrong_mesh_key",
-            Self::WrongNode => "wrong_node",
-            Self::NotAllowed => "not_allowed",
-            Self::CertificateTime => "certificate_time",
             Self::Enrolment(EnrolmentRefusal::Unproven) => "enrolment_unproven",
             Self::Enrolment(EnrolmentRefusal::NotNow | EnrolmentRefusal::Other(_)) => "enrolment_not_now",
-            Self::Protocol => "protocol",
-            Self::Timeout => "timeout",
-            Self::Io => "io",
+            _ => self.into_str(),
         }
     }
 }

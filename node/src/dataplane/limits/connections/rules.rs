@@ -64,7 +64,8 @@ impl ConnectionLimits {
 }
 
 /// Why a connection was refused; each is a value of the metric label `reason`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum Refusal {
     /// Too many unauthenticated connections of this source.
     #[error("too many connections from this source are waiting to log in")]
@@ -93,15 +94,7 @@ impl Refusal {
     /// The metric label.
     #[must_use]
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::SourceUnauthenticated => "source_unauthenticated",
-            Self::SourceRate => "source_rate",
-            Self::SourceAuthenticated => "source_authenticated",
-            Self::SourceShare => "source_share",
-            Self::Unauthenticated => "unauthenticated",
-            Self::Rate => "rate",
-            Self::Total => "total",
-        }
+        self.into_str()
     }
 
     /// Whether the refusal is transient: it may end as soon as other logins finish.
