@@ -1,4 +1,4 @@
-//! Reads a DERP map in every form that the commands accept: JSON, Headscale's YAML, and a tailnet policy or a fragment of one.
+//! Reads a DERP map in every form that the commands accept: JSON, Headscale's YAML, and a tailnet policy.
 
 use std::io;
 use std::path::Path;
@@ -69,9 +69,6 @@ mod tests {
             for_headscale(&json).replace('"', "") + "  1: null\n",
             with_regions("// Rules: all.\n{\"acls\": [],}", "relay", &map).expect("a policy"),
             format!("\"derpMap\": {json}, // ours"),
-            format!("\"901\": {region},"),
-            format!("{region},"),
-            node.to_string(),
         ] {
             let wide: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
             for bytes in [text.as_bytes(), &wide] {
@@ -90,6 +87,7 @@ mod tests {
     fn other_files_are_refused_in_the_words_of_the_linter() {
         for (source, text, expected) in [
             ("policy", r#"{"acls": []}"#, "without `derpMap`"),
+            ("region", r#"{"RegionID": 901, "Nodes": []}"#, "there is no region"),
             ("config.yaml", "derp:\n  paths: []\n", "Headscale's own configuration"),
             ("https://relay.example/derpmap", "regions:\n", "YAML"),
             ("deep", &"[".repeat(100_000), "nested too deeply"),

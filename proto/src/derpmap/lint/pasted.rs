@@ -1,5 +1,5 @@
-//! Reads DERP maps as people keep them in files: inside a Tailscale policy file, which is JSON with comments and
-//! trailing commas (HuJSON), or as a fragment pasted from a guide.
+//! Reads DERP maps as people keep them in files, also inside a Tailscale policy file, which is JSON with comments and trailing
+//! commas (HuJSON).
 
 use std::ops::Range;
 
@@ -14,8 +14,8 @@ use crate::text;
 /// Fields that identify a policy file.
 const POLICY_FIELDS: [&str; 8] = ["acls", "grants", "groups", "hosts", "nodeAttrs", "ssh", "tagOwners", "autoApprovers"];
 
-/// Lints a file that holds a DERP map: JSON as clients get it, YAML as Headscale reads it, a policy file, or a fragment
-/// of either JSON form. The paths of findings are relative to the map.
+/// Lints a file that holds a DERP map: JSON as clients get it, YAML as Headscale reads it, or a policy file or its
+/// `derpMap` field. The paths of findings are relative to the map.
 #[must_use]
 pub fn lint_file(file: &[u8]) -> Vec<Finding> {
     read_file(file).findings
@@ -35,36 +35,24 @@ pub fn read_file(file: &[u8]) -> Reading {
     if serde_json::from_str::<IgnoredAny>(&braced).is_err() {
         return if is_yaml(text.as_bytes()) { read_yaml(text.as_bytes()) } else { read_json(plain.as_bytes()) };
     }
-    let reading = match Piece::of(&braced) {
-        Piece::Map(map) if map.len() == braced.len() => {
-            if plain != text {
-                let problem = "has comments or trailing commas: clients and Headscale reject them";
-                findings.warning("", problem, "remove them, unless this is part of a policy file");
-            }
-            read_overrides(map)
-        }
-        Piece::Map(map) => {
-            let mut reading = if let Piece::Regions(regions) = Piece::of(map) {
-                findings.error(
-                    "derpMap",
-                    "has its regions outside `Regions`: clients find none",
-                    "move them into `\"Regions\": { }`",
-                );
-                read_overrides(&regions)
-            } else {
-                read_overrides(map)
-            };
-            // Drop the note about this field's letter case, because policy files spell it this way.
-            reading.findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
-            reading
-        }
-        Piece::Regions(map) => read_overrides(&map),
-        Piece::PolicyWithoutMap => {
-            let problem = "is a policy file without `derpMap`: clients use Tailscale's default relays";
-            findings.error("derpMap", problem, "add `derpMap` with your regions");
-            return findings.of(None);
-        }
-    };
+    let members = members(&braced);
+    let value_of = |field| members.iter().rev().find(|(name, _)| same_field(name, field)).map(|(_, value)| *value);
+    if let Some(map) = value_of("derpMap") {
+        let mut reading = read_overrides(map);
+        // Drop the note about this field's letter case, because policy files spell it this way.
+        reading.findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
+        return reading;
+    }
+    if value_of("Regions").is_none() && POLICY_FIELDS.into_iter().any(|field| value_of(field).is_some()) {
+        let problem = "is a policy file without `derpMap`: clients use Tailscale's default relays";
+        findings.error("derpMap", problem, "add `derpMap` with your regions");
+        return findings.of(None);
+    }
+    if plain != text {
+        let problem = "has comments or trailing commas: clients and Headscale reject them";
+        findings.warning("", problem, "remove them, unless this is part of a policy file");
+    }
+    let reading = read_overrides(&braced);
     Findings([reading.findings, findings.0].concat()).of(reading.map)
 }
 
@@ -82,43 +70,6 @@ fn read_overrides(json: &str) -> Reading {
         reading.findings.retain(|finding| finding.path != "Regions");
     }
     reading
-}
-
-enum Piece<'a> {
-    /// The map itself.
-    Map(&'a str),
-    /// A map made of one or more regions.
-    Regions(String),
-    PolicyWithoutMap,
-}
-
-impl<'a> Piece<'a> {
-    /// Finds the map in valid JSON.
-    fn of(json: &'a str) -> Self {
-        let members = members(json);
-        let has = |fields: &[&str]| members.iter().any(|(name, _)| fields.iter().any(|field| same_field(name, field)));
-        let value_of = |field| members.iter().rev().find(|(name, _)| same_field(name, field)).map(|(_, value)| *value);
-        if let Some(map) = value_of("derpMap") {
-            return Self::Map(map);
-        }
-        if has(&["Regions"]) {
-            return Self::Map(json);
-        }
-        if has(&POLICY_FIELDS) {
-            return Self::PolicyWithoutMap;
-        }
-        if !members.is_empty() && members.iter().all(|(name, _)| name.bytes().all(|byte| byte.is_ascii_digit())) {
-            return Self::Regions(format!("{{\"Regions\":{json}}}"));
-        }
-        match value_of("RegionID").filter(|id| id.bytes().all(|byte| byte.is_ascii_digit())) {
-            Some(id) if has(&["Nodes"]) => Self::Regions(format!("{{\"Regions\":{{\"{id}\":{json}}}}}")),
-            Some(id) if has(&["HostName", "IPv4", "IPv6"]) => {
-                let region = format!("{{\"RegionID\":{id},\"RegionCode\":\"r\",\"RegionName\":\"r\",\"Nodes\":[{json}]}}");
-                Self::Regions(format!("{{\"Regions\":{{\"{id}\":{region}}}}}"))
-            }
-            _ => Self::Map(json),
-        }
-    }
 }
 
 /// The tokens before the first syntax error, each with the bytes that it spans.
@@ -192,7 +143,7 @@ mod tests {
     }"#;
 
     #[test]
-    fn the_map_is_found_in_a_policy_file_and_in_every_piece_that_people_paste() {
+    fn the_map_is_found_in_a_policy_file_and_in_its_field() {
         let regions = format!("\"901\": {REGION},");
         let map = format!("\"OmitDefaultRegions\": true, // none of the vendor's\n\"Regions\": {{ {regions} }},");
         for text in [
@@ -200,10 +151,6 @@ mod tests {
             format!("\"derpMap\": {{ {map} }},"),
             format!("{{ {map} }}"),
             map.clone(),
-            format!("{{ {regions} }}"),
-            regions.clone(),
-            REGION.to_owned(),
-            format!("{REGION},"),
             format!("\u{feff}{{ {map} }}").replace('\n', "\r\n"),
         ] {
             let findings = lint_file(text.as_bytes());
@@ -217,10 +164,10 @@ mod tests {
         let told = |text: &str| lint_file(text.as_bytes()).first().map(ToString::to_string).unwrap_or_default();
         assert!(told(r#"{"acls": [], "groups": {}}"#).contains("without `derpMap`"));
         assert!(told("server_url: https://hs.example\nderp:\n  paths: []\n").contains("Headscale's own configuration"));
-        assert!(told(r#"{"Name": "a", "RegionID": 901, "HostName": "a.example", "DERPPort": "443"}"#).contains("DERPPort"));
-        let outside = lint_file(format!("{{\"derpMap\": {{\"901\": {REGION}}}}}").as_bytes());
-        let told_of = |text: &str| outside.iter().any(|finding| finding.to_string().contains(text));
-        assert!(told_of("outside `Regions`") && told_of("is 902"), "{outside:?}");
+        let node = r#"{"Name": "a", "RegionID": 901, "HostName": "a.example"}"#;
+        for part in [node, REGION, &format!("\"901\": {REGION},"), &format!("{{\"derpMap\": {{\"901\": {REGION}}}}}")] {
+            assert!(told(part).starts_with("error: Regions: there is no region"), "{part}: {}", told(part));
+        }
         assert!(told("{\u{201c}Regions\u{201d}: {}}").contains("typographic"));
         assert!(told("<html>Log in</html>").contains("web page"));
         assert!(told("regions:\n  901:\n    regionid: 902\n").contains("902"));
@@ -235,7 +182,7 @@ mod tests {
     fn a_policy_turns_default_regions_off_with_null() {
         let ours = format!("\"901\": {}", REGION.replace("902", "901"));
         for (regions, count) in [(format!("\"4\": null, {ours}"), 1), ("\"4\": null".to_owned(), 0)] {
-            for text in [format!("{{\"derpMap\": {{\"Regions\": {{{regions}}}}}}}"), regions] {
+            for text in [format!("{{\"derpMap\": {{\"Regions\": {{{regions}}}}}}}"), format!("{{\"Regions\": {{{regions}}}}}")] {
                 let Reading { map, findings } = read_file(text.as_bytes());
                 assert!(findings.iter().all(|finding| finding.level != Level::Error), "{text}: {findings:?}");
                 assert_eq!(map.map(|map| map.regions.len()), Some(count));
