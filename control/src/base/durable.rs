@@ -59,9 +59,7 @@ fn make_dir_and_sync(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) 
     // Sync the directory itself even if it exists, because a crash may have come between creating and syncing it.
     let missing_above = dir.ancestors().skip(1).take_while(|above| !above.as_os_str().is_empty() && !above.exists());
     let made: Vec<&Path> = std::iter::once(dir).chain(missing_above).collect();
-    let mut builder = fs::DirBuilder::new();
-    std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o700);
-    builder.create(dir)?;
+    causeway_secret_file::create_private_dir(dir)?;
     for dir in made {
         match sync(parent(dir)) {
             // A parent that belongs to another user existed before, so it needs no sync.

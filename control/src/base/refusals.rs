@@ -4,6 +4,9 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use tonic::{Request, Status};
+
+use super::identity::PeerIdentity;
 
 /// Why a call of a peer was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -49,9 +52,15 @@ impl CallsRefused {
     }
 
     /// Counts a refusal, and returns `status`.
-    pub(crate) fn count(&self, reason: CallRefused, status: tonic::Status) -> tonic::Status {
+    pub(crate) fn count(&self, reason: CallRefused, status: Status) -> Status {
         self.by_reason.get_or_create(&Refused { reason }).inc();
         status
+    }
+
+    /// The authenticated peer that sent `request`.
+    pub(crate) fn peer_of<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
+        let peer = request.extensions().get::<PeerIdentity>().copied();
+        peer.ok_or_else(|| self.count(CallRefused::NoIdentity, Status::unauthenticated("the connection has no peer identity")))
     }
 
     #[cfg(test)]

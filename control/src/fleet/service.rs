@@ -101,13 +101,6 @@ impl FleetService {
         self.refused.count(CallRefused::NotItself, Status::permission_denied(what))
     }
 
-    fn identity_of<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
-        let peer = request.extensions().get::<PeerIdentity>().copied();
-        peer.ok_or_else(|| {
-            self.refused.count(CallRefused::NoIdentity, Status::unauthenticated("the connection has no peer identity"))
-        })
-    }
-
     /// Checks that `peer` may make this proposal. Returns the delay that the rate limit imposes.
     fn admit_proposal(&self, peer: PeerIdentity, command: &PresenceCommand) -> Result<Duration, Status> {
         if command.node() != peer.node_id {
@@ -153,7 +146,7 @@ fn introduce(directory: &Directory, record: v1::NodeRecord) -> Result<NodeId, St
 
 impl FleetApi for FleetService {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
-        let peer = self.identity_of(&request)?;
+        let peer = self.refused.peer_of(&request)?;
         let caller = request.into_inner().caller;
         let before = match self.meet(peer, caller) {
             Ok(caller) => caller.before,
@@ -175,7 +168,7 @@ impl FleetApi for FleetService {
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         use v1::join_response::Outcome;
-        let peer = self.identity_of(&request)?;
+        let peer = self.refused.peer_of(&request)?;
         let caller = request.into_inner().caller;
         let known = caller.as_ref().map_or(0, |caller| caller.feature_level);
         let Caller { record, before, clock_off } = self.meet(peer, caller)?;
@@ -205,7 +198,7 @@ impl FleetApi for FleetService {
     }
 
     async fn heartbeat(&self, request: Request<v1::FleetHeartbeat>) -> Result<Response<v1::FleetHeartbeatReply>, Status> {
-        let peer = self.identity_of(&request)?;
+        let peer = self.refused.peer_of(&request)?;
         let heartbeat = request.into_inner();
         if heartbeat.node_id != peer.node_id.0 {
             return Err(self.not_itself("a node may send only its own heartbeat"));
@@ -227,7 +220,7 @@ impl FleetApi for FleetService {
     }
 
     async fn propose(&self, request: Request<v1::ProposeRequest>) -> Result<Response<v1::ProposeResponse>, Status> {
-        let peer = self.identity_of(&request)?;
+        let peer = self.refused.peer_of(&request)?;
         let packed = request.into_inner().command;
         let command = PresenceCommand::decode(&packed).map_err(|error| {
             let status = Status::invalid_argument(format!("field command: {error}"));
@@ -243,7 +236,7 @@ impl FleetApi for FleetService {
         &self,
         request: Request<v1::ReadPresenceRequest>,
     ) -> Result<Response<v1::ReadPresenceResponse>, Status> {
-        self.identity_of(&request)?;
+        self.refused.peer_of(&request)?;
         self.fleet.check_presence_reader(&request)?;
         let request = request.into_inner();
         let key = convert::claim_key("key", request.space, &request.key)?;
@@ -254,18 +247,18 @@ impl FleetApi for FleetService {
     }
 
     async fn form(&self, request: Request<v1::FormRequest>) -> Result<Response<v1::FormResponse>, Status> {
-        self.identity_of(&request)?;
+        self.refused.peer_of(&request)?;
         self.fleet.form(legacy::from_request(request)?).await.map(Response::new)
     }
 
     async fn get_leader_status(&self, request: Request<v1::GetLeaderStatusRequest>) -> Result<Response<v1::RaftStatus>, Status> {
-        self.identity_of(&request)?;
+        self.refused.peer_of(&request)?;
         let status = self.fleet.consensus.status();
         if status.leader_told { Ok(Response::new(status)) } else { Err(Status::unavailable("it is not the leader")) }
     }
 
     async fn change(&self, request: Request<v1::ChangeRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let peer = self.identity_of(&request)?;
+        let peer = self.refused.peer_of(&request)?;
         let malformed = || self.refused.count(CallRefused::Malformed, Status::invalid_argument("field change: must be set"));
         let v1::ChangeRequest { change, signed } = request.into_inner();
         let change = change.ok_or_else(malformed)?;

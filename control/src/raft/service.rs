@@ -20,7 +20,6 @@ use super::instance::Instance;
 use super::network::HISTORY_METADATA;
 use super::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
 use super::{Consensus, NotDone, Raft};
-use crate::base::identity::PeerIdentity;
 use crate::base::peers::MESSAGE_SIZE_MAX;
 use crate::base::refusals::{CallRefused, CallsRefused};
 
@@ -46,17 +45,9 @@ impl RaftService {
 }
 
 impl RaftService {
-    /// The peer of a call.
-    fn peer_of<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
-        let peer = request.extensions().get::<PeerIdentity>().map(|peer| peer.node_id);
-        peer.ok_or_else(|| {
-            self.gate.refused.count(CallRefused::NoIdentity, Status::unauthenticated("the connection has no peer identity"))
-        })
-    }
-
     /// The Raft instance that handles a call. The caller must be in the same history as this node.
     fn instance_for<T>(&self, request: &Request<T>) -> Result<Arc<Instance>, Status> {
-        let (peer, instance) = (self.peer_of(request)?, self.consensus.instance());
+        let (peer, instance) = (self.gate.refused.peer_of(request)?.node_id, self.consensus.instance());
         let theirs = request.metadata().get_bin(HISTORY_METADATA).map(|value| History::decode(value.to_bytes().ok()?).ok());
         let is_ours = match theirs {
             // Releases before 0.2.0 send no history. Accept such a peer unless a recovery has removed it.
@@ -74,7 +65,7 @@ impl RaftService {
     }
 
     async fn vote_request(&self, raft: &Raft, request: Request<v1::RaftVoteRequest>) -> Result<VoteRequest<TypeConfig>, Status> {
-        let peer = self.peer_of(&request)?;
+        let peer = self.gate.refused.peer_of(&request)?.node_id;
         let request = request.into_inner();
         let vote = self.gate.check(peer, request.group_id, request.vote.as_ref(), request.sender.as_ref())?;
         let mut rpc = VoteRequest::new(vote, request.last_log_id.as_ref().map(log_id_from));
@@ -147,7 +138,7 @@ impl RaftApi for RaftService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendReply, Status>> + Send>>;
 
     async fn append(&self, request: Request<Streaming<v1::RaftAppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
-        let peer = self.peer_of(&request)?;
+        let peer = self.gate.refused.peer_of(&request)?.node_id;
         let instance = self.instance_for(&request)?;
         // A malformed request ends the stream. Earlier requests are still answered.
         let gate = self.gate.clone();
@@ -182,7 +173,7 @@ impl RaftApi for RaftService {
         request: Request<Streaming<v1::RaftSnapshotPiece>>,
     ) -> Result<Response<v1::RaftSnapshotReply>, Status> {
         use v1::raft_snapshot_piece::Piece;
-        let peer = self.peer_of(&request)?;
+        let peer = self.gate.refused.peer_of(&request)?.node_id;
         let instance = self.instance_for(&request)?;
         let mut pieces = request.into_inner();
         let Some(v1::RaftSnapshotPiece { piece: Some(Piece::Header(header)) }) = pieces.message().await? else {
@@ -206,7 +197,7 @@ impl RaftApi for RaftService {
         request: Request<v1::RaftTransferLeaderRequest>,
     ) -> Result<Response<v1::RaftTransferLeaderReply>, Status> {
         use v1::raft_transfer_leader_reply::Refused;
-        let peer = self.peer_of(&request)?;
+        let peer = self.gate.refused.peer_of(&request)?.node_id;
         let instance = self.instance_for(&request)?;
         let request = request.into_inner();
         let vote = self.gate.check(peer, request.group_id, request.from_leader.as_ref(), request.sender.as_ref())?;

@@ -1,9 +1,7 @@
 //! Files that only their owner can read, from the moment of their creation.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::{self, ErrorKind};
-#[cfg(unix)]
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use causeway_secret_file::atomic_file::{self, Mode};
@@ -32,10 +30,7 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
 
 /// Creates the file atomically and durably, with mode 0600. Fails with [`ErrorKind::AlreadyExists`] if it exists.
 pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
-    let mut directories = DirBuilder::new();
-    #[cfg(unix)]
-    directories.mode(0o700);
-    directories.recursive(true).create(atomic_file::parent(path))?;
+    causeway_secret_file::create_private_dir(atomic_file::parent(path))?;
     // The umask could remove the owner's permissions.
     atomic_file::create(path, text, Mode::Exact(0o600))
 }

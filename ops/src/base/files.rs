@@ -6,14 +6,12 @@ use std::{fs, io};
 use anyhow::Context;
 use causeway_secret_file::atomic_file::{self, Mode};
 
-use super::platform;
-
 /// Creates a directory, and its parents, that only its owner may enter.
 ///
 /// # Errors
 /// If the directory cannot be created. The error names it.
 pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
-    platform::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
+    causeway_secret_file::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
 }
 
 /// Replaces a file atomically: readers see either the old or the new text, even if this process is killed.
@@ -26,7 +24,7 @@ pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()
 
 /// Replaces a file that only its owner may read, and creates its directory if necessary. The error does not include the path.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    platform::create_private_dir(atomic_file::parent(path))?;
+    causeway_secret_file::create_private_dir(atomic_file::parent(path))?;
     atomic_file::replace(path, content, Mode::Masked(0o600))
 }
 

@@ -1,16 +1,8 @@
 //! File system operations that differ between Unix and Windows.
 
-use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io;
 use std::path::Path;
-
-/// Creates a directory and its missing parents. On Unix, only the owner may enter those that it creates.
-pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
-    let mut builder = DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(path)
-}
 
 #[cfg(unix)]
 pub(crate) use unix::*;

@@ -9,7 +9,8 @@
 pub mod atomic_file;
 pub mod input;
 
-use std::fs::Metadata;
+use std::fs::{DirBuilder, Metadata};
+use std::io;
 use std::path::Path;
 
 /// Other users can access a secret.
@@ -36,6 +37,17 @@ pub fn check(file: &Metadata) -> Result<(), Exposed> {
 /// An exposed file stays as it is, so that it is still refused: its secret may have leaked.
 pub fn restrict(path: &Path) {
     platform::restrict(path);
+}
+
+/// Creates a directory and its missing parents. On Unix, only the owner may enter those that it creates.
+///
+/// # Errors
+/// Any I/O error.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
 }
 
 #[cfg(unix)]

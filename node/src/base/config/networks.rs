@@ -6,18 +6,13 @@ use ipnet::IpNet;
 
 /// A network in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr {
-    /// First address.
-    pub address: IpAddr,
-    /// Length of the prefix in bits.
-    pub prefix_len: u8,
-}
+pub struct Cidr(pub(crate) IpNet);
 
 impl Cidr {
     /// Whether `address` is inside; an IPv4-mapped address counts as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        IpNet::new(self.address, self.prefix_len).is_ok_and(|network| network.contains(&address.to_canonical()))
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -35,7 +30,7 @@ impl std::str::FromStr for Cidr {
             }
             None => IpNet::from(text.parse::<IpAddr>().map_err(|_| WANTED)?),
         };
-        Ok(Self { address: network.addr(), prefix_len: network.prefix_len() })
+        Ok(Self(network))
     }
 }
 

@@ -3,9 +3,8 @@
 //! A file's modification time is when its list was last confirmed, so a restart neither ends nor extends the list's validity.
 
 use std::collections::HashMap;
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -72,7 +71,7 @@ impl PushedNames {
         digests.remove(&network.key);
         network.pushed.replace(roster(list));
         *network.pushed_valid_until.lock() = Some(now() + VALID_FOR);
-        let stored = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).and_then(|()| {
+        let stored = causeway_secret_file::create_private_dir(&self.dir).and_then(|()| {
             atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
             digests.insert(network.key.clone(), digest.clone());
             Ok(())

@@ -1,8 +1,8 @@
 //! The DERP server's key: fresh per process, or kept in a file.
 
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use causeway_proto::key::NodePrivate;
@@ -31,7 +31,7 @@ pub fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
         let write = || {
             // On a fresh server the data directory does not exist yet either.
             if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-                DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+                causeway_secret_file::create_private_dir(dir)?;
             }
             let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
             file.write_all(format!("{}\n", fresh.expose_text()).as_bytes())?;

@@ -1,8 +1,6 @@
 //! Reads and writes a certificate and its key as PEM: two files that the operator provides, or one that the node
 //! replaces atomically.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::text;
@@ -122,7 +120,7 @@ fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, CertificateError> {
 pub(super) fn write_private(field: &'static str, path: &Path, content: &str) -> Result<(), CertificateError> {
     let write = || {
         let dir = path.parent().unwrap_or(Path::new("."));
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        causeway_secret_file::create_private_dir(dir)?;
         atomic_file::replace(path, content.as_bytes(), Mode::Masked(0o600))
     };
     causeway_control::on_disk(write).map_err(|source| CertificateError::Write { field, path: path.to_owned(), source })

@@ -150,7 +150,7 @@ impl Query {
 
     fn describe(&self) -> String {
         let subject = match (self.network, self.key) {
-            (Some(network), _) => format!("clients from {}/{}", network.address, network.prefix_len),
+            (Some(Cidr(network)), _) => format!("clients from {network}"),
             (_, Some(key)) => format!("connections for {}", key.to_text()),
             _ => "all clients".to_owned(),
         };

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use super::access::{self, Protection};
 use super::layout::LOCK;
-use crate::base::platform;
 
 pub(super) struct Lock {
     pub(super) file: File,
@@ -19,7 +18,7 @@ impl Lock {
     /// Creates `dir` if needed, and locks it. Returns `None` if another receiver has the lock.
     pub(super) fn acquire(dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(LOCK);
-        platform::create_private_dir(dir)?;
+        causeway_secret_file::create_private_dir(dir)?;
         if dir.is_symlink() || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("its staging directory is or holds a link"));
         }

@@ -1,7 +1,7 @@
 //! The operator socket: a Unix socket that only the node's user and root can open.
 
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl OperatorSocket {
         Self::check(path)?;
         clear_stale(path)?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed)?;
+            causeway_secret_file::create_private_dir(parent).map_err(failed)?;
         }
         let bind = || {
             let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
