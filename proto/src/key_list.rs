@@ -1,28 +1,33 @@
 //! Reads a list of client keys as people type it and as spreadsheets save it (`admission.md`).
 //!
 //! With a header row the list is a table, and the titles say which column is which. Otherwise each line has one key, and the text
-//! beside it is a name and a user.
+//! beside it is a name and a user. Stored policies are parsed again, so a change to these rules changes whom they admit.
 
 mod cells;
 mod comments;
 mod header;
 mod reader;
 mod remarks;
-mod row;
 
 use std::borrow::Cow;
+use std::ops::Range;
+
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::derp::info::is_app_name;
 use crate::key::{NodePublic, TypedKeyError};
-use crate::text::{self, NotText};
+use crate::text::NotText;
+pub use reader::entries;
+use remarks::Kind;
 pub use remarks::Remarks;
 
-/// Whether a list allows or denies keys.
-///
-/// Any comment style disables a key in an allow list, but only `#` does in a deny list. Earlier releases still deny a key that
-/// follows `//`, and an upgrade must not admit it.
+/// Stands for bytes that are not text.
+const UNREADABLE: char = char::REPLACEMENT_CHARACTER;
+/// Precedes a line of a stored list that has a comment mark other than `#`.
+const STORED_DOUBT: &str = "#? ";
+
+/// Whether a list allows or denies keys. Any comment mark disables a key in an allow list, but only `#` does in a deny list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Purpose {
     Allow,
     Deny,
@@ -42,32 +47,18 @@ impl Purpose {
 
 /// A part of a list that is not blank.
 #[derive(Debug)]
-#[non_exhaustive]
-pub enum Entry<'a> {
-    Title {
-        line: usize,
-    },
-    Header {
-        portable: Option<String>,
-    },
-    Comment {
-        line: usize,
-        has_key: bool,
-    },
-    Row {
-        row: Row<'a>,
-        resembles_comment: bool,
-    },
-    /// A line of an allow list that may be a comment. Its key is not admitted.
-    Doubtful {
-        line: usize,
-    },
+pub struct Entry<'a> {
+    kind: Kind,
+    line: usize,
+    span: Range<usize>,
+    is_unreadable: bool,
+    row: Option<Row<'a>>,
 }
 
 impl<'a> Entry<'a> {
     #[must_use]
     pub fn into_row(self) -> Option<Row<'a>> {
-        if let Self::Row { row, .. } = self { Some(row) } else { None }
+        self.row
     }
 }
 
@@ -87,7 +78,6 @@ pub struct Row<'a> {
 
 impl Row<'_> {
     /// The name in a row `app:NAME`, which only a deny list may have.
-    #[doc(hidden)]
     #[must_use]
     pub fn app(&self) -> Option<&str> {
         // Strip the quotes and empty cells that a spreadsheet's export adds.
@@ -96,71 +86,47 @@ impl Row<'_> {
     }
 }
 
-/// As [`text::decode`], but reads a line that is not UTF-8 as Windows-1252, in which Excel saves CSV.
+/// Decodes a list. Keys are ASCII, so they survive any encoding; other text may become U+FFFD, which [`Remarks`] reports.
 ///
 /// # Errors
-/// The bytes are not text.
+/// The bytes are binary data.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let line =
-        |line| str::from_utf8(line).map_or_else(|_| encoding_rs::WINDOWS_1252.decode_without_bom_handling(line).0, Cow::from);
-    match text::decode(bytes) {
-        Err(NotText::OtherEncoding { .. }) => Ok(Cow::Owned(bytes.split_inclusive(|byte| *byte == b'\n').map(line).collect())),
-        decoded => decoded,
+    // A byte-order mark overrides this. Read as UTF-8, one byte of a UTF-16 letter could be a `#` that hides a denied key.
+    let encoding = [UTF_16BE, UTF_16LE].into_iter().zip(bytes).find(|(_, byte)| **byte == 0).map_or(UTF_8, |(wide, _)| wide);
+    match encoding.decode(bytes) {
+        (text, ..) if text.contains("\0\0") => Err(NotText::Binary),
+        (text, _, false) if !text.contains('\0') => Ok(text),
+        // The spaces keep an unreadable quote or space apart from the key beside it.
+        (text, ..) => Ok(text.replace('\0', "").replace(|c| matches!(c, UNREADABLE | '\u{1}'..='\u{8}'), " \u{fffd} ").into()),
     }
-}
-
-/// The entries of a list.
-pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> {
-    reader::read(text, purpose)
-}
-
-/// The rows of an allow list.
-pub fn rows(text: &str) -> impl Iterator<Item = Row<'_>> {
-    entries(text, Purpose::Allow).filter_map(Entry::into_row)
 }
 
 /// Whether a list has neither a row nor a comment, as after a failed script or export.
 #[must_use]
 pub fn is_vacant(text: &str) -> bool {
-    entries(text, Purpose::Allow).all(|entry| matches!(entry, Entry::Title { .. } | Entry::Header { .. }))
+    entries(text, Purpose::Allow).all(|entry| matches!(entry.kind, Kind::Title | Kind::Header))
 }
 
-/// Rewrites the list so that release 0.3.0 reads the same keys from it: titles and comments start with `#`, and the header is in
-/// English. Every line keeps its number.
+/// The list as a policy stores it. Every comment starts with `#`, so that all nodes read the same keys, whatever their release.
 #[must_use]
-pub fn portable(text: &str, purpose: Purpose) -> String {
-    let (mut result, mut copied, is_vacant) = (String::with_capacity(text.len()), 0, is_vacant(text));
-    let line_breaks = |text: &str| text.matches(['\r', '\n']).collect::<String>();
-    for (span, entry) in reader::read_unusual(text, purpose) {
+pub fn to_stored(text: &str, purpose: Purpose) -> String {
+    let (mut stored, mut copied, is_vacant) = (String::with_capacity(text.len()), 0, is_vacant(text));
+    for Entry { kind, span, is_unreadable, row, .. } in entries(text, purpose) {
         let written = &text[span.clone()];
-        let replacement = match entry {
-            Entry::Header { portable: Some(header) } => header + &line_breaks(written),
-            // Blank the title instead of commenting it out, because a comment marks a list as intentionally empty.
-            Entry::Title { .. } if is_vacant => line_breaks(written),
-            Entry::Doubtful { .. } if !comments::starts_with_hash(written) => {
-                written.split_inclusive(['\r', '\n']).map(mark_doubtful).collect()
-            }
-            Entry::Title { .. } | Entry::Comment { .. } if !comments::starts_with_hash(written) => {
-                written.split_inclusive(['\r', '\n']).map(comment_out).collect()
+        let replacement = match (kind, row) {
+            (Kind::StillListed, Some(row)) if purpose == Purpose::Deny => row.text.into_owned(),
+            (Kind::Title, _) if is_unreadable && is_vacant => written.matches(['\r', '\n']).collect(),
+            (Kind::Comment | Kind::CommentedKey | Kind::Doubtful, _) if !comments::starts_with_hash(written) => {
+                let lines = written.split_inclusive(['\r', '\n']);
+                lines.flat_map(|line| [if line.trim().is_empty() { "" } else { STORED_DOUBT }, line]).collect()
             }
             _ => continue,
         };
-        result.extend([&text[copied..span.start], &replacement]);
+        // A line with several keys becomes several lines.
+        stored.extend([text.get(copied..span.start).unwrap_or("\n"), &replacement]);
         copied = span.end;
     }
-    result + &text[copied..]
-}
-
-fn mark_doubtful(line: &str) -> String {
-    if line.trim().is_empty() { line.to_owned() } else { format!("{}{line}", comments::STORED_DOUBT) }
-}
-
-fn comment_out(line: &str) -> String {
-    if line.trim().is_empty() {
-        return line.to_owned();
-    }
-    let comment = format!("# {line}");
-    if header::starts_with_number_sign(&comment) { format!("#{comment}") } else { comment }
+    stored + &text[copied..]
 }
 
 #[cfg(test)]

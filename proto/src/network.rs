@@ -96,8 +96,9 @@ pub(crate) fn as_name(field: &str) -> Option<&str> {
     let is_padding = |c: char| c.is_whitespace() || is_quote(c) || matches!(c, '=' | ':');
     let padding = field[..field.find(|c| !is_padding(c))?].trim_end_matches('=');
     let name = field[padding.len()..].trim_end_matches(is_padding);
+    let has_letter = name.contains(|c: char| c.is_alphanumeric() || c == char::REPLACEMENT_CHARACTER);
     // `PublicKey` labels a key that was pasted from `tailscale status --json`.
-    (name.contains(char::is_alphanumeric) && name != "PublicKey" && !resembles_key(name)).then_some(name)
+    (has_letter && name != "PublicKey" && !resembles_key(name)).then_some(name)
 }
 
 /// Where the first run of at least `len` hex digits starts.

@@ -1,8 +1,8 @@
 //! A policy file as the operator writes it, and the self-contained draft that the fleet gets (`policy.md`).
 //!
 //! The draft keeps the text and its comments. Each file and each query of a `verify_url` is embedded under a name of its own, and
-//! the text refers to it as `fleet:NAME`. Units and key lists are rewritten as release 0.3.0 reads them, for a mixed fleet and a
-//! rollback. Nodes validate the rest.
+//! the text refers to it as `fleet:NAME`. Units and the comments of key lists are rewritten so that all nodes read them alike, for a
+//! mixed fleet and a rollback. Nodes validate the rest.
 
 pub(crate) mod access;
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "`init` makes most of the edits"))]
@@ -19,7 +19,7 @@ use std::path::Path;
 
 use causeway_proto::key_list::{self, Purpose, Remarks};
 use causeway_proto::network::DEFAULT_NETWORK;
-use causeway_proto::text::lookalike_hint;
+use causeway_proto::text::{decode, lookalike_hint};
 use causeway_rpc::policy::{EMBEDDED, POLICY_LEN_MAX, check_len};
 use causeway_rpc::wire::policy::{Content, File, Revision};
 use causeway_secret_file::input;
@@ -49,27 +49,31 @@ pub(crate) struct Document {
 /// Reads a policy, or standard input for `-`, and the files that it names.
 pub(crate) fn read(path: &Path) -> Result<Document, Failure> {
     let mut len = 0;
-    let mut load = |read: io::Result<Vec<u8>>| {
+    let mut load = |read: io::Result<Vec<u8>>, must_be_text: bool| {
         let bytes = read.map_err(|error| error.to_string())?;
         len += bytes.len();
         check_len(len)?;
-        key_list::decode(&bytes).map(String::from).map_err(|error| error.to_string())
+        let text = if must_be_text { decode(&bytes) } else { key_list::decode(&bytes) };
+        text.map(String::from).map_err(|error| error.to_string())
     };
     let open = |path: &Path| input::read(path, POLICY_LEN_MAX);
     let invalid = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
-    let text = load(if path == "-" { input::read_stream(io::stdin(), POLICY_LEN_MAX) } else { open(path) }).map_err(invalid)?;
+    let text =
+        load(if path == "-" { input::read_stream(io::stdin(), POLICY_LEN_MAX) } else { open(path) }, true).map_err(invalid)?;
     let mut document = Document::parse(&text).map_err(invalid)?;
     if document.toml.is_empty() {
         return Err(invalid("the policy is empty: expected [admission] or [limits]".to_owned()));
     }
     let mut named = Vec::new();
     for_each_network(&mut document.toml, |_, table| {
-        named.extend(FILE_KEYS.map(|(key, ..)| (key, text_of(table, key).to_owned())))
+        named.extend(FILE_KEYS.map(|(key, _, is_secret)| (key, is_secret, text_of(table, key).to_owned())))
     });
-    for (key, name) in named {
+    for (key, is_secret, name) in named {
         if !(name.is_empty() || name.starts_with(EMBEDDED) || document.files.contains_key(&name)) {
             let file = path.parent().unwrap_or(path).join(&name);
-            document.files.insert(name, load(open(&file)).map_err(|why| invalid(format!("{key}: {}: {why}", file.display())))?);
+            document
+                .files
+                .insert(name, load(open(&file), is_secret).map_err(|why| invalid(format!("{key}: {}: {why}", file.display())))?);
         }
     }
     Ok(document)
@@ -181,7 +185,7 @@ impl Document {
                 let copy_of = reference.strip_prefix(EMBEDDED).filter(|_| text.is_none()).unwrap_or_default().to_owned();
                 let (name, text) = (format!("{id}.{extension}"), text.unwrap_or_default());
                 let data =
-                    Purpose::of_embedded(&name).map_or_else(|| text.to_owned(), |purpose| key_list::portable(text, purpose));
+                    Purpose::of_embedded(&name).map_or_else(|| text.to_owned(), |purpose| key_list::to_stored(text, purpose));
                 files.push(File { name, data: data.into(), secret, copy_of });
                 format!("{EMBEDDED}{id}.{extension}")
             };
@@ -263,7 +267,7 @@ mod tests {
             prop_assert_eq!(&draft, &document.into_draft(&Content::default()).0);
             prop_assert!(!draft.toml.contains(&token) && draft.toml.contains("# note"));
             let files: Vec<_> = draft.files.iter().map(|file| (&file.data[..], file.secret)).collect();
-            let list = key_list::portable(&list, Purpose::Allow);
+            let list = key_list::to_stored(&list, Purpose::Allow);
             prop_assert_eq!(files, [(list.as_bytes(), false), (token.as_bytes(), true)]);
 
             let (again, _) = Document::parse(&format!("revision = 1\n{}", draft.toml)).unwrap().into_draft(&draft);

@@ -275,6 +275,6 @@ catalogue! {
         "a node's background job keeps failing, such as reloading its certificate or saving a file",
         "fix what the message names; the node retries by itself";
     KeyListDoubtful, "key_list_doubtful", Warning,
-        "a line of an allow list or a deny list may or may not be commented out",
-        "start the line with `# ` to remove its key, or delete the mark before the key; for a policy, then run `causeway policy apply`";
+        "a line of an allow list or a deny list may or may not be commented out, or is not UTF-8",
+        "start the line with `# ` to remove its key, delete the mark before the key, or save the file as UTF-8; for a policy, then run `causeway policy apply`";
 }

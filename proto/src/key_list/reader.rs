@@ -3,18 +3,14 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::cells::{Splitter, continuation_len, is_separator, separator_of};
-use super::comments::{
-    Blocks, Commented, STORED_DOUBT, column_between_semicolons, mark_of, starts_with_hash, starts_with_mark,
-    starts_with_semicolon, without_empty_cells,
-};
-use super::header::{Header, starts_with_number_sign};
-use super::{Entry, Purpose, Row, row};
-use crate::key::KEY_LEN;
-use crate::network::hex_run;
+use super::cells::{Splitter, continuation_len, has_key, has_name, is_separator, read_row, unquoted};
+use super::comments::{Commented, blocks, mark_of, starts_with_hash, without_empty_cells, without_padding};
+use super::header::Header;
+use super::{Entry, Kind, Purpose, Row, STORED_DOUBT, UNREADABLE};
+use crate::key::{KEY_LEN, NodePublic, TypedKeyError};
+use crate::network::{beside_key, hex_run};
 
-/// Maximum number and length of the title rows above the first key. In a file that exceeds either, they are not treated as
-/// titles.
+/// Maximum number and length of the title rows above the first key.
 const HEAD_ROWS_MAX: usize = 32;
 const HEAD_ROW_LEN_MAX: usize = 1 << 20;
 
@@ -23,23 +19,29 @@ struct Record<'a> {
     line: usize,
     span: Range<usize>,
     text: Cow<'a, str>,
+    mark: Commented,
     is_last: bool,
 }
 
-fn records(text: &str) -> impl Iterator<Item = Record<'_>> {
-    let mut lines = (1..).zip(text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))).peekable();
+fn records(text: &str) -> impl Iterator<Item = Record<'_>> + Clone {
+    let (lines, mut block) =
+        (text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r')), blocks(text));
+    let mut lines = (1..).zip(lines).map(move |(number, line)| (number, line, block(line))).peekable();
     let offset = |line: &str| line.as_ptr().addr() - text.as_ptr().addr();
     std::iter::from_fn(move || {
-        let (line, first) = lines.find(|(_, line)| !is_blank(line))?;
+        let (line, first, mut block) = lines.find(|(_, line, _)| !is_blank(line))?;
         let (mut text, mut last) = (Cow::from(first), first);
         if first.contains('"') && !starts_with_hash(first) {
-            let is_comment = starts_with_mark(first) || first.starts_with("; ");
-            for _ in 0..continuation_len(first, is_comment, lines.clone().map(|(_, line)| line)) {
-                (_, last) = lines.next()?;
-                text = format!("{text} {last}").into();
+            let is_comment = mark_of(first) != Commented::No || first.starts_with("; ");
+            for _ in 0..continuation_len(first, is_comment, lines.clone().map(|(_, line, _)| line)) {
+                let (_, next, covered) = lines.next()?;
+                block = if has_key(next) && !has_key(&text) { covered } else { block };
+                (text, last) = (format!("{text} {next}").into(), next);
             }
         }
-        Some(Record { line, span: offset(first)..offset(last) + last.len(), text, is_last: lines.peek().is_none() })
+        // A fast path, since a list may have a million such lines.
+        let mark = if text.starts_with("nodekey:") { block } else { block.max(mark_of(&text)) };
+        Some(Record { line, span: offset(first)..offset(last) + last.len(), text, mark, is_last: lines.peek().is_none() })
     })
 }
 
@@ -47,10 +49,6 @@ fn records(text: &str) -> impl Iterator<Item = Record<'_>> {
 fn is_blank(line: &str) -> bool {
     let rest = without_empty_cells(line);
     rest.is_empty() || (rest.starts_with("sep=") && rest.len() <= "sep=;\"".len())
-}
-
-fn has_key(text: &str) -> bool {
-    hex_run(text, 2 * KEY_LEN).is_some()
 }
 
 /// Whether `text` contains a key or a fragment of one, or is an `app:` entry.
@@ -61,168 +59,129 @@ fn is_entry(text: &str) -> bool {
         || without_empty_cells(text).starts_with("app:")
 }
 
-/// The records that may be titles or the header, and whether any entry follows them.
-fn head_of<'a>(text: &'a str, blocks: &Blocks) -> (Vec<Record<'a>>, bool) {
-    let (mut head, mut has_entries) = (Vec::new(), false);
-    for record in records(text) {
-        let is_hashed = starts_with_hash(&record.text);
-        if is_entry(&record.text) {
-            has_entries = true;
-            if !is_hashed {
-                break;
-            }
-        } else if head.len() == HEAD_ROWS_MAX || (!is_hashed && record.text.len() > HEAD_ROW_LEN_MAX) {
-            has_entries = false;
+/// The records above the first key that may be titles or the header. A `#` alone in the first cell may be a column's title.
+fn head_of<'a>(records: impl Iterator<Item = Record<'a>>, has_entries: bool) -> Vec<Record<'a>> {
+    let is_numbered = |text: &str| {
+        without_padding(text).strip_prefix('#').is_some_and(|rest| rest.trim_start_matches([' ', '"']).starts_with(is_separator))
+    };
+    let (mut head, mut is_first) = (Vec::new(), true);
+    for record in records {
+        let text = &*record.text;
+        if starts_with_hash(text) {
+            head.extend((has_entries && is_numbered(text) && !is_entry(text)).then_some(record));
+        } else if is_entry(text) || head.len() >= HEAD_ROWS_MAX || text.len() > HEAD_ROW_LEN_MAX {
             break;
-        } else if !is_hashed || starts_with_number_sign(&record.text) {
+        } else if std::mem::take(&mut is_first) || (record.mark == Commented::No && !text.starts_with("; ")) {
+            // The first row may be the header even behind a comment mark.
             head.push(record);
         }
     }
-    // Drop rows that look like comments, except the first row. Release 0.3.0 accepts that one as the header even after a comment
-    // mark other than `#`, so it remains a candidate here too.
-    let first = head.iter().find(|record| !starts_with_hash(&record.text)).map(|record| record.line);
-    head.retain(|Record { line, span, text, .. }| {
-        if starts_with_hash(text) {
-            return has_entries;
+    head.truncate(HEAD_ROWS_MAX);
+    head
+}
+
+fn starts_with_semicolon(line: &str) -> bool {
+    line.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}')).starts_with(';')
+}
+
+/// The column of the key, if it is alone between semicolons.
+fn column_between_semicolons(line: &str) -> Option<usize> {
+    let [before, after] = beside_key(line);
+    let is_alone = !has_name(before.rsplit(';').next()?) && !has_name(after.split([';', '#']).next()?);
+    is_alone.then(|| unquoted(line).filter(|(at, byte)| *at < before.len() && *byte == b';').count())
+}
+
+/// Returns a function that classifies a line which starts with `;`. The semicolon ends an empty first cell, rather than starting
+/// a comment, if the key is in the column of the `header`, or else in that of the `sample` row.
+fn semicolons(header: Option<(&Header, &str)>, sample: Option<&str>) -> impl Fn(&str) -> Commented + use<> {
+    let usual = sample.map(|row| column_between_semicolons(row).unwrap_or(0));
+    let is_comment = |row: &str| row.starts_with("; ") || (starts_with_semicolon(row) && usual == Some(0));
+    let table = header.filter(|(header, row)| header.separator == b';' && !is_comment(row));
+    let is_spaced = table.map(|(_, row)| row).into_iter().chain(sample).any(|row| row.contains("; "));
+    let table = table.map(|(header, _)| header.key);
+    move |text| {
+        let has_cells = table.is_some() || without_empty_cells(text).contains(';');
+        match (column_between_semicolons(text), table.flatten()) {
+            _ if !is_spaced && text.trim_start().trim_start_matches(';').starts_with(' ') => Commented::Yes,
+            _ if !has_key(text) => {
+                if has_cells {
+                    Commented::No
+                } else {
+                    Commented::Yes
+                }
+            }
+            (column, Some(key)) if column == Some(key) => Commented::No,
+            (Some(column), None) if usual.map_or(has_cells, |usual| usual == column) => Commented::Perhaps,
+            _ => Commented::Yes,
         }
-        Some(*line) == first
-            || !(starts_with_mark(text) || text.starts_with("; ") || blocks.cover(span.start, text) != Commented::No)
+    }
+}
+
+/// The keys in a line, whatever punctuation touches them.
+fn keys_in(text: &str) -> Vec<NodePublic> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != ':');
+    words.filter_map(|word| NodePublic::from_typed(word.trim_matches(':')).ok()).collect()
+}
+
+/// The entries of a list.
+pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> {
+    let (mut splitter, records) = (Splitter::new(), records(text));
+    let has_entries = records.clone().any(|record| is_entry(&record.text));
+    let head = head_of(records.clone(), has_entries);
+    let is_plain = |text: &str| has_key(text) && !starts_with_hash(text) && !starts_with_semicolon(text);
+    let sample = records.clone().find(|record| record.mark < Commented::Yes && is_plain(&record.text)).map(|record| record.text);
+    // One word, such as `Keys`, is a title if the keys are in another column.
+    let header = Header::find(head.iter().map(|record| &*record.text), &mut splitter).filter(|header| {
+        head[header.row].text.split(is_separator).filter(|cell| !is_blank(cell)).count() != 1
+            || sample.as_ref().is_none_or(|sample| read_row(sample, Some(header), &mut splitter).0.is_ok())
     });
-    (head, has_entries)
-}
+    let has_titles = has_entries || matches!(&head[..], [only] if only.text.contains(UNREADABLE));
+    let head_len = header.as_ref().map_or(if has_titles { head.len() } else { 0 }, |header| header.head_len);
+    let head_end = head[..head_len].last().map_or(0, |record| record.line);
+    let header_line = header.as_ref().map(|header| head[header.row].line);
+    let after_semicolon = semicolons(header.as_ref().map(|header| (header, &*head[header.row].text)), sample.as_deref());
 
-struct Reader {
-    purpose: Purpose,
-    splitter: Splitter,
-    blocks: Blocks,
-    header: Option<Header>,
-    /// The line numbers of the header and of the last title, or 0.
-    header_line: usize,
-    head_end: usize,
-    has_semicolon_header: bool,
-    /// The key's column in the first data row, counted in semicolons. `None` if every row starts with a semicolon.
-    usual_column: Option<usize>,
-    /// Whether the header or the first data row has a space after a semicolon.
-    is_spaced: bool,
-}
-
-pub(super) fn read(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> {
-    let mut reader = Reader::new(text, purpose);
-    records(text).map(move |record| reader.entry(record))
-}
-
-/// All entries but the ordinary rows, which are costly to parse. Each comes with the bytes that it spans.
-pub(super) fn read_unusual(text: &str, purpose: Purpose) -> impl Iterator<Item = (Range<usize>, Entry<'_>)> {
-    let mut reader = Reader::new(text, purpose);
-    records(text).filter_map(move |record| {
-        if reader.is_ordinary_row(&record) {
-            return None;
-        }
-        Some((record.span.clone(), reader.entry(record)))
-    })
-}
-
-impl Reader {
-    fn new(text: &str, purpose: Purpose) -> Self {
-        let (mut splitter, blocks) = (Splitter::new(), Blocks::of(text));
-        let (head, has_entries) = head_of(text, &blocks);
-        let sample = records(text).find(|Record { span, text, .. }| {
-            has_key(text)
-                && !starts_with_hash(text)
-                && !starts_with_semicolon(text)
-                && mark_of(text).max(blocks.cover(span.start, text)) <= Commented::Perhaps
-        });
-        let rows: Vec<&str> = head.iter().map(|record| &*record.text).collect();
-        let found = Header::find(&rows, &mut splitter);
-        // One word, such as `Keys`, is a title if the keys are in another column.
-        let mut is_title = |header: &Header| {
-            rows[header.row].split(is_separator).filter(|cell| !is_blank(cell)).count() == 1
-                && sample.as_ref().is_some_and(|sample| row::read(&sample.text, Some(header), &mut splitter).0.is_err())
+    records.flat_map(move |Record { line, span, text, mark, is_last }| {
+        let is_unreadable = text.contains(UNREADABLE);
+        let entry = |kind, row| Entry { kind, line, span: span.clone(), is_unreadable, row };
+        let mark = if starts_with_semicolon(&text) { mark.max(after_semicolon(&text)) } else { mark };
+        let skipped = match purpose {
+            _ if header_line == Some(line) => Some(Kind::Header),
+            Purpose::Allow if text.starts_with(STORED_DOUBT) && has_key(&text) => Some(Kind::Doubtful),
+            _ if starts_with_hash(&text) => Some(if has_key(&text) { Kind::CommentedKey } else { Kind::Comment }),
+            _ if mark != Commented::No && !is_entry(&text) => Some(Kind::Comment),
+            _ if line <= head_end => Some(Kind::Title),
+            _ if is_unreadable && has_entries && !is_entry(&text) => Some(Kind::Comment),
+            _ => None,
         };
-        let (header, head_len) = found.filter(|(header, _)| !is_title(header)).unzip();
-        let head_len = head_len.unwrap_or(if has_entries { head.len() } else { 0 });
-        let header_record = header.as_ref().map(|header| &head[header.row]);
-
-        let usual_column = sample.as_ref().map(|record| column_between_semicolons(&record.text).unwrap_or(0));
-        let is_comment = |text: &str| text.starts_with("; ") || (starts_with_semicolon(text) && usual_column == Some(0));
-        let table_record = header_record.filter(|record| separator_of(&record.text) == b';' && !is_comment(&record.text));
-        Self {
-            purpose,
-            splitter,
-            blocks,
-            header,
-            header_line: header_record.map_or(0, |record| record.line),
-            head_end: head[..head_len].last().map_or(0, |record| record.line),
-            has_semicolon_header: table_record.is_some(),
-            usual_column,
-            is_spaced: table_record.into_iter().chain(&sample).any(|record| record.text.contains("; ")),
+        if let Some(kind) = skipped {
+            return vec![entry(kind, None)];
         }
-    }
-
-    fn is_ordinary_row(&mut self, Record { line, span, text, .. }: &Record<'_>) -> bool {
-        *line > self.head_end.max(self.header_line)
-            && !starts_with_hash(text)
-            && self.commented(span.start, text) == Commented::No
-    }
-
-    fn entry<'a>(&mut self, Record { line, span, text, is_last }: Record<'a>) -> Entry<'a> {
-        if line == self.header_line {
-            return Entry::Header { portable: self.header.as_mut().and_then(|header| header.portable.take()) };
+        let (key, names) = read_row(&text, header.as_ref(), &mut splitter);
+        let names = names.map(|name| if name.contains(UNREADABLE) { String::new() } else { name });
+        let row = Row { line, text, key, names, is_last };
+        // Any punctuation at the start of a line is a comment mark if it makes the line's key invalid.
+        let is_odd = key == Err(TypedKeyError::NoKey) && !without_padding(&row.text).starts_with(char::is_alphanumeric);
+        let hidden = if key.is_err() && (is_odd || mark != Commented::No) { keys_in(&row.text) } else { Vec::new() };
+        let listed = |row| entry(Kind::StillListed, Some(row));
+        match purpose {
+            Purpose::Deny if row.app().is_some() => vec![entry(Kind::Row, Some(row))],
+            Purpose::Deny if !hidden.is_empty() => {
+                let row = |key| Row {
+                    line,
+                    text: format!("// {}", NodePublic::to_text(&key)).into(),
+                    key: Ok(key),
+                    names: Default::default(),
+                    is_last,
+                };
+                hidden.into_iter().map(row).map(listed).collect()
+            }
+            Purpose::Allow if !hidden.is_empty() || (mark == Commented::Yes && has_key(&row.text)) => {
+                vec![entry(Kind::Doubtful, None)]
+            }
+            _ if mark == Commented::Yes && key.is_err() => vec![entry(Kind::CommentedKey, None)],
+            _ if mark != Commented::No && key.is_ok() => vec![listed(row)],
+            _ => vec![entry(Kind::Row, Some(row))],
         }
-        let allows = self.purpose == Purpose::Allow;
-        if starts_with_hash(&text) {
-            let has_key = has_key(&text);
-            let is_doubtful = allows && has_key && text.starts_with(STORED_DOUBT);
-            return if is_doubtful { Entry::Doubtful { line } } else { Entry::Comment { line, has_key } };
-        }
-        let commented = self.commented(span.start, &text);
-        match commented {
-            Commented::No => {}
-            Commented::Probably if allows && has_key(&text) => return Entry::Doubtful { line },
-            Commented::Probably | Commented::Yes if allows => return Entry::Comment { line, has_key: has_key(&text) },
-            _ if !is_entry(&text) => return Entry::Comment { line, has_key: false },
-            _ => {}
-        }
-        if line <= self.head_end {
-            return Entry::Title { line };
-        }
-        let (key, names) = row::read(&text, self.header.as_ref(), &mut self.splitter);
-        Entry::Row { row: Row { line, text, key, names, is_last }, resembles_comment: commented != Commented::No }
-    }
-
-    fn commented(&mut self, offset: usize, text: &str) -> Commented {
-        let by_block = self.blocks.cover(offset, text);
-        // A fast path, since a list may have a million such lines.
-        if text.starts_with("nodekey:") {
-            return by_block;
-        }
-        let by_semicolon = if starts_with_semicolon(text) { self.after_semicolon(text) } else { Commented::No };
-        by_block.max(mark_of(text)).max(by_semicolon)
-    }
-
-    /// Classifies a line that starts with `;`. The semicolon ends an empty first cell, rather than starting a comment, if that
-    /// puts the key in the same column as in the other rows.
-    fn after_semicolon(&mut self, text: &str) -> Commented {
-        let table = self.header.as_ref().filter(|_| self.has_semicolon_header);
-        let has_cells = without_empty_cells(text).contains(';');
-        // In a semicolon-separated table, such a line may be a misaligned row, so it is only probably a comment.
-        let is_tabular = table.is_some() || has_cells || self.usual_column.is_some_and(|column| column > 0);
-        let comment = if is_tabular { Commented::Probably } else { Commented::Yes };
-        if text.trim_start().trim_start_matches(';').starts_with(' ') && !self.is_spaced {
-            return comment;
-        }
-        if !has_key(text) {
-            return if table.is_some() || has_cells { Commented::No } else { Commented::Yes };
-        }
-        let column = column_between_semicolons(text);
-        if let Some(key) = table.and_then(|header| header.key) {
-            let fits = column.is_some() && self.splitter.cells(text, b';').get(key).is_some_and(|cell| has_key(cell));
-            return if fits { Commented::No } else { comment };
-        }
-        match (column, self.usual_column) {
-            (Some(column), Some(usual)) if column == usual => Commented::Perhaps,
-            (Some(_), None) if table.is_some() || has_cells => Commented::Perhaps,
-            _ => comment,
-        }
-    }
+    })
 }

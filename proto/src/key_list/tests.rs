@@ -10,9 +10,16 @@ fn with_keys(text: &str) -> String {
 }
 
 fn remarks(text: &str, purpose: Purpose) -> String {
-    let mut remarks = Remarks::default();
-    entries(&with_keys(text), purpose).for_each(|entry| remarks.add(&entry));
-    remarks.sentences().join("; ")
+    Remarks::on(&with_keys(text), purpose).sentences().join("; ")
+}
+
+fn rows(text: &str) -> impl Iterator<Item = Row<'_>> {
+    entries(text, Purpose::Allow).filter_map(Entry::into_row)
+}
+
+/// Whether each row of a deny list is valid.
+fn denied(text: &str) -> Vec<bool> {
+    entries(text, Purpose::Deny).filter_map(Entry::into_row).map(|row| row.key.is_ok()).collect()
 }
 
 /// Each row as `name/user`, or `!` if it has no key.
@@ -42,24 +49,15 @@ fn lists_read_as_their_authors_mean_them() {
 }
 
 #[test]
-fn a_commented_key_is_not_allowed_and_stays_denied() {
-    let marks = ["// ", "  /// ", "; ", ";", ";; ", "// old ", "- // ", "pc,// ", "!old // "];
-    let blocks = ["/* KEY pc */", "/*\n * KEY pc\n */", "<!-- KEY -->", "<!--\nKEY\n-->", "\"// KEY\",pc"];
-    for comment in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
-        for text in [format!("KEY nas\n{comment}"), format!("{comment}\nKEY nas"), format!("key,name\n{comment}\nKEY,nas")] {
-            assert_eq!(read(&text), ["nas/"], "{text}");
-            assert!(remarks(&text, Purpose::Allow).starts_with("1 key in a comment is ignored (line "), "{text}");
-        }
-        assert!(remarks(&format!("KEY nas\n{comment}"), Purpose::Deny).contains("still listed"), "{comment}");
-    }
-    assert_eq!(remarks("ticket,name,key\n#1,pc,KEY\n#2,nas,KEY", Purpose::Deny), "2 keys in comments are ignored (lines 2, 3)");
-}
-
-#[test]
-fn a_key_behind_a_doubtful_mark_is_reported_and_neither_allowed_nor_released_from_denial() {
-    let marks = ["-- ", "--old ", "% ", "%old ", "! ", "!", "REM ", ":: ", "' ", "＃ ", "~~", "\\\\ ", "pc,!", ";old;"];
+fn a_key_behind_another_mark_is_reported_and_not_allowed_but_stays_denied() {
+    let marks = "// |//|  /// |; |;|;; |// old |- // |pc,// |-- |--|--old |% |! |!|REM |:: |::|' |＃ |~~|\\\\ |pc,!|;old;|*|@";
     let blocks = [
-        "(* KEY *)",
+        "/* KEY pc */",
+        "/*KEY*/",
+        "/*\n * KEY pc\n */",
+        "/*/\nKEY\n*/",
+        "<!--\nKEY\n-->",
+        "\"// KEY\",pc",
         "(*KEY*)",
         "(* KEY)",
         "(* old 1)\nKEY\n*)",
@@ -69,16 +67,22 @@ fn a_key_behind_a_doubtful_mark_is_reported_and_neither_allowed_nor_released_fro
         "pc <!-- KEY\n-->",
         "/* open\nKEY",
     ];
-    for line in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
-        let text = format!("KEY nas\n{line}");
-        for text in [portable(&with_keys(&text), Purpose::Allow), text.clone()] {
-            assert_eq!(read(&text), ["nas/"], "{text}");
-            assert!(remarks(&text, Purpose::Allow).starts_with("1 key may be commented out, and is not admitted"), "{text}");
+    for line in marks.split('|').map(|mark| format!("{mark}KEY pc")).chain(blocks.map(str::to_owned)) {
+        for text in [format!("KEY nas\n{line}"), format!("key,name\nKEY,nas\n{line}")].map(|text| with_keys(&text)) {
+            for text in [&to_stored(&text, Purpose::Allow), &text] {
+                assert_eq!(read(text), ["nas/"], "{text}");
+                assert!(remarks(text, Purpose::Allow).starts_with("1 key may be commented out, and is not admitted"), "{text}");
+            }
+            assert!(remarks(&text, Purpose::Deny).starts_with("1 key looks commented out, but is still"), "{text}");
+            for text in [&to_stored(&text, Purpose::Deny), &text] {
+                assert_eq!(denied(text), [true; 2], "{text}");
+            }
         }
-        // A mark that touches the key makes the line invalid, which is an error in a deny list.
-        let is_invalid = entries(&with_keys(&text), Purpose::Deny).filter_map(Entry::into_row).any(|row| row.key.is_err());
-        assert!(is_invalid || remarks(&text, Purpose::Deny).starts_with("1 key looks commented out, but is still"), "{text}");
     }
+    let several = with_keys("// KEY or KEY\n// nodekey:0a0a…\n");
+    assert_eq!(denied(&several), [true; 2]);
+    assert_eq!(to_stored(&several, Purpose::Deny), with_keys("// KEY\n// KEY\n#? // nodekey:0a0a…\n"));
+    assert_eq!(remarks("ticket,name,key\n#1,pc,KEY\n#2,nas,KEY", Purpose::Deny), "2 keys in comments are ignored (lines 2, 3)");
 }
 
 #[test]
@@ -136,25 +140,23 @@ fn cells_and_names_are_not_taken_for_comments() {
 
 #[test]
 fn the_header_is_found_above_the_first_key() {
-    for (head, stored) in [
-        ("no,user,name,key", "no,user,name,key"),
-        ("#,user,name,key", "-,user,name,key"),
-        ("Keys,,,\nMay 2026\n,,,\nno,user,name,key", "# Keys,,,\n# May 2026\n,,,\nno,user,name,key"),
-        ("Devices,,,\n#,user,name,key", "# Devices,,,\n-,user,name,key"),
-        ("No,User,Machine,Key\n,name,name,", "# No,User,Machine,Key\n-,user,name,key"),
-        ("no,user,name,key\r\n,(login name),,(hex)", "no,user,name,key\r\n## ,(login name),,(hex)"),
-        ("Nr.,Benutzer,Gerät,Schlüssel", "nr,user,name,key"),
-        ("番号,ユーザー,名前,公開鍵", "番号,user,name,key"),
+    for head in [
+        "no,user,name,key",
+        "#,user,name,key",
+        "Keys,,,\nMay 2026\n,,,\nNO,USER,NAME,Node Key",
+        "Devices,,,\n#,user,name,key",
+        "No,User,Machine,Key\n,name,name,",
+        "no,user,name,key\r\n,(login name),,(hex)",
+        "Nr.,Benutzer,Gerät,Schlüssel",
+        "番号,ユーザー,名前,公開鍵",
     ] {
-        let [text, stored] = [head, stored].map(|head| with_keys(&format!("{head}\n1,ann,pc,KEY\n")));
-        assert_eq!(read(&text), ["pc/ann"], "{text}");
-        assert_eq!(portable(&text, Purpose::Allow), stored);
+        assert_eq!(read(&format!("{head}\n1,ann,pc,KEY\n")), ["pc/ann"], "{head}");
     }
     assert_eq!(read("Gép,Kulcs\npc,KEY"), ["pc/"]);
     assert_eq!(read("name,key\npc,pending\nnas,KEY"), ["!", "nas/"]);
     assert_eq!(read("#,name,key\n1,#pc,KEY\n2,nas,ann,KEY"), ["!", "2/nas"]);
     assert_eq!(read("<html>\nnot found"), ["!", "!"]);
-    assert!(is_vacant(&portable("Our machines\nname,key\n", Purpose::Deny)));
+    assert!(is_vacant(&to_stored("Our machines\nname,key\n", Purpose::Deny)));
 }
 
 #[test]
@@ -163,21 +165,39 @@ fn a_header_alone_confirms_no_empty_list() {
 }
 
 #[test]
-fn windows_1252_keeps_names_apart() {
-    assert_eq!(decode(b"J\xfcrgen \x80\nJ\xc3\xb6rgen").as_deref(), Ok("Jürgen €\nJörgen"));
+fn keys_apply_in_any_encoding_and_unreadable_names_are_left_out() {
+    for (text, expected) in [
+        ("name;user;key\r\npc;Jürgen;KEY\r\nnas;bo;KEY\r\n", &["pc/", "nas/bo"][..]),
+        ("KEY Ïðèí, ann\nÏðèí,KEY,bo", &["/ann", "/bo"]),
+        ("Gerät;Schlüssel\npc;KEY", &["pc/"]),
+        ("name,key\npc,KEY\u{a0}\n\u{a0}\nnas,\u{93}KEY\u{94}", &["pc/", "nas/"]),
+        ("Gerät;Schlüssel\n", &[]),
+    ] {
+        let bytes: Vec<u8> = with_keys(text).chars().map(|c| u8::try_from(c).unwrap()).collect();
+        let text = decode(&bytes).unwrap();
+        assert_eq!(read(&text), expected, "{text}");
+        assert_eq!((denied(&text), is_vacant(&text)), (vec![true; expected.len()], expected.is_empty()), "{text}");
+        assert!(Remarks::on(&text, Purpose::Deny).doubts().concat().contains("save the file as UTF-8"), "{text}");
+    }
+    // One byte of `У` is that of `#`.
+    let text = with_keys("name,key\nУля,KEY\n");
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        assert_eq!(decode(&text.encode_utf16().flat_map(unit).collect::<Vec<_>>()).unwrap(), text);
+    }
+    assert_eq!(decode(b"\x7fELF\0\0"), Err(NotText::Binary));
 }
 
 proptest! {
     #[test]
-    fn the_portable_form_lists_the_same_keys(
-        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |; |-- |!|rem )(pc,KEY|KEY)(,\\(\\*\\))?\r?\n|/\\*\nKEY\n\\*/\n|<#\nKEY\n#>\n|// note\n){0,6}",
+    fn the_stored_form_lists_the_same_keys(
+        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |//|; |-- |!|rem )(pc,KEY|KEY)(,\\(\\*\\))?\r?\n|/\\*\nKEY\n\\*/\n|<#\nKEY\n#>\n|// note\n){0,6}",
         purpose in prop::sample::select(&[Purpose::Allow, Purpose::Deny][..]),
     ) {
         let listed = |text: &str| -> Vec<_> { entries(text, purpose).filter_map(Entry::into_row).map(|row| (row.line, row.key)).collect() };
         let text = with_keys(&text);
-        let stored = portable(&text, purpose);
+        let stored = to_stored(&text, purpose);
         prop_assert_eq!(listed(&stored), listed(&text));
-        prop_assert_eq!(portable(&stored, purpose), stored);
+        prop_assert_eq!(to_stored(&stored, purpose), stored);
     }
 
     #[test]

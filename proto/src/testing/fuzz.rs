@@ -152,10 +152,12 @@ pub fn key_list_names(data: &[u8]) {
         key_prefix(&String::from_utf8_lossy(data)).is_none_or(|digits| !resembles_key(&digits)),
         "a key was read as a prefix"
     );
-    let text = crate::key_list::decode(data).unwrap_or_default();
-    let stored = crate::key_list::portable(&text, crate::key_list::Purpose::Allow);
+    use crate::key_list::{Entry, Purpose, decode, entries, to_stored};
+    let text = decode(data).unwrap_or_default();
+    drop(to_stored(&text, Purpose::Deny));
+    let stored = to_stored(&text, Purpose::Allow);
     assert_eq!(stored.matches('\n').count(), text.matches('\n').count(), "lines were renumbered");
-    let in_rows: Vec<String> = crate::key_list::rows(&text).flat_map(|row| row.names).collect();
+    let in_rows: Vec<String> = entries(&text, Purpose::Allow).filter_map(Entry::into_row).flat_map(|row| row.names).collect();
     for name in names_in_line(&text).into_iter().chain(in_rows.iter().map(String::as_str)) {
         assert!(!resembles_key(name), "a key was read as a name");
         let clean = clean_name(name);

@@ -20,7 +20,7 @@ use super::{OperatorParts, audit, caller_with_signer};
 use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
 use crate::admin::invitations::Invitations;
 use crate::admin::links::{Link, Links};
-use crate::admin::policy::document::{Document, unportable_lists};
+use crate::admin::policy::document::Document;
 use crate::admin::policy::{Enforcer, sync_client};
 
 /// The connection and time limit for sending a draft to a node, which then queries its sources.
@@ -209,7 +209,6 @@ impl Policy for PolicyService {
                 .filter(|node| !node.admitted)
                 .map(|node| format!("{} gets the policy only once it has joined", node.record.name)),
         );
-        warnings.extend(on_disk(|| unportable_lists(&content)));
         let changed_files =
             content.files.iter().filter(|file| !current.files.contains(file)).map(|file| file.name.clone()).collect();
         let ask = |_, channel| {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use causeway_proto::key_list::{self, Purpose};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::units::Unit;
 use causeway_rpc::wire::policy::Content;
@@ -128,21 +127,6 @@ fn key_with_unit(value: &toml::Value) -> Option<&str> {
         }),
         _ => None,
     }
-}
-
-/// A warning for each key list that an older CLI has embedded in a form that only newer nodes read. Blocks.
-pub(crate) fn unportable_lists(content: &Content) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for file in &content.files {
-        let text = String::from_utf8_lossy(&file.data);
-        if Purpose::of_embedded(&file.name).is_some_and(|purpose| key_list::portable(&text, purpose) != text) {
-            warnings.push(format!(
-                "{}: release 0.3.0 misreads its titles or comments: before a rollback, apply the file with `causeway` 0.4.0 or later",
-                file.name
-            ));
-        }
-    }
-    warnings
 }
 
 /// `base` with the valid values of `table`, whose path is `at`.

@@ -26,8 +26,7 @@ async fn check_comments_titles_and_units(cluster: Cluster) -> anyhow::Result<()>
 
     let file = write(dir, "policy.toml", policy)?;
     let applied = run(&["policy", "apply", &file]).await?;
-    expect(&applied, 0, "keys.csv: 1 key in a comment is ignored (line 4)")?;
-    expect(&applied, 0, "keys.csv: 1 key may be commented out, and is not admitted (line 5)")?;
+    expect(&applied, 0, "keys.csv: 2 keys may be commented out, and are not admitted (lines 4, 5)")?;
     expect(&applied, 0, "lost.csv: 1 key in a comment is ignored (line 2)")?;
     expect(&applied, 0, "lost.csv: 1 key looks commented out, but is still listed (line 3)")?;
     for (key, expected) in keys.iter().zip([true, false, false, false]) {

@@ -50,12 +50,14 @@ fn a_list_reads_the_same_however_it_was_saved_and_typed() {
         format!("\u{feff}{text}").into_bytes(),
         wide(u16::to_le_bytes),
         wide(u16::to_be_bytes),
-        latin1,
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        latin1.clone(),
     ];
     for bytes in saved {
         fs::write(&path, &bytes).unwrap();
         let list = KeyList::load(&path).unwrap();
         assert!(list.len() == 5 && all.iter().all(|key| list.contains(key)), "{bytes:x?}");
+        assert_eq!(list.doubts().concat().contains("save the file as UTF-8"), bytes == latin1, "{bytes:x?}");
     }
     fs::write(&path, b"\x7fELF\0\0").unwrap();
     let error = KeyList::load(&path).unwrap_err().to_string();
