@@ -13,45 +13,27 @@ pub enum NotText {
         /// The first such line, from 1.
         line: usize,
     },
-    /// Marked as UTF-16, or it looks like that, but does not decode.
+    /// Marked as UTF-16, but does not decode.
     #[error("invalid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
-    /// Binary data.
-    #[error("not a text file")]
+    /// Binary data, or UTF-16 without a byte-order mark.
+    #[error("not a text file, or UTF-16 without a byte-order mark: save the file as UTF-8")]
     Binary,
 }
 
-/// Decodes a UTF-8 or UTF-16 text file and strips any byte-order mark. Line endings are preserved.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark, and strips the mark. Line endings are preserved.
 ///
 /// # Errors
 /// [`NotText`].
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    match bytes {
-        // Check for UTF-32 first, because its little-endian byte-order mark starts with that of UTF-16.
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(NotText::Binary),
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        // Valid input never has a NUL in its first two bytes, so such text is UTF-16 without a byte-order mark.
-        [first, 0, ..] if *first != 0 => return utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => return utf16(bytes, u16::from_be_bytes),
-        _ => {}
-    }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if bytes.contains(&0) {
-        return Err(NotText::Binary);
-    }
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        NotText::OtherEncoding { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'static, str>, NotText> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    match text {
-        Ok(text) if rest.is_empty() && !text.contains('\0') => Ok(Cow::Owned(text)),
-        _ => Err(NotText::BrokenUtf16),
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, ..) if text.contains('\0') => Err(NotText::Binary),
+        (text, _, false) => Ok(text),
+        (_, encoding, true) if encoding != encoding_rs::UTF_8 => Err(NotText::BrokenUtf16),
+        (text, ..) => {
+            let before = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+            Err(NotText::OtherEncoding { line: 1 + before.matches('\n').count() })
+        }
     }
 }
 
@@ -175,12 +157,13 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_named_with_its_cause() {
-        let cases: [(&[u8], NotText); 5] = [
+        let cases: [(&[u8], NotText); 6] = [
             (b"# team\r\n# caf\xe9\n", NotText::OtherEncoding { line: 2 }),
             (b"\xff\xfea\0b", NotText::BrokenUtf16),
             (b"\xff\xfe\0\0a\0\0\0", NotText::Binary),
             (b"\x7fELF\x02\x01\x01\0\0", NotText::Binary),
             (b"\0\0", NotText::Binary),
+            (b"a\0b\0", NotText::Binary),
         ];
         for (bytes, error) in cases {
             assert_eq!(decode(bytes), Err(error), "{bytes:x?}");
@@ -214,8 +197,6 @@ mod tests {
                 marked.as_bytes().to_vec(),
                 wide(&marked, u16::to_le_bytes),
                 wide(&marked, u16::to_be_bytes),
-                wide(&text, u16::to_le_bytes),
-                wide(&text, u16::to_be_bytes),
             ];
             for bytes in saved {
                 let read = decode(&bytes).map(Cow::into_owned);

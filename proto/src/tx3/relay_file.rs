@@ -59,7 +59,7 @@ impl RelayFileError {
 }
 
 impl RelayFile {
-    /// Parses the file's bytes, which may be UTF-8 or UTF-16.
+    /// Parses the file's bytes, which may be UTF-8, or UTF-16 with a byte-order mark.
     ///
     /// # Errors
     /// [`RelayFileError`].
