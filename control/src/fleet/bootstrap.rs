@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::legacy;
+use causeway_rpc::oldest_release::TooOld;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use data_encoding::HEXLOWER;
@@ -216,6 +217,7 @@ async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> R
     if let Some(formed) = already_formed(fleet, &request)? {
         return Ok(formed);
     }
+    check_releases(seen.values()).map_err(|too_old| AdminError::Refused(format!("no fleet is formed: {too_old}")))?;
     if let Some((_, theirs)) = seen.iter().find(|(_, answer)| !answer.fleet_id.is_empty()) {
         return found_formed(fleet, &request, &theirs.fleet_id).await;
     }
@@ -464,6 +466,11 @@ pub(super) async fn describe_all(fleet: &Fleet, nodes: &NodeSet) -> BTreeMap<Nod
         }
     };
     futures::future::join_all(nodes.others().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Checks the releases that the answering nodes report for themselves.
+pub(super) fn check_releases<'a>(answers: impl Iterator<Item = &'a v1::DescribeResponse>) -> Result<(), TooOld> {
+    answers.filter_map(|answer| answer.node.as_ref()?.record.as_ref()).try_for_each(v1::NodeRecord::check_release)
 }
 
 /// Chooses 1, 3 or 5 voters among the eligible nodes: one from each region, ordered by region ID and name, then a

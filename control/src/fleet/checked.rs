@@ -162,9 +162,12 @@ impl Fleet {
         )))
     }
 
-    /// The refusal for a node whose highest feature level, `told`, is below the fleet's. The refused node prints this
-    /// message.
+    /// The refusal for a node whose release is too old, or whose highest feature level, `told`, is below the fleet's. The refused
+    /// node prints this message.
     fn too_old(&self, record: &v1::NodeRecord, told: u32) -> Option<String> {
+        if let Err(too_old) = record.check_release() {
+            return Some(too_old.to_string());
+        }
         let (level, known) = (self.level(), level_told(told));
         (known < level).then(|| {
             format!(

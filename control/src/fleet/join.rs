@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use super::bootstrap::{check_releases, describe_all};
 use super::encounter::Standing;
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
 use crate::base::config::WallClock;
@@ -262,6 +263,13 @@ impl Fleet {
             None => None,
         };
         let nodes = self.directory.nodes();
+        // A record in the directory may be stale, so only a member's own answer counts.
+        if self.fleet_id().is_empty() && nodes.others().any(|node| node.record.check_release().is_err()) {
+            let answers = describe_all(self, &nodes).await;
+            if let Err(too_old) = check_releases(answers.values().filter(|answer| !answer.fleet_id.is_empty())) {
+                return Some(format!("this node does not join the fleet: {too_old}"));
+            }
+        }
         let mut candidates: Vec<NodeId> = ask.into_iter().chain(nodes.others().map(NodeEntry::id)).collect();
         candidates.retain(|node| self.joining.may_ask(*node));
         // Ask reachable nodes first, because each node that is down costs a timeout. The sort is stable, so a reachable leader

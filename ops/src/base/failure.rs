@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use causeway_proto::text::with_causes;
 
+use causeway_rpc::oldest_release::TooOld;
+
 use super::reported::Reported;
 
 /// Why a command did not do what was asked.
@@ -142,6 +144,12 @@ impl From<tonic::Status> for Failure {
             tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
             code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
         }
+    }
+}
+
+impl From<TooOld> for Failure {
+    fn from(too_old: TooOld) -> Self {
+        Self::Usage(too_old.to_string())
     }
 }
 

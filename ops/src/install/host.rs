@@ -148,6 +148,7 @@ impl Host {
         let status = operator.node_status().await.map_err(Failure::from)?;
         if !status.fleet_id.is_empty() {
             let node = status.node.unwrap_or_default();
+            node.check_release()?;
             drain::end_abandoned(&mut operator).await;
             restart::prepare(&mut operator, &node.name, NodeId(node.node_id), Reason::Maintenance(DRAIN_REASON).into(), deadline)
                 .await?;

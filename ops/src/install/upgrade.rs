@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use causeway_rpc::oldest_release;
 use causeway_rpc::wire::v1;
 use clap::Args;
 
@@ -90,6 +91,7 @@ pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
     }
     let (fleet, health) =
         ssh.connected(None, settings, async |settings| Ok(settings.open().await?.cluster_health().await?)).await?;
+    fleet.check_releases()?;
     let nodes: Vec<(&v1::NodeRecord, bool)> =
         fleet.nodes.iter().filter_map(|node| Some((node.node.as_ref()?, node.heard))).collect();
     if let Some((name, _)) = args.host.iter().find(|(name, _)| nodes.iter().all(|(node, _)| node.name != *name)) {
@@ -129,6 +131,8 @@ async fn revive(ssh: &Ssh<'_>, destination: &str, packages: &Packages) -> Result
     let printed = ssh.script(IS_DOWN, &[]).await?;
     // Search for the line, because a login script may also print something.
     let Some(architecture) = printed.lines().find_map(|line| line.strip_prefix("down ")) else { return Ok(()) };
+    // The program may be too broken to print its version.
+    oldest_release::check(destination, &ssh.installed().await.unwrap_or_default())?;
     note(&format!("the node at {destination} is down, so it gets the release first"));
     let release = packages.choose(ssh, architecture).await?;
     staging::check(ssh, &release).await?;

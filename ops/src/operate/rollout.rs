@@ -3,7 +3,6 @@
 //! All progress is read from the fleet: each node reports its release, and its lease says why it is out of service. An
 //! interrupted rollout therefore continues where it stopped.
 
-mod downgrade;
 mod gate;
 mod lock;
 mod order;
@@ -14,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::time::whole_ms;
+use causeway_rpc::oldest_release;
 use causeway_rpc::wire::v1;
 use clap::Args;
 use serde::Serialize;
@@ -140,10 +140,9 @@ pub(crate) async fn run_with(
     let only: BTreeSet<u64> = args.only.iter().map(|node| names.id_of(node)).collect::<Result<_, _>>()?;
     let other_builds = if args.reinstalls { only.clone() } else { BTreeSet::new() };
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only, other_builds };
-    let (status, health) = operator.cluster_health().await?;
-    if let Some(warning) = downgrade::warning(&health, &rollout.to) {
-        note(&warning);
-    }
+    let status = operator.cluster_status().await?;
+    oldest_release::check("the target", &rollout.to)?;
+    status.check_releases()?;
     if args.dry_run {
         rollout.check_names(&status)?;
         return Ok(output.list(&rollout.order(&status), |nodes| {
@@ -266,10 +265,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
                 // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.
                 Some(next) if status.healthy || !self.replaced.contains(&next.name) => {
                     match gate::turn(&status, &next, &self.rollout.to, tolerates_faults) {
-                        Ok(turn) => match downgrade::obstacle(&status, &next.name, &self.rollout.to) {
-                            Some(obstacle) if !self.args.even_if_crowded => obstacle,
-                            _ => return Ok(Polled::Done(Some((next, turn)))),
-                        },
+                        Ok(turn) => return Ok(Polled::Done(Some((next, turn)))),
                         Err(obstacle) => obstacle,
                     }
                 }

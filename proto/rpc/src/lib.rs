@@ -16,6 +16,8 @@ mod listeners;
 pub mod naming;
 #[doc(hidden)]
 pub mod not_applied;
+#[doc(hidden)]
+pub mod oldest_release;
 pub mod order;
 #[doc(hidden)]
 pub mod policy;

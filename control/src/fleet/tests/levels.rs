@@ -50,7 +50,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     }
     assert_eq!(raise(&nodes[0]).await, Ok(LEVEL_KNOWN), "repeating it changes nothing");
 
-    // What a node of release 0.1.0 would send, and read in its own status.
+    // What a node below the fleet's level would send, and read in its own status.
     let leader = nodes.iter().position(|node| node.handles.status.raft_status().state == "leader").unwrap();
     let late = &nodes[(leader + 1) % 3];
     let caller = Some(v1::Introduction { feature_level: 0, ..late.handles.status.fleet.introduction() });
@@ -59,6 +59,32 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     let Some(v1::join_response::Outcome::Refused(reason)) = outcome else { panic!("{outcome:?}") };
     assert!(reason.contains("install the release that the fleet runs") && reason.contains("it supports 1"), "{reason}");
     nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_release_before_0_5_0_neither_joins_nor_is_joined() {
+    for (of_fleet, of_joiner, refused) in [("0.7.0", "0.4.0+a796730", "b1"), ("0.4.0+a796730", "0.7.0", "a1")] {
+        let mut fleet = TestFleet::new();
+        let start = async |fleet: &TestFleet, name: &str, region: u64, version: &str| {
+            let config = |addr| {
+                let mut config = fleet.config(name, region, addr);
+                config.record.version = version.to_owned();
+                config
+            };
+            fleet.try_start(config, None).await.unwrap()
+        };
+        let member = start(&fleet, "a1", 1, of_fleet).await;
+        member.handles.admin.form_fleet(init(1)).await.unwrap();
+        fleet.seeds = vec![member.addr.to_string()];
+        let joiner = start(&fleet, "b1", 2, of_joiner).await;
+        let (theirs, expected) = (&joiner.handles.status.fleet, format!("node `{refused}` has release 0.4.0+a796730"));
+        eventually("the refusal", async || {
+            theirs.joining.problem().is_some_and(|why| why.contains(&expected) && why.contains("install 0.5.0 or 0.6.0"))
+        })
+        .await;
+        assert_eq!(theirs.fleet_id(), "");
+        [member, joiner].into_iter().for_each(|node| drop(node.kill()));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

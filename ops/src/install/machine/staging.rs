@@ -1,6 +1,7 @@
 //! Copies a release to a server and checks it there while the node serves, so that only the restart is left for later.
 
 use anyhow::anyhow;
+use causeway_rpc::oldest_release;
 
 use super::ssh::Ssh;
 use crate::base::failure::Failure;
@@ -53,7 +54,9 @@ pub(crate) async fn stage(ssh: &Ssh<'_>, release: &Release) -> Result<String, Fa
         ssh.script(VERSION, &[DIR]).await
     };
     let version = staged.await.map_err(|failure| explain(failure, "the release cannot be unpacked and run on the server"))?;
-    Ok(version.trim().trim_start_matches("causewayd ").to_owned())
+    let version = version.trim().trim_start_matches("causewayd ");
+    oldest_release::check(&release.source, version)?;
+    Ok(version.to_owned())
 }
 
 /// Stages the release, and checks that it accepts the node's configuration and data.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1::ClusterStatus;
 use futures::future::{join_all, try_join_all};
 
 use super::checks::{Checked, check};
@@ -50,6 +51,7 @@ pub(crate) async fn run(
     settings::check(desired)?;
     let key = desired.mesh_key_file.as_deref().map(mesh_key::read).transpose().context("mesh_key_file")?;
     let survey = Survey::take_settled(&desired.scope(), false).await;
+    survey.all().filter_map(|server| server.cluster.as_ref()).try_for_each(ClusterStatus::check_releases)?;
     let mut plan = Plan::new(desired, &survey, key.as_ref());
     let enforcer = Enforcer { desired, settings, submit };
 
