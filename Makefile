@@ -183,7 +183,7 @@ RELEASED := 51a1fa80
 .PHONY: upgrade-test
 upgrade-test: ## Builds the last release from git's history and upgrades fleets of it under traffic
 	@programs=$$($(SCRIPTS)/released programs $(RELEASED))
-	tests='upgrade|terraform::upgrade|tunnel::releases|tunnel::invitations|policy::typed|verdict::admission'
+	tests='upgrade|terraform::upgrade|tunnel::releases'
 	CAUSEWAY_IN=it CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 
 .PHONY: api-check

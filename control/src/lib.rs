@@ -79,7 +79,7 @@ pub use base::identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, 
 pub use base::level::Feature;
 pub use base::peers::{ChannelUse, PeerChannel, PeerChannels};
 pub use base::platform::on_disk;
-pub use base::usability::{Published, Usability, UsabilityBoard};
+pub use base::usability::{Published, UsabilityBoard};
 pub use base::{discovery, identity, mesh_server};
 pub use fleet::MeshKeys;
 pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;

@@ -73,7 +73,7 @@ impl Code {
         }
     }
 
-    /// Puts the code before a message, for logs and for older releases, whose heartbeats carry only text.
+    /// Puts the code before a message, for logs.
     #[must_use]
     pub fn tag(self, message: &str) -> String {
         format!("{}: {message}", self.entry().name)

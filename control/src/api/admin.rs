@@ -104,9 +104,6 @@ impl Admin {
             .claims
             .iter()
             .filter_map(|claim| Some((claim, u8::try_from(claim.kind).ok().and_then(ClaimKind::from_bits)?)))
-            // A leader of an older release ignores the key space and returns the claims on the DERP client key with the same
-            // bytes. Discard those.
-            .filter(|(_, kind)| kind.space() == key.space())
             .map(|(claim, kind)| committed(claim, kind).ok_or_else(|| unavailable("the leader's answer is malformed")))
             .collect()
     }
@@ -273,7 +270,7 @@ impl Admin {
             let why: Vec<String> = alive.into_iter().chain(frozen).collect();
             return Err(AdminError::Refused(format!("{}. To proceed, add {}", why.join("; and "), flags.join(" "))));
         }
-        // Use `EvictAtAnyCost` only if quorum would really be lost, because leaders of older releases support only `EvictNode`.
+        // Use `EvictAtAnyCost` only if quorum would really be lost, because only a voter may ask for it.
         let at_any_cost = accepted.lose_quorum && self.fleet.majority_without(id).is_some();
         let change = if at_any_cost { Change::EvictAtAnyCost(id.0) } else { Change::EvictNode(id.0) };
         self.change(change).await.map(|()| id)

@@ -11,7 +11,7 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use parking_lot::Mutex;
 
-/// The level of a node that advertises none, which is the case for releases up to 0.1.0.
+/// The level of a node that advertises none.
 pub const LEVEL_FIRST: u32 = 1;
 
 /// The highest level that this release supports.
@@ -91,7 +91,7 @@ impl TooNew {
     }
 }
 
-/// The level that a node advertised, or the first level if it advertised none, as releases up to 0.1.0 do.
+/// The level that a node advertised, or the first level if it advertised none.
 pub(crate) fn level_told(feature_level: u32) -> u32 {
     feature_level.max(LEVEL_FIRST)
 }

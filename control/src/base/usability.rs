@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
-use causeway_rpc::legacy;
 use causeway_rpc::wire::{peer, v1};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -25,17 +24,6 @@ const DOORS_MAX: usize = 16;
 /// A node's client connection strings, by protocol.
 pub type Published = BTreeMap<String, String>;
 
-/// A node's report about itself, as text.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usability {
-    /// Why clients cannot use the node. Empty if they can.
-    pub aside_because: Vec<String>,
-    /// How its service is degraded, with remedies.
-    pub warnings: Vec<String>,
-    /// Its connection strings, where a plain address is not enough.
-    pub doors: Published,
-}
-
 /// A node's report about itself.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SelfReport {
@@ -53,29 +41,22 @@ pub(crate) struct SelfReport {
 impl SelfReport {
     /// The report in a heartbeat of `peer`, cut to a bounded size.
     pub(crate) fn from_heartbeat(peer: NodeId, heartbeat: v1::WatchHeartbeat) -> Self {
-        let findings = |typed: &[v1::ReportedFinding], texts: &[String], fallback: Code| -> Vec<Finding> {
-            let finding = |v1::ReportedFinding { code, message, .. }: &v1::ReportedFinding| match Code::named(code) {
-                Some(code) => code.of_node(peer, message.clone()),
-                None => fallback.of_node(peer, format!("{code}: {message}")),
+        let findings = |reported: &[v1::ReportedFinding], fallback: Code| -> Vec<Finding> {
+            let finding = |v1::ReportedFinding { code, message, .. }: &v1::ReportedFinding| {
+                let (code, message) =
+                    Code::named(code).map_or_else(|| (fallback, format!("{code}: {message}")), |code| (code, message.clone()));
+                code.of_node(peer, message.chars().take(TEXT_LEN_MAX).collect())
             };
-            let all = if typed.is_empty() {
-                legacy::findings_of_texts(peer, texts, fallback)
-            } else {
-                typed.iter().map(finding).collect()
-            };
-            let shortened =
-                |finding: Finding| Finding { message: finding.message.chars().take(TEXT_LEN_MAX).collect(), ..finding };
-            all.into_iter().take(FINDINGS_MAX).map(shortened).collect()
+            reported.iter().take(FINDINGS_MAX).map(finding).collect()
         };
-        let mut warnings = findings(&heartbeat.warning_findings, &heartbeat.warnings, Code::NodeWarning);
-        for (index, warning) in warnings.iter_mut().enumerate() {
-            let is_failure = heartbeat.warning_findings.get(index).is_some_and(|typed| typed.is_failure);
-            warning.severity = if is_failure { Severity::Failure } else { Severity::Warning };
+        let mut warnings = findings(&heartbeat.warning_findings, Code::NodeWarning);
+        for (warning, reported) in warnings.iter_mut().zip(&heartbeat.warning_findings) {
+            warning.severity = if reported.is_failure { Severity::Failure } else { Severity::Warning };
         }
         let is_short = |one: &str, other: &str| one.len().max(other.len()) <= TEXT_LEN_MAX;
         let lease = heartbeat.lease.filter(|lease| is_short(&lease.why, &lease.rollout_version));
         Self {
-            faults: findings(&heartbeat.fault_findings, &heartbeat.aside_because, Code::NodeNotServing),
+            faults: findings(&heartbeat.fault_findings, Code::NodeNotServing),
             warnings,
             doors: heartbeat.doors.into_iter().filter(|(name, address)| is_short(name, address)).take(DOORS_MAX).collect(),
             lease: lease.map(|lease| v1::Lease { node_id: peer.0, ..lease }),
@@ -110,8 +91,6 @@ impl SelfReport {
         v1::WatchHeartbeat {
             fault_findings: findings.faults,
             warning_findings: findings.warnings,
-            aside_because: legacy::finding_texts(&self.faults),
-            warnings: legacy::finding_texts(&self.warnings),
             doors: self.doors.clone(),
             lease: self.lease.clone(),
             stopping: self.is_stopping,
@@ -127,8 +106,6 @@ pub struct UsabilityBoard {
     own: watch::Sender<Arc<SelfReport>>,
     /// This node's health report. Receivers are notified only when its `condition` changes.
     pub(crate) health: watch::Sender<Option<Arc<Known>>>,
-    /// The value that [`Self::own`] publishes.
-    own_text: watch::Sender<Arc<Usability>>,
     /// Each peer's report, with its time of arrival. A report is kept while its node is unreachable, so that an outage does
     /// not look like a recovery.
     peers: Mutex<BTreeMap<NodeId, (Arc<SelfReport>, Instant)>>,
@@ -144,32 +121,24 @@ impl UsabilityBoard {
             this,
             own: watch::Sender::default(),
             health: watch::Sender::default(),
-            own_text: watch::Sender::default(),
             peers: Mutex::default(),
             lease_holds: Arc::default(),
         }
     }
 
     /// Replaces this node's report. Peers learn of a change at once.
-    pub fn report(&self, faults: Vec<Finding>, warnings: Vec<Finding>, doors: Published) {
-        let (aside_because, warning_texts) = (legacy::finding_texts(&faults), legacy::finding_texts(&warnings));
-        let text = Usability { aside_because, warnings: warning_texts, doors: doors.clone() };
-        self.publish(faults, warnings, text);
-    }
-
-    /// Like `report`, but takes the findings as plain text.
-    pub fn say(&self, own: Usability) {
-        let faults = legacy::findings_of_texts(self.this, &own.aside_because, Code::NodeNotServing);
-        let warnings = legacy::findings_of_texts(self.this, &own.warnings, Code::NodeWarning).into_iter();
-        self.publish(faults, warnings.map(|warning| Finding { severity: Severity::Warning, ..warning }).collect(), own);
-    }
-
-    fn publish(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, text: Usability) {
+    pub fn report(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, doors: Published) {
         // Sort admission warnings last. Peers keep only the first few warnings, and outages at many networks must not displace
         // this node's own findings.
         warnings.sort_by_key(|warning| (warning.code.subject() == Subject::Admission, warning.severity));
-        update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), ..own.clone() });
-        update(&self.own_text, |_| text);
+        update(&self.own, |own| SelfReport { faults, warnings, doors, ..own.clone() });
+    }
+
+    /// Reports only these faults.
+    #[cfg(test)]
+    pub(crate) fn set_faults(&self, messages: &[&str]) {
+        let faults = messages.iter().map(|message| Code::NodeNotServing.of_node(self.this, (*message).to_owned()));
+        self.report(faults.collect(), Vec::new(), Published::new());
     }
 
     pub(crate) fn set_lease(&self, lease: Option<v1::Lease>) {
@@ -189,12 +158,6 @@ impl UsabilityBoard {
 
     pub(crate) fn is_lease_held(&self) -> bool {
         Arc::strong_count(&self.lease_holds) > 1
-    }
-
-    /// This node's report, and each change of it.
-    #[must_use]
-    pub fn own(&self) -> watch::Receiver<Arc<Usability>> {
-        self.own_text.subscribe()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<SelfReport>> {
@@ -269,20 +232,18 @@ mod tests {
         assert!(board.aside().is_empty());
         board.heard(PEER, fault("drained"));
         board.heard(NodeId(3), SelfReport { warnings: fault("slow").faults, ..SelfReport::default() });
-        let own = Usability { aside_because: vec!["no certificate".to_owned()], ..Usability::default() };
-        board.say(own.clone());
+        board.set_faults(&["no certificate"]);
         assert_eq!(board.aside(), BTreeSet::from([this, PEER]));
-        assert_eq!((&**board.own().borrow(), &*board.of(PEER)), (&own, &fault("drained")));
+        assert_eq!(*board.of(PEER), fault("drained"));
         board.heard(PEER, SelfReport::default());
-        board.say(Usability::default());
+        board.set_faults(&[]);
         assert!(board.aside().is_empty() && *board.of(PEER) == SelfReport::default());
     }
 
     #[test]
-    fn findings_arrive_from_older_and_newer_releases() {
+    fn findings_arrive_even_with_an_unknown_code() {
         let read = |heartbeat| SelfReport::from_heartbeat(PEER, heartbeat);
-        let sent = fault("drained").to_heartbeat();
-        assert_eq!(read(v1::WatchHeartbeat { aside_because: vec!["reworded".to_owned()], ..sent.clone() }), fault("drained"));
+        assert_eq!(read(fault("drained").to_heartbeat()), fault("drained"));
         let fault_findings =
             vec![v1::ReportedFinding { code: "new_code".to_owned(), message: "broken".to_owned(), is_failure: true }];
         let unknown = read(v1::WatchHeartbeat { fault_findings, ..Default::default() });
@@ -291,7 +252,8 @@ mod tests {
 
     #[test]
     fn the_report_of_a_peer_is_bounded() {
-        let heartbeat = v1::WatchHeartbeat { aside_because: vec!["é".repeat(10_000); 100], ..Default::default() };
+        let long = v1::ReportedFinding { message: "é".repeat(10_000), ..Default::default() };
+        let heartbeat = v1::WatchHeartbeat { fault_findings: vec![long; 100], ..Default::default() };
         let kept = SelfReport::from_heartbeat(PEER, heartbeat).faults;
         assert!(kept.len() == FINDINGS_MAX && kept.iter().all(|fault| fault.message.chars().count() == TEXT_LEN_MAX));
     }

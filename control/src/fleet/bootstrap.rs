@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::legacy;
 use causeway_rpc::oldest_release::TooOld;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
@@ -518,7 +517,7 @@ async fn ask_to_form(fleet: &Fleet, first: NodeId, form: v1::FormRequest) -> Res
             fleet.form(form.clone()).await
         } else {
             match fleet.client(node) {
-                Ok(mut client) => within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(legacy::request(form.clone()))).await,
+                Ok(mut client) => within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(form.clone())).await,
                 Err(status) => Err(status),
             }
         };

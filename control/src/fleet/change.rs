@@ -164,10 +164,6 @@ impl Fleet {
             Change::EvictNode(node) | Change::EvictAtAnyCost(node) => Some(NodeId(node)),
             _ => None,
         };
-        let is_new = matches!(
-            change,
-            Change::Voters(_) | Change::EvictAtAnyCost(_) | Change::Access(_) | Change::Lease(_) | Change::Tokens(_)
-        );
         let (channel, timeout) = match change {
             // Large changes use the snapshot channel, so that they do not delay heartbeats.
             Change::Policy(_) | Change::Restore(_) => (ChannelUse::RaftSnapshot, REPLICATION_TIMEOUT),
@@ -189,12 +185,6 @@ impl Fleet {
         }
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
             _ if is_not_applied(&status) => AdminError::NotApplied(status.message().to_owned()),
-            // A leader that supports these kinds of change refuses them with other status codes, so `InvalidArgument` means that
-            // it runs an older release.
-            Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
-                "the leader, {}, runs an older release that does not support this change: upgrade it first",
-                self.name_of(leader)
-            )),
             Code::InvalidArgument => AdminError::Invalid(status.message().to_owned()),
             Code::FailedPrecondition => AdminError::Refused(status.message().to_owned()),
             Code::DeadlineExceeded => self.not_in_time(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
-use causeway_rpc::legacy;
 use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
 use causeway_rpc::wire::tokens::RelayFacts;
 
@@ -158,29 +157,17 @@ impl Fleet {
         self.report_of(node).map(|known| known.condition.admission()).unwrap_or_default()
     }
 
-    /// Whether `node` admits new clients. Release 0.3.0 reports only the state of its worst admission source, so for such a node
-    /// the answer is derived from that.
+    /// Whether `node` admits new clients.
     fn admits(&self, node: NodeId) -> Admits {
-        match self.report_of(node).map(|known| known.condition.admits()).unwrap_or_default() {
-            Admits::Unspecified if self.admission_of(node) == Admission::Verified => Admits::Verified,
-            admits => admits,
-        }
+        self.report_of(node).map(|known| known.condition.admits()).unwrap_or_default()
     }
 
     fn has_open_network(&self, node: NodeId) -> bool {
-        let admits = self.admits(node).max(self.reports.last_admits(node));
-        if admits != Admits::Unspecified {
-            return admits >= Admits::Unverified;
+        match self.admits(node).max(self.reports.last_admits(node)) {
+            // A heartbeat can arrive before the node's first report.
+            Admits::Unspecified => self.admits(self.own.id()) >= Admits::Unverified,
+            admits => admits >= Admits::Unverified,
         }
-        // Release 0.3.0 does not report this. Assume that such a node has an open network if this node has one, and every network
-        // that fails there also fails here.
-        let failing_networks = |node: NodeId| -> BTreeSet<Option<String>> {
-            let report = self.usability.of(node);
-            let failures = report.warnings.iter().filter(|finding| finding.severity == Severity::Failure);
-            failures.map(|finding| legacy::network_of(finding).map(str::to_owned)).collect()
-        };
-        let own = self.own.id();
-        self.admits(own) >= Admits::Unverified && failing_networks(node).is_subset(&failing_networks(own))
     }
 
     fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {

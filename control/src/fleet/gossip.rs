@@ -14,7 +14,6 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
 use super::health::{RaftFault, SelfCheck};
 use super::{CALL_TIMEOUT, Fleet, Presented, clocks, now, peer_client, relay, within};
@@ -223,7 +222,6 @@ impl Fleet {
                 self.take_reports(answer.reports);
                 Contact::Answered { clock_offset_us }
             }
-            Err(status) if status.code() == Code::Unimplemented => Contact::Legacy,
             Err(status) => {
                 let error = self.peers.diagnose(&node.record.mesh_addr, Some(peer), &status).await;
                 // The leader stops replicating to an evicted node, so such a node usually learns of its eviction from a refused

@@ -118,7 +118,7 @@ impl Fleet {
         })
     }
 
-    /// Whether the process that now runs as `node` has sent a report. Its predecessor may have run another release.
+    /// Whether the process that now runs as `node` has sent a report.
     pub(crate) fn has_current_report(&self, node: NodeId) -> bool {
         // Only a watch stream shows a restart at once. Without one, the predecessor's report stays recent for a few seconds.
         if self.view.hears(node) { self.report_of(node).is_some() } else { self.still_reports(node) }
@@ -177,10 +177,7 @@ impl Fleet {
     /// Whether this node has a report from `node`, or knows that it cannot get one.
     pub(super) fn has_been_tried(&self, node: NodeId) -> bool {
         let is_absent = self.dial_failure(node).is_some() && self.reach(node) < Reach::Indirect;
-        node == self.own.id()
-            || is_absent
-            || self.report_of(node).is_some()
-            || self.reports.contact(node) == Some(Contact::Legacy)
+        node == self.own.id() || is_absent || self.report_of(node).is_some()
     }
 
     /// Another running node that reports being the leader and having a quorum.

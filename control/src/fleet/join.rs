@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::legacy;
 use causeway_rpc::wire::v1;
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -321,8 +320,7 @@ impl Fleet {
         use v1::join_response::Outcome;
         let mut client = self.client(node)?;
         let request = v1::JoinRequest { caller: Some(self.introduction()) };
-        let answer = async { legacy::from_response(client.join(request).await?) };
-        Ok(match within(super::PROPOSE_TIMEOUT, answer).await?.outcome {
+        Ok(match within(super::PROPOSE_TIMEOUT, client.join(request)).await?.outcome {
             Some(Outcome::Admitted(admitted)) => {
                 self.incarnations.stop_if_superseded(node, admitted.caller_seen.as_ref(), false);
                 Asked::Admitted

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::legacy::NEXT_MESH_KEY_IN_USE;
 use causeway_rpc::wire::v1;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -197,8 +196,9 @@ impl Fleet {
                 "the leader is resealing the fleet's secrets with the next mesh key ({fingerprint}): keep the old key until it has finished"
             )
         } else {
-            let progress =
-                format!("{NEXT_MESH_KEY_IN_USE} ({fingerprint}): replace the old key with it (docs/operations/rotation.md)");
+            let progress = format!(
+                "every node uses the next mesh key ({fingerprint}): replace the old key with it (docs/operations/rotation.md)"
+            );
             return v1::MeshKeyRotation { next_key_in_use: true, progress };
         };
         v1::MeshKeyRotation { next_key_in_use: false, progress: obstacle }

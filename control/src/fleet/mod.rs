@@ -238,8 +238,7 @@ impl Fleet {
         v1::Introduction {
             record: Some(self.directory.own_record()),
             generation: self.consensus.history().id().0,
-            // Release 0.3.0 does not read `has_settings`. Report 0 members for an empty fleet, so that such a peer still
-            // recognises it.
+            // An empty fleet has 0 members, so that it never outranks another.
             members: if has_settings || members > 1 { members as u64 } else { 0 },
             has_settings: Some(has_settings),
             join_closed: Some(state.join_closed),

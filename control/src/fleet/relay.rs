@@ -70,7 +70,7 @@ pub(super) async fn answer(fleet: &Fleet, request: PullClaimsRequest) -> Result<
 async fn forward(fleet: &Fleet, request: PullClaimsRequest) -> Result<PulledClaims, Status> {
     let owner = NodeId(request.owner);
     let next_hops = || if fleet.view.hears(owner) { vec![owner] } else { fleet.view.transits(owner) };
-    // Choose the next hop at random, because a neighbour that runs an older release cannot relay the request.
+    // Choose the next hop at random, so that a retry does not depend on one neighbour.
     let hop = rand::seq::IndexedRandom::choose(next_hops().as_slice(), &mut rand::rng()).copied();
     let hop = hop.ok_or_else(|| Status::unavailable("no route to that node"))?;
     let channel = fleet.peers.channel(hop, ChannelUse::Watch).map_err(|error| Status::unavailable(error.to_string()))?;

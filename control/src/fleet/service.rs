@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::PACKED_OP_LEN;
+use causeway_rpc::convert;
 use causeway_rpc::not_applied::not_applied;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
-use causeway_rpc::{convert, legacy};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};
@@ -248,7 +248,7 @@ impl FleetApi for FleetService {
 
     async fn form(&self, request: Request<v1::FormRequest>) -> Result<Response<v1::FormResponse>, Status> {
         self.refused.peer_of(&request)?;
-        self.fleet.form(legacy::from_request(request)?).await.map(Response::new)
+        self.fleet.form(request.into_inner()).await.map(Response::new)
     }
 
     async fn get_leader_status(&self, request: Request<v1::GetLeaderStatusRequest>) -> Result<Response<v1::RaftStatus>, Status> {

@@ -103,8 +103,7 @@ pub(super) fn has_settings(state: &FleetState) -> bool {
     state.derp_map.settings.is_some() || state.secrets.iter().any(|record| record.kind != TX3)
 }
 
-/// Whether the fleet of `other` has settings and that of `one` has none. False if either runs release 0.3.0, which does not
-/// report this.
+/// Whether the fleet of `other` has settings and that of `one` has none.
 fn lacks_settings(one: &v1::Introduction, other: &v1::Introduction) -> bool {
     one.has_settings == Some(false) && other.has_settings == Some(true)
 }

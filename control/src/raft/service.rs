@@ -47,19 +47,13 @@ impl RaftService {
 impl RaftService {
     /// The Raft instance that handles a call. The caller must be in the same history as this node.
     fn instance_for<T>(&self, request: &Request<T>) -> Result<Arc<Instance>, Status> {
-        let (peer, instance) = (self.gate.refused.peer_of(request)?.node_id, self.consensus.instance());
-        let theirs = request.metadata().get_bin(HISTORY_METADATA).map(|value| History::decode(value.to_bytes().ok()?).ok());
-        let is_ours = match theirs {
-            // Releases before 0.2.0 send no history. Accept such a peer unless a recovery has removed it.
-            None => !instance.history.has_lost(peer),
-            Some(None) => {
-                return Err(self.gate.refused.count(CallRefused::Malformed, Status::invalid_argument("invalid history")));
-            }
-            Some(Some(theirs)) => {
-                self.consensus.meet_history(&theirs);
-                theirs.id() == instance.history.id()
-            }
-        };
+        self.gate.refused.peer_of(request)?;
+        let theirs = request.metadata().get_bin(HISTORY_METADATA).and_then(|value| History::decode(value.to_bytes().ok()?).ok());
+        let theirs =
+            theirs.ok_or_else(|| self.gate.refused.count(CallRefused::Malformed, Status::invalid_argument("invalid history")))?;
+        let instance = self.consensus.instance();
+        self.consensus.meet_history(&theirs);
+        let is_ours = theirs.id() == instance.history.id();
         let refusal = || Status::failed_precondition("the two nodes are on different sides of a recovery");
         if is_ours { Ok(instance) } else { Err(self.gate.refused.count(CallRefused::OtherHistory, refusal())) }
     }

@@ -25,7 +25,7 @@ use crate::base::discovery::{NodeEntry, NodeSet};
 use crate::base::identity::{Alpn, FleetTrust, MeshTls, NodeKey};
 use crate::base::peers::{ChannelUse, PeerChannels};
 use crate::base::ticker::Ticker;
-use crate::base::usability::{SelfReport, Usability, UsabilityBoard};
+use crate::base::usability::{SelfReport, UsabilityBoard};
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::presence::owner_log::RING_OPS_MAX;
 use crate::presence::view::Cursor;
@@ -244,7 +244,7 @@ async fn a_node_that_clients_cannot_use_says_so_at_once_and_its_silence_takes_no
     let (a, b, _dirs) = pair().await;
     let gate = b.follow(&a).await;
     b.until("A is followed", |view| view.hears(a.id)).await;
-    a.usability.say(Usability { aside_because: vec!["expired".to_owned()], ..Usability::default() });
+    a.usability.set_faults(&["expired"]);
     let faults = || b.usability.of(a.id).faults.iter().map(|fault| fault.message.clone()).collect::<Vec<_>>();
     let told = async |wanted: &[&str]| {
         let known = async {
@@ -258,7 +258,7 @@ async fn a_node_that_clients_cannot_use_says_so_at_once_and_its_silence_takes_no
     gate.send_replace(Mode::Cut);
     b.until("A is not heard", |view| !view.hears(a.id)).await;
     assert_eq!(faults(), ["expired"]);
-    a.usability.say(Usability::default());
+    a.usability.set_faults(&[]);
     gate.send_replace(Mode::Open);
     told(&[]).await;
 }

@@ -148,7 +148,7 @@ impl Prober {
     async fn probe(&self, target: &ProbeTarget) -> Outcome {
         let all = self.status.probe_targets();
         let expected = targets::is_unambiguous(&all, target).then_some(target.node);
-        let mut outcome = self.steps.run(&target.entry, targets::may_log_in(&all, target), expected).await;
+        let mut outcome = self.steps.run(&target.entry, expected).await;
         if !target.is_linked {
             // Ignore a lost packet while the mesh link is down, because the packet has to cross it. Otherwise the loss would
             // still count against the target just after the mesh link is repaired.

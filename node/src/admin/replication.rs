@@ -75,7 +75,7 @@ pub(super) async fn run<T, F>(
             running.push(async move {
                 let call = async { call.map_err(|error| Status::unavailable(error.to_string()))?.await };
                 let outcome = timeout(EXCHANGE_DEADLINE, call).await;
-                // An older release lacks this RPC and keeps no copy, so `Unimplemented` counts as success.
+                // Release 0.5.0 lacks `TrafficSync` and keeps no copy, so `Unimplemented` counts as success.
                 let is_done = outcome.is_ok_and(|done| done.err().is_none_or(|status| status.code() == Code::Unimplemented));
                 let at = Instant::now();
                 (peer, if is_done { Exchange::Done { sequence, at } } else { Exchange::Failed { at } })

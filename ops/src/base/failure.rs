@@ -4,7 +4,6 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use causeway_proto::text::with_causes;
-
 use causeway_rpc::oldest_release::TooOld;
 
 use super::reported::Reported;
@@ -78,14 +77,6 @@ pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'stat
 }
 
 impl Failure {
-    /// The error for a node of an older release that ignored a field it does not know, and so changed nothing.
-    #[must_use]
-    pub fn older_release() -> Self {
-        Self::Failed(anyhow::anyhow!(
-            "nothing was changed: this node runs an older release; upgrade it, or connect to another node"
-        ))
-    }
-
     /// Makes a broken pipe count as a failure. Otherwise a command succeeds if the reader of its output has exited.
     pub(crate) fn even_if_output_is_closed(self) -> Self {
         if matches!(self, Self::Failed(_)) { Self::Failed(anyhow::anyhow!(self.to_string())) } else { self }
@@ -142,6 +133,9 @@ impl From<tonic::Status> for Failure {
             }
             tonic::Code::Unauthenticated => Self::Failed(Unauthorised(message).into()),
             tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
+            tonic::Code::Unimplemented => {
+                Self::Failed(anyhow::anyhow!("this node's release does not support the request: upgrade the fleet"))
+            }
             code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
         }
     }

@@ -9,13 +9,12 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::unix_us;
-use causeway_rpc::legacy;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
 use causeway_rpc::wire::backup::backup_client::BackupClient;
 use causeway_rpc::wire::backup::{Restoration, RestoreRequest, Restored};
+use causeway_rpc::wire::monitor::Health;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
-use causeway_rpc::wire::monitor::{GetHealthRequest, Health};
 use causeway_rpc::wire::networks::Report;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::policy::policy_client::PolicyClient;
@@ -144,7 +143,7 @@ impl Operator {
     pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
         self.write(request, |mut this, request| async move {
             let signed = this.sign(Wish::EvictNode(request.clone())).await?;
-            this.client.evict_node(legacy::request(v1::EvictNodeRequest { signed, only_if_down: true, ..request })).await
+            this.client.evict_node(v1::EvictNodeRequest { signed, only_if_down: true, ..request }).await
         })
         .await
     }
@@ -172,7 +171,7 @@ impl Operator {
         self.write(request, |mut this, request| async move {
             let changes = request.change_access || request.change_voters;
             let signed = if changes { this.sign(Wish::InitCluster(request.clone())).await? } else { None };
-            this.client.init_cluster(legacy::request(v1::InitClusterRequest { signed, ..request })).await
+            this.client.init_cluster(v1::InitClusterRequest { signed, ..request }).await
         })
         .await
     }
@@ -185,7 +184,7 @@ impl Operator {
         self.write(request, |mut this, request| async move {
             let signed = this.sign(Wish::DrainNode(request.clone())).await?;
             let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
-            legacy::from_response(this.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await?)
+            this.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await
         })
         .await
     }
@@ -202,7 +201,7 @@ impl Operator {
     }
 
     async fn get_drain(&mut self, request: v1::GetDrainRequest) -> Result<v1::DrainStatus, Status> {
-        legacy::from_response(self.client.get_drain(legacy::request(request)).await?).map(Response::into_inner)
+        self.client.get_drain(request).await.map(Response::into_inner)
     }
 
     /// The connected node, as it describes itself.
@@ -212,21 +211,17 @@ impl Operator {
 
     /// The fleet as the connected node sees it.
     pub(crate) async fn cluster_status(&mut self) -> Result<v1::ClusterStatus, Status> {
-        legacy::from_response(self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?).map(Response::into_inner)
+        let mut status = self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+        // Raft stores the reason of a lease only as text.
+        status.leases.iter_mut().for_each(v1::Lease::normalise_reason);
+        Ok(status)
     }
 
-    /// The fleet's status and health. This is one call, except with a node before 0.3.0.
+    /// The fleet's status and health.
     pub(crate) async fn cluster_health(&mut self) -> Result<(v1::ClusterStatus, Health), Status> {
         let mut status = self.cluster_status().await?;
-        if let Some(health) = status.health.take() {
-            return Ok((status, health));
-        }
-        let node = self.node_status().await?.node;
-        let health = self.monitor()?.get_health(GetHealthRequest {}).await.map(Response::into_inner);
-        // Discard the health report if it contradicts the status, because the fleet may have changed between the two calls.
-        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
-        let health = health.unwrap_or_else(|| Health { state: legacy::state_of(&status).to_owned(), ..Health::default() });
-        Ok((status, Health { view_of: node.unwrap_or_default().name, ..health }))
+        let health = status.health.take().unwrap_or_default();
+        Ok((status, health))
     }
 
     /// Calls `ChangeTx3Certificates`, with a signature if the request changes the certificates.
@@ -254,7 +249,7 @@ impl Operator {
             options =
                 Some(v1::MaintenanceOptions { action: Some(Action::UndrainOrder(signed(&identity, undrain.encode_to_vec())?)) });
         }
-        self.client.undrain_node(legacy::request(v1::UndrainNodeRequest { node: node.to_string(), options })).await
+        self.client.undrain_node(v1::UndrainNodeRequest { node: node.to_string(), options }).await
     }
 
     /// Applies a rollout action on all nodes, and returns the rollout lock that is held afterwards.
@@ -288,7 +283,7 @@ impl Operator {
 
     /// The current revision of the policy, or the `previous` one.
     pub(crate) async fn policy(&self, previous: bool) -> Result<Revision, Status> {
-        supported("a fleet policy", self.policy_client()?.get_policy(GetPolicyRequest { previous }).await)
+        self.policy_client()?.get_policy(GetPolicyRequest { previous }).await.map(Response::into_inner)
     }
 
     /// Commits a policy, with a signature if there is a certificate.
@@ -308,16 +303,16 @@ impl Operator {
     pub(crate) async fn restore(&mut self, restoration: Restoration) -> Result<Restored, Status> {
         self.write(restoration, |mut this, restoration| async move {
             let signed = this.sign(Wish::Restore(Sha256::digest(restoration.encode_to_vec()).to_vec().into())).await?;
-            supported(
-                "sealed backups",
-                this.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
-            )
+            this.backup_client()?
+                .restore(RestoreRequest { restoration: Some(restoration), signed })
+                .await
+                .map(Response::into_inner)
         })
         .await
     }
 
     pub(crate) async fn tokens(&self) -> Result<TokenList, Status> {
-        supported("tokens", TokensClient::new(self.channel()?).list_tokens(ListTokensRequest {}).await)
+        TokensClient::new(self.channel()?).list_tokens(ListTokensRequest {}).await.map(Response::into_inner)
     }
 
     /// Creates or revokes a token, with a signature if there is a certificate.
@@ -326,7 +321,7 @@ impl Operator {
             let change = TokenChange { action: Some(action) };
             let signed = this.sign(Wish::ChangeTokens(Sha256::digest(change.encode_to_vec()).to_vec().into())).await?;
             let request = ChangeTokensRequest { change: Some(change), signed };
-            supported("tokens", TokensClient::new(this.channel()?).change_tokens(request).await)
+            TokensClient::new(this.channel()?).change_tokens(request).await.map(Response::into_inner)
         })
         .await
     }
@@ -338,7 +333,7 @@ impl Operator {
 
     /// The fleet's tunnel settings. `with_active` also asks every node for its tunnels.
     pub(crate) async fn tunnels(&self, with_active: bool) -> Result<TunnelStatus, Status> {
-        supported("tunnels", TunnelsClient::new(self.channel()?).get_tunnels(GetTunnelsRequest { with_active }).await)
+        TunnelsClient::new(self.channel()?).get_tunnels(GetTunnelsRequest { with_active }).await.map(Response::into_inner)
     }
 
     /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
@@ -360,7 +355,7 @@ impl Operator {
                 let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
                 request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
             }
-            supported("tunnels", TunnelsClient::new(this.channel()?).change_tunnels(request).await)
+            TunnelsClient::new(this.channel()?).change_tunnels(request).await.map(Response::into_inner)
         })
         .await
     }
@@ -399,27 +394,7 @@ impl Operator {
 
 /// Reads the answer to a call of the `Networks` service.
 pub(crate) async fn receive(answer: Answer<Streaming<Report>>) -> Result<Report, Failure> {
-    Ok(Report::receive(answer.map_err(explain)?.into_inner()).await?)
-}
-
-/// Explains the failure of a call of the `Networks` service.
-pub(crate) fn explain(status: Status) -> Failure {
-    match status.code() {
-        tonic::Code::Unimplemented => {
-            anyhow::anyhow!("this node runs a release without machine names and usage: upgrade the fleet").into()
-        }
-        _ => status.into(),
-    }
-}
-
-/// Unwraps a response. Turns `Unimplemented` into an error which says that the node's release lacks `feature`.
-fn supported<T>(feature: &str, answer: Answer<T>) -> Result<T, Status> {
-    answer.map(Response::into_inner).map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => {
-            Status::failed_precondition(format!("this node runs a release without {feature}: upgrade the fleet"))
-        }
-        _ => status,
-    })
+    Ok(Report::receive(answer?.into_inner()).await?)
 }
 
 fn signed(identity: &CertifiedKey, order: Vec<u8>) -> Result<v1::SignedOrder, Status> {

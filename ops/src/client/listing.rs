@@ -35,8 +35,6 @@ pub(crate) async fn clients(client: &FleetClient, limit: u32) -> Result<ClientPa
 pub(crate) async fn refusals(client: &FleetClient, limit: u32) -> Result<RefusalPage, Failure> {
     let fetch = async |request| {
         let page = client.refusals(request).await?;
-        let page =
-            page.ok_or_else(|| anyhow::anyhow!("this node's release keeps no refusals: upgrade it, or connect to another node"))?;
         Ok::<_, Failure>((page.refusals, page.total, page.unanswered))
     };
     let (mut refusals, total, unanswered) = collect(client, limit, fetch, |row| &row.key).await?;

@@ -105,9 +105,9 @@ impl FleetClient {
     }
 
     /// Lists the recently refused clients. Returns `None` if the node runs a release that does not record refusals.
-    pub(crate) async fn refusals(&self, request: monitor::ListClientsRequest) -> Result<Option<monitor::RefusalPage>, Failure> {
+    pub(crate) async fn refusals(&self, request: monitor::ListClientsRequest) -> Result<monitor::RefusalPage, Failure> {
         let request = &request;
-        self.call(|operator| async move { refusals(&operator, request.clone()).await }).await
+        self.call(|operator| async move { answer(operator.monitor()?.list_refusals(request.clone()).await) }).await
     }
 
     /// The fleet's DERP map as JSON.
@@ -204,19 +204,12 @@ impl FleetClient {
     }
 }
 
-async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> Result<Option<monitor::RefusalPage>, Failure> {
-    match operator.monitor()?.list_refusals(request).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        response => answer(response).map(Some),
-    }
-}
-
 /// Expands the shortened key `typed` to the full key of a connected or recently refused client, if one matches.
 pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
     let Some(start) = ShortKey::parse(typed) else { return Ok(None) };
     let request = monitor::ListClientsRequest { search: start.search(), limit: ROWS_MAX, ..Default::default() };
     let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
-    let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
+    let refused = answer(operator.monitor()?.list_refusals(request).await)?.refusals.into_iter().map(|refusal| refusal.key);
     // Check each key again, because the search also matches machine names, which clients choose.
     let keys: BTreeSet<NodePublic> =
         connected.chain(refused).filter_map(|key| key.parse().ok()).filter(|key| start.matches(key)).collect();
@@ -236,9 +229,6 @@ async fn open(target: &Target, timeout: Duration) -> Result<(Operator, String), 
 
 fn answer<T>(answer: Result<Response<T>, Status>) -> Result<T, Failure> {
     answer.map(Response::into_inner).map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            anyhow::anyhow!("this node runs a release without monitoring: upgrade it, or connect to another node").into()
-        }
         Code::Unavailable if is_ping_unanswered(&status) => {
             Failure::Unreachable("the node does not respond: it may be suspended or overloaded".to_owned())
         }

@@ -34,7 +34,7 @@ pub(crate) struct Summary {
     pub(crate) problems: Vec<String>,
     /// The node that supplied `findings` and `cluster`. `None` if no node answered.
     pub(crate) view_of: Option<String>,
-    /// Problems and warnings with their codes, worst first. Empty if the node runs an older release.
+    /// Problems and warnings with their codes, worst first.
     pub(crate) findings: Vec<Finding>,
     pub(crate) map_links: Vec<MapLink>,
     pub(crate) cluster: v1::ClusterStatus,

@@ -67,11 +67,10 @@ impl Entry {
     /// [`Failure::NotFound`] if there are none. See [`Failure`] for the others.
     pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
         let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
-        Self::new(operator.get_presence(request).await?.into_inner(), space)
+        Ok(Self::new(operator.get_presence(request).await?.into_inner(), space))
     }
 
-    pub(crate) fn new(entry: v1::PresenceEntry, asked: Space) -> Result<Self, Failure> {
-        check_space(asked, entry.space)?;
+    pub(crate) fn new(entry: v1::PresenceEntry, asked: Space) -> Self {
         let claim = |claim: v1::PresenceClaim| {
             let rank = claim.rank.unwrap_or_default();
             Claim {
@@ -88,7 +87,7 @@ impl Entry {
             }
         };
         let claims = entry.claims.into_iter().map(claim).collect();
-        Ok(Self { key: text_of(asked, &entry.key), claims, space: asked.name() })
+        Self { key: text_of(asked, &entry.key), claims, space: asked.name() }
     }
 
     /// Formats the entry as a table for people.
@@ -148,14 +147,6 @@ pub(crate) fn number(space: Space) -> i32 {
         Space::ConnectionId => v1::KeySpace::ConnectionId,
     };
     space.into()
-}
-
-/// Checks that the answer is for the requested key space. Older releases always answer for DERP clients.
-pub(crate) fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
-    if told == number(asked) {
-        return Ok(());
-    }
-    Err(anyhow::anyhow!("this node runs an older release that tracks only DERP clients: connect to another node").into())
 }
 
 pub(crate) fn text_of(space: Space, key: &[u8]) -> String {

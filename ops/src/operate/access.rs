@@ -26,6 +26,6 @@ pub(crate) fn joining(join: Option<JoinPolicy>) -> v1::InitClusterRequest {
 /// Changes who may join and operate the fleet; what the request leaves out stays.
 pub(crate) async fn change_access(operator: &mut Operator, request: v1::InitClusterRequest) -> Result<(), Failure> {
     let request = v1::InitClusterRequest { change_access: true, ..request };
-    let changed = operator.init_cluster(request).await?.into_inner().access_changed;
-    if changed { Ok(()) } else { Err(Failure::older_release()) }
+    operator.init_cluster(request).await?;
+    Ok(())
 }

@@ -40,8 +40,6 @@ const VERSION: u32 = 3;
 /// The comment lines that enclose a backup. Older releases ignore them. A file that has the first but not the last is truncated.
 const FIRST_LINE: &str = "# Start of the backup.";
 const LAST_LINE: &str = "# End of the backup.";
-/// Below this feature level, a fleet can be rolled back to a release that reads only version 1.
-const SEALED_LEVEL: u32 = 7;
 const SEALED_ITEMS: &str = "the policy, link tokens, invitations, relay keys and self-signed certificates";
 const NEVER_INCLUDED: &str =
     "the operator CA's key, the files that a configuration names, CA-issued certificates, usage and events";
@@ -182,17 +180,13 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     let closed = is_closed(&status);
     let is_stdout = file == "-";
     let earlier = if is_stdout { None } else { existing(file)? };
-    let Export { mut sealed, mut left_out, keys, key_file } = if settings_only {
+    let Export { sealed, mut left_out, keys, key_file } = if settings_only {
         Export::default()
     } else {
         let earlier = earlier.as_ref().filter(|earlier| earlier.fleet_id == status.fleet_id);
         let earlier_items = earlier.map_or(&[][..], |earlier| &earlier.sealed);
         sealed::export(&settings.open_for_replication().await?, earlier_items, with_key && given_key.is_none()).await?
     };
-    let may_roll_back = status.feature_level < SEALED_LEVEL;
-    if may_roll_back && !with_key && sealed.iter().all(Sealed::is_setup) {
-        sealed.clear();
-    }
     let mesh_keys = match passphrase {
         Some(passphrase) => Some(checked_keys(given_key.or(keys), &sealed, &mut left_out)?.encrypt(passphrase)?),
         None => None,
@@ -202,7 +196,6 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
         (false, false) => 2,
         (false, true) => 1,
     };
-    let is_too_new = version > 1 && may_roll_back;
     let gaps: Vec<String> =
         left_out.iter().map(|what| format!("left out: {what}")).chain((!confirmed).then(|| UNCONFIRMED.to_owned())).collect();
     let keeps_earlier = !gaps.is_empty() && earlier.is_some_and(|earlier| earlier.left_out.is_empty());
@@ -228,14 +221,8 @@ pub(crate) async fn save(file: &Path, contents: &Contents, settings: &Settings, 
     if is_stdout {
         output.raw(text.as_bytes()).map_err(|error| Failure::from(error).even_if_output_is_closed())?;
     } else {
-        preserve(target, &backup, is_too_new, settings_only)?;
+        preserve(target, &backup, settings_only)?;
         write_atomically(target, &text, if with_key { 0o600 } else { 0o644 })?;
-    }
-    if is_too_new {
-        note(
-            "warning: the fleet can still be rolled back to 0.2.0, which cannot read this backup; for a rollback, take another \
-             with --settings-only",
-        );
     }
     if settings_only {
         note(&format!("not included, because of --settings-only: {SEALED_ITEMS}"));
@@ -282,14 +269,13 @@ fn existing(file: &Path) -> anyhow::Result<Option<Backup>> {
 
 /// Copies `file` aside if `new` cannot stand in for its content. For example, a scheduled backup of a rebuilt fleet must not
 /// destroy the one that it is to be restored from.
-fn preserve(file: &Path, new: &Backup, is_too_new: bool, settings_only: bool) -> anyhow::Result<()> {
+fn preserve(file: &Path, new: &Backup, settings_only: bool) -> anyhow::Result<()> {
     if !replaceable(file)?.metadata().is_ok_and(|metadata| metadata.len() > 0) {
         return Ok(());
     }
     let why = match existing(file)?.filter(|old| old.fleet_id == new.fleet_id) {
         None => "was not a backup of this fleet",
         Some(old) if old.mesh_keys.is_some() && new.mesh_keys.is_none() => "had the mesh key",
-        Some(old) if old.version == 1 && is_too_new => "was a backup that earlier releases can restore",
         Some(old) if !old.sealed.is_empty() && settings_only => "had sealed items",
         Some(_) => return Ok(()),
     };

@@ -33,7 +33,7 @@ pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeReco
     let started = Instant::now();
     poll(TURN_INTERVAL, async || {
         let status = operator.dependents(NodeId(node.node_id)).await?;
-        // A drained node has no dependents, and a node before 0.4.0 does not report them.
+        // A drained node has no dependents.
         let v1::Dependents { clients, links, .. } = status.dependents.unwrap_or_default();
         if patience.is_unattended && !status.undone.is_empty() {
             note(&format!("{name} has just tried to move its clients; wait a minute before you run the command again"));
@@ -78,5 +78,5 @@ pub(crate) async fn warn_before_eviction(operator: &mut Operator, node: &v1::Nod
 
 async fn is_another_away(operator: &mut Operator, node: &v1::NodeRecord) -> Result<bool, Failure> {
     let is_other = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|other| other.node_id != node.node_id);
-    Ok(operator.cluster_status().await?.nodes.iter().filter(is_other).any(|other| !other.availability_in_any_release().works()))
+    Ok(operator.cluster_status().await?.nodes.iter().filter(is_other).any(|other| !other.availability().works()))
 }

@@ -46,10 +46,6 @@ pub(crate) async fn begin(
                 return Ok(answer.into_inner());
             }
             Ok(answer) => owned_by_another(name, answer.get_ref()),
-            // Releases before 0.4.0 quote another operator's reason without escaping it, so escape it here.
-            Err(refused) if refused.code() == Code::FailedPrecondition => {
-                tonic::Status::failed_precondition(one_line(refused.message()))
-            }
             Err(refused) => refused,
         };
         let is_final = refused.code() != Code::FailedPrecondition || Reported::by_node(&refused) == Reported::Unauthorised;

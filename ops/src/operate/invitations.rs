@@ -5,7 +5,6 @@ use std::time::Duration;
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{Kind, RELAYS_MAX, SECRET_LEN, Ticket, secret_hash};
 use causeway_proto::tx3::{CertDigest, Place};
-use causeway_rpc::invitations::ENDED_WITH_NETWORK;
 use causeway_rpc::relays;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::tunnels::{Invitation, TunnelStatus};
@@ -38,37 +37,12 @@ pub(crate) async fn extend(
     name: &str,
     lifetime: Option<Duration>,
 ) -> Result<Option<u64>, Failure> {
-    if !status.invitations.iter().any(|known| known == name) {
+    let Some(terms) = status.terms.get(name) else {
         return Err(Failure::NotFound("no invitation has this name: `causeway tunnel status` lists them".to_owned()));
-    }
+    };
     let expires_at_us = lifetime.map(|lifetime| status.now_us.saturating_add(whole_us(lifetime)));
-    let invitation = with_expiry(status, name, expires_at_us).ok_or_else(Failure::older_release)?;
-    operator.set_expiry(invitation).await?;
+    operator.set_expiry(Invitation { name: name.to_owned(), secret_hash: terms.secret_hash.clone(), expires_at_us }).await?;
     Ok(expires_at_us)
-}
-
-/// Ends the named invitations of a removed network, unless the leader already has. A leader on release 0.3.0 does not end them
-/// itself.
-pub(crate) async fn end_with_network(operator: &mut Operator, names: &[String]) -> Result<(), Failure> {
-    if names.is_empty() {
-        return Ok(());
-    }
-    let mut status = operator.tunnels(false).await?;
-    for name in names {
-        if status.valid().any(|valid| valid == name) {
-            status = match with_expiry(&status, name, Some(ENDED_WITH_NETWORK)) {
-                Some(ended) => operator.set_expiry(ended).await?,
-                None => operator.change_tunnels(Action::Revoke(name.clone())).await?,
-            };
-        }
-    }
-    Ok(())
-}
-
-/// Returns `None` if the node's release cannot change an expiry.
-fn with_expiry(status: &TunnelStatus, name: &str, expires_at_us: Option<u64>) -> Option<Invitation> {
-    let secret_hash = status.terms.get(name)?.secret_hash.clone();
-    if secret_hash.is_empty() { None } else { Some(Invitation { name: name.to_owned(), secret_hash, expires_at_us }) }
 }
 
 pub(crate) async fn invite(
@@ -84,9 +58,6 @@ pub(crate) async fn invite(
     let digest = relay_digest(operator, limit).await?;
     let relays = if relays.is_empty() { derp_ports(operator).await? } else { relays };
     let now_us = operator.tunnels(false).await?.now_us;
-    if lifetime.is_some() && now_us == 0 {
-        return Err(Failure::older_release());
-    }
     let expires_at_us = lifetime.map(|lifetime| now_us.saturating_add(whole_us(lifetime)));
     let secret: [u8; SECRET_LEN] = rand::random();
     let ticket = Ticket::new(Kind::Invitation, secret, digest, &relays);

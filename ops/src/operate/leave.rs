@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
-use causeway_rpc::legacy;
+use causeway_rpc::never_member::is_never_member;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
 use causeway_rpc::wire::v1;
@@ -349,9 +349,9 @@ async fn drain_to_leave(
     drain(operator, record, reason, how).await
 }
 
-/// Whether the fleet reports that no node ever had this name or ID. Older releases do not report that, so the result is false.
+/// Whether the fleet reports that no node ever had this name or ID.
 async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
-    operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
+    operator.drain_status(node).await.is_err_and(|unknown| is_never_member(&unknown))
 }
 
 /// Waits until the node can stop without the fleet losing quorum.
@@ -385,7 +385,6 @@ fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
 /// Warns unless another node has the final usage records of a node that is leaving.
 pub(crate) async fn warn_unless_handed_over(operator: &Operator, node: &v1::NodeRecord) {
     let listed = async { receive(operator.networks()?.list_ledgers(ListLedgersRequest {}).await).await };
-    // Releases before 0.3.0 cannot list the usage records, so an error is ignored.
     let Ok(Report { holdings, .. }) = listed.await else { return };
     let copies = holdings.iter().filter(|held| held.node_id != node.node_id).flat_map(|held| held.copies.values());
     let newest = copies.filter(|ledger| ledger.node_ids.contains(&node.node_id)).max_by_key(|ledger| ledger.version);

@@ -174,12 +174,8 @@ async fn update_members(nodes: &[Asked], members: &Members, evictable: Evictable
 pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
     let names = voters.iter().map(NodeId::to_string).collect();
     let request = v1::InitClusterRequest { voters: names, change_voters: true, ..Default::default() };
-    let voting = operator.init_cluster(request).await?.into_inner().voters;
-    if voting.into_iter().map(NodeId).collect::<BTreeSet<_>>() == *voters {
-        return Ok(());
-    }
-    // An older release ignores the request, and reports the current voters.
-    Err(Failure::older_release())
+    operator.init_cluster(request).await?;
+    Ok(())
 }
 
 impl Members {

@@ -118,13 +118,6 @@ impl Document {
         Ok(Self { files: files.collect(), ..Self::parse(&content.toml)? })
     }
 
-    /// The IDs of the policy's networks. Empty if the policy leaves admission to each node's configuration file.
-    fn network_ids(mut self) -> Vec<String> {
-        let mut ids = Vec::new();
-        for_each_network(&mut self.toml, |id, _| ids.push(id.to_owned()));
-        ids
-    }
-
     /// The policy as one text, with its files in the table `[files]`. It contains the secrets.
     pub(crate) fn bundle(&self) -> String {
         let files: toml_edit::Table = self.files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();

@@ -16,7 +16,7 @@ pub(crate) async fn list(operator: &mut Operator, add: bool) -> Result<Vec<Strin
 
 /// Removes one key, and revokes its invitations.
 pub(crate) async fn remove(operator: &mut Operator, key: CertDigest) -> Result<(), Failure> {
-    // Ignore an error here: release 0.1.0 has no invitations, and if the node is unreachable the removal below fails too.
+    // Ignore an error here: if the node is unreachable the removal below fails too.
     let terms = operator.tunnels(false).await.unwrap_or_default().terms.into_iter();
     let ended: Vec<_> = terms.filter(|(_, terms)| terms.relay_digest == key.to_string()).map(|(name, _)| name).collect();
     announce(&ended);

@@ -240,17 +240,11 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         }
     }
 
-    /// The cluster status including its findings. Release 0.2.0 returns those in a separate call.
-    async fn status(&mut self) -> Result<v1::ClusterStatus, Failure> {
-        let (status, health) = self.operator.cluster_health().await?;
-        Ok(v1::ClusterStatus { health: Some(health), ..status })
-    }
-
     /// The next node, once it may be taken out of service.
     async fn next(&mut self) -> Result<Option<(Next, Turn)>, Failure> {
         let deadline = Instant::now() + self.args.wait;
         poll(LOOK_INTERVAL, async || {
-            let mut status = self.status().await?;
+            let mut status = self.operator.cluster_status().await?;
             self.rollout.check_names(&status)?;
             self.is_rollback |= gate::is_rollback(&status, &self.rollout.to);
             let tolerates_faults = self.is_rollback || self.args.even_if_unhealthy;
@@ -281,7 +275,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
     /// The node that an earlier rollout, to any version, has left drained.
     async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
         for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
-            // Treat a node that does not answer, or does not support drains, as not drained.
+            // Treat a node that does not answer as not drained.
             let Ok(told) = self.operator.drain_status(&node.id).await else { continue };
             if told.stage() != v1::DrainStage::Serving && told.reason().is_rollout() {
                 return Some(Next { is_away: true, ..node });
@@ -303,8 +297,8 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
     async fn before(&mut self, node: &Next) -> Result<Before, Failure> {
         let deadline = Instant::now() + FIRST_PROBE_WAIT;
         poll(LOOK_INTERVAL, async || {
-            let before = Before::new(&self.status().await?, node, &self.rollout.to);
-            let is_known = before.proofs.contains(&v1::Proof::Dns) || node.is_away || node.verdict == v1::Verdict::Unspecified;
+            let before = Before::new(&self.operator.cluster_status().await?, node);
+            let is_known = before.proofs.contains(&v1::Proof::Dns) || node.is_away;
             Ok(if is_known { Polled::Done(before) } else { Polled::pending_until(deadline, Ok(before)) })
         })
         .await
@@ -330,7 +324,7 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
         let mut restored_since = None;
         poll(LOOK_INTERVAL, async || {
             // Retry after an error, because the connected node may be the one that is restarting.
-            let status = self.status().await.map_err(|failure| failure.to_string());
+            let status = self.operator.cluster_status().await.map_err(|status| Failure::from(status).to_string());
             match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
                 Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
                     notes.iter().for_each(|line| note(line));

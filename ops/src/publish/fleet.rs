@@ -49,7 +49,7 @@ impl Fleet {
         Self { map: published.with_regions(regions), ..fleet }
     }
 
-    /// What a member has reported about itself. `None` if the answering node has no report of it, or either is older than 0.5.0.
+    /// What a member has reported about itself. `None` if the answering node has no report of it.
     pub(super) fn facts_of(&self, relay: &str) -> Option<&RelayFacts> {
         self.relays.get(relay).filter(|facts| !facts.clients.is_empty())
     }

@@ -12,7 +12,6 @@ use super::headscale::api::Api;
 use super::job::Job;
 use crate::base::failure::Failure;
 use crate::base::output::News;
-use crate::client::api::explain;
 use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 use crate::client::token::TokenClient;
@@ -48,7 +47,7 @@ impl NamePusher<'_> {
             token.call(|| Kind::Names(list.clone())).await.map(|answer| (answer.network, answer.unanswered))?
         } else {
             let chunks = futures::stream::iter(list.into_chunks().collect::<Vec<_>>());
-            let report = self.settings.open().await?.networks()?.set_names(chunks).await.map_err(explain)?;
+            let report = self.settings.open().await?.networks()?.set_names(chunks).await?;
             (self.network.to_owned(), report.into_inner().unanswered)
         };
         let done = format!("pushed the names of {count} machines to the network {network}");

@@ -72,9 +72,6 @@ pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(),
     let expiring = status.expiring();
     let orphaned = status.orphaned();
     let TunnelStatus { enabled, invitations, terms, now_us, active, .. } = status;
-    if active.is_none() {
-        note("this node runs an older release, which does not list active tunnels");
-    }
     let ActiveTunnels { tunnels, unanswered } = active.unwrap_or_default();
     let terms_of = |name: &String| {
         let expires_at_us = terms.get(name).and_then(|terms| terms.expires_at_us);

@@ -157,17 +157,12 @@ async fn json_is_stable() {
 async fn every_failure_has_its_exit_code_and_says_why() {
     let (served, socket) = Served::on_socket();
     let other = NodePrivate::generate().public().to_untyped_hex();
-    let known = NodePublic::from_bytes(KEY).to_untyped_hex();
     let absent = served.dir.path().join("absent.sock");
     let file = served.dir.path().join("exists");
     std::fs::write(&file, "x").expect("written");
     let file = file.to_str().expect("text");
     let cases: &[(&[&str], i32, &str)] = &[
         (&["presence", "get", &other], 3, "nobody claims this key"),
-        (&["presence", "get", "--space", "session", &known], 1, "tracks only DERP clients"),
-        (&["presence", "ls", "--space", "session"], 1, "tracks only DERP clients"),
-        (&["presence", "watch", "--space", "session"], 1, "tracks only DERP clients"),
-        (&["presence", "count", "--space", "session"], 1, "tracks only DERP clients"),
         (&["node", "get", "c-1"], 3, "there are a-1, b-1"),
         (&["node", "evict", "c-1"], 3, "there are a-1, b-1"),
         (&["node", "evict", "a-1"], 4, "ask node `b-1`"),

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
+use causeway_rpc::wire::monitor::Health;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::operator_server::Operator;
 use futures::Stream;
@@ -63,14 +64,8 @@ fn summaries() -> Vec<v1::NodeSummary> {
     ]
 }
 
-/// Simulates a node that supports the certificate key space but not the later ones, and ignores a space that it does not
-/// know.
-fn known(space: i32) -> v1::KeySpace {
-    if space == i32::from(v1::KeySpace::Certificate) { v1::KeySpace::Certificate } else { v1::KeySpace::Derp }
-}
-
 fn entry(space: i32) -> v1::PresenceEntry {
-    let space = known(space);
+    let space = v1::KeySpace::try_from(space).unwrap_or_default();
     let kind = if space == v1::KeySpace::Derp { v1::ClaimKind::Derp } else { v1::ClaimKind::Tx3 };
     let claim = v1::PresenceClaim {
         rank: Some(v1::Rank { clock_us: 1_700_000_000_123_456, node_id: B_1 }),
@@ -114,9 +109,7 @@ impl Operator for Node {
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let request = request.into_inner();
         if request.change_access {
-            // Releases that do not support this request omit the field.
-            let access_changed = request.join_policy == "open";
-            return Ok(Response::new(v1::InitClusterResponse { already: true, access_changed, ..Default::default() }));
+            return Ok(Response::new(v1::InitClusterResponse { already: true, access_changed: true, ..Default::default() }));
         }
         match request.voters.as_slice() {
             [voter] if ["a-1", "0000000000000b01"].contains(&voter.as_str()) => Ok(Response::new(v1::InitClusterResponse {
@@ -176,6 +169,7 @@ impl Operator for Node {
             warnings: vec!["`a-1` is the only voter".to_owned()],
             nodes: summaries(),
             clients: 1234,
+            health: Some(Health { state: "failing".to_owned(), view_of: "a-1".to_owned(), ..Default::default() }),
             join_policy: "open".to_owned(),
             feature_level: 1,
             ..Default::default()
@@ -234,7 +228,7 @@ impl Operator for Node {
     }
 
     async fn count_presence(&self, request: Request<v1::CountPresenceRequest>) -> Result<Response<v1::PresenceCount>, Status> {
-        let space = known(request.get_ref().space).into();
+        let space = request.get_ref().space;
         let by_node = vec![v1::NodeClaims { node_id: B_1, name: "b-1".to_owned(), claims: 1234 }];
         Ok(Response::new(v1::PresenceCount { keys: 1234, claims: 1234, home_claims: 1000, by_node, space }))
     }

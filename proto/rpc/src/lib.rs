@@ -10,10 +10,10 @@ pub mod convert;
 mod host;
 #[doc(hidden)]
 pub mod invitations;
-#[doc(hidden)]
-pub mod legacy;
 mod listeners;
 pub mod naming;
+#[doc(hidden)]
+pub mod never_member;
 #[doc(hidden)]
 pub mod not_applied;
 #[doc(hidden)]

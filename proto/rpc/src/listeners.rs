@@ -16,7 +16,7 @@ impl Listeners {
         Self { by_name, ..listeners }.with_names()
     }
 
-    /// Copies the fixed fields into the map, which the nodes and files of older releases lack.
+    /// Copies the fixed fields into the map, which the files of older releases lack.
     #[must_use]
     pub fn with_names(mut self) -> Self {
         let mut by_name = std::mem::take(&mut self.by_name);

@@ -1,6 +1,6 @@
 //! The error detail [`NotApplied`], by which a node says that a change may be sent again.
 //!
-//! It travels in gRPC's standard `google.rpc.Status`. Earlier releases ignore it, and never send it.
+//! It travels in gRPC's standard `google.rpc.Status`.
 
 use prost::Message;
 use prost_types::Any;

@@ -31,6 +31,7 @@ pub fn check(subject: &str, version: &str) -> Result<(), TooOld> {
     }
 }
 
+#[doc(hidden)]
 impl v1::NodeRecord {
     /// Applies [`check`] to this node.
     ///
@@ -41,6 +42,7 @@ impl v1::NodeRecord {
     }
 }
 
+#[doc(hidden)]
 impl v1::ClusterStatus {
     /// Applies [`check`] to the running nodes. The record of a node that is down says nothing about what is installed there now.
     ///

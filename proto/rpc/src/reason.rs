@@ -1,6 +1,6 @@
 //! Why a node is drained or holds a maintenance lease.
 //!
-//! Older releases and the Raft log have only the text field `why`, so the kind of a reason must always be derivable from that
+//! The Raft log has only the text field `why`, so the kind of a reason must always be derivable from that
 //! text. Only this module interprets it.
 
 use crate::wire::v1::{self, LeaseKind};

@@ -40,11 +40,14 @@ async fn a_running_node_is_evicted_unless_the_operator_declines_or_quorum_is_los
     assert!(!only_voter.status.success() && String::from_utf8(only_voter.stderr)?.contains("--lose-quorum"));
     let refused = operator.evict_node(EvictNodeRequest { only_if_down: true, ..request.clone() }).await.unwrap_err();
     assert!(refused.message().contains("is running"), "{refused}");
+    let mut by_metadata = tonic::Request::new(request.clone());
+    by_metadata.metadata_mut().insert("causeway-only-if-down", "true".parse()?);
+    assert!(operator.evict_node(by_metadata).await.unwrap_err().message().contains("set the field only_if_down"));
     for answer in ["n\n", "\n", "\x04"] {
         assert_eq!(evict_on_terminal(&cluster, &["a-3"], answer)?, (Some(1), true), "{answer:?}");
     }
 
-    // As a client of the first release sends it.
+    // Neither flag is set.
     operator.evict_node(request).await?;
     assert_eq!(evict_on_terminal(&cluster, &["a-3"], "Y\n")?, (Some(0), true));
     assert_eq!(evict_on_terminal(&cluster, &["a-4", "--even-if-alive"], "n\n")?, (Some(0), false));

@@ -6,7 +6,7 @@ use causeway_rpc::wire::v1::change_request::Change;
 
 use super::Admin;
 use crate::fleet::error::AdminError;
-use crate::fleet::records::tunnels::{TunnelWatch, change_for, objection_to_expiry, record_of};
+use crate::fleet::records::tunnels::{TunnelWatch, change_for, record_of};
 
 impl Admin {
     /// The tunnel settings, as applied on this node.
@@ -31,18 +31,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError::Refused`] if it has been revoked; otherwise as for any change of the fleet.
     pub async fn set_expiry(&self, invitation: &Invitation) -> Result<(), AdminError> {
-        let record = record_of(invitation);
-        match self.change(Change::InvitationExpiry(record.clone())).await {
-            // A leader of release 0.3.0 rejects `InvitationExpiry` as unknown. Check for a revocation here instead, and then
-            // overwrite the record unconditionally.
-            Err(AdminError::Invalid(_)) => {
-                if let Some(why) = objection_to_expiry(&self.fleet.records.state(), &record) {
-                    return Err(AdminError::Refused(why));
-                }
-                self.change(Change::Secret(record)).await?;
-            }
-            changed => changed?,
-        }
+        self.change(Change::InvitationExpiry(record_of(invitation))).await?;
         self.tunnels().wait_until_applied(&Action::Invite(invitation.clone())).await;
         Ok(())
     }

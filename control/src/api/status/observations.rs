@@ -13,7 +13,6 @@ use causeway_rpc::wire::tokens::{Host, RelayFacts};
 use super::Status;
 use crate::api::derpmap::build::{endpoint, new_node, published_entry};
 use crate::base::discovery::NodeEntry;
-use crate::base::reports::Contact;
 use crate::fleet::now;
 use crate::fleet::verdict::{Reach, is_closed};
 use crate::raft::map_state::region_id;
@@ -36,10 +35,8 @@ pub struct ProbeTarget {
     pub is_running: bool,
     /// Whether the mesh link to the target works in both directions.
     pub is_linked: bool,
-    /// Whether the target is running, its release is known, and it reports that it accepts clients.
+    /// Whether the target is running, and its current process reports that it accepts clients.
     pub is_open: bool,
-    /// False for releases before 0.2.0, which would refuse a prober's login or mistake it for a client's.
-    pub recognises_probers: bool,
 }
 
 impl Status {
@@ -53,8 +50,7 @@ impl Status {
             let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
             let reach = fleet.reach(node);
             let is_running = reach > Reach::Down;
-            let is_legacy = fleet.reports.contact(node) == Some(Contact::Legacy);
-            let is_release_known = node == fleet.own.id() || is_legacy || fleet.has_current_report(node);
+            let has_reported = node == fleet.own.id() || fleet.has_current_report(node);
             let previous = if node == fleet.own.id() {
                 fleet.reports.previous_entries.lock().clone()
             } else {
@@ -69,8 +65,7 @@ impl Status {
                 is_connected: reach == Reach::Direct,
                 is_running,
                 is_linked: fleet.are_linked(self.own(), node),
-                is_open: is_running && is_release_known && !is_closed(&report.faults, &report.warnings),
-                recognises_probers: !is_legacy,
+                is_open: is_running && has_reported && !is_closed(&report.faults, &report.warnings),
             })
         };
         fleet.directory.nodes().iter().filter_map(target).collect()

@@ -26,8 +26,6 @@ pub(crate) enum Contact {
     Answered {
         clock_offset_us: i64,
     },
-    /// The node runs an old release that does not support health reports.
-    Legacy,
     Failed {
         error: DialError,
         since: Instant,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::Usability;
+use crate::Published;
 use crate::presence::clock::AHEAD_MAX_US;
 
 fn only_voter(name: &str, expected_nodes: u32) -> v1::InitClusterRequest {
@@ -34,13 +34,13 @@ async fn faults_of_a_running_node_have_codes_at_its_peers() {
     let [a, b, c] = &nodes[..] else { panic!("three nodes") };
     assert!(a.finds(Code::VotersFragile).await.starts_with("`a1` is the only voter"));
 
-    let (aside_because, warnings) = (vec![Code::NodeMaintenance.tag("drained")], vec!["from: another release".to_owned()]);
-    b.handles.usability.say(Usability { aside_because, warnings, ..Usability::default() });
+    let finding = |code: Code, message: &str| code.of_node(b.id(), message.to_owned());
+    let drained = finding(Code::NodeMaintenance, "drained");
+    b.handles.usability.report(vec![drained.clone()], vec![finding(Code::NodeWarning, "slow")], Published::new());
     assert_eq!(a.finds(Code::NodeMaintenance).await, "node `b1` takes no new clients: drained");
-    assert_eq!(a.finds(Code::NodeWarning).await, "node `b1`: from: another release");
+    assert_eq!(a.finds(Code::NodeWarning).await, "node `b1`: slow");
     // Maintenance does not hide a fault.
-    let aside_because = vec![Code::NodeMaintenance.tag("drained"), "broken".to_owned()];
-    b.handles.usability.say(Usability { aside_because, ..Usability::default() });
+    b.handles.usability.report(vec![drained, finding(Code::NodeNotServing, "broken")], Vec::new(), Published::new());
     assert_eq!(a.finds(Code::NodeNotServing).await, "node `b1` takes no new clients: drained; broken");
 
     a.handles.status.fleet.levels.heard(c.id(), 1);

@@ -3,7 +3,7 @@
 use causeway_rpc::reason::Reason;
 
 use super::*;
-use crate::{AdminError, Usability};
+use crate::AdminError;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
@@ -18,7 +18,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
 
     // A non-voter may request a lease for itself, but not for another node.
     eventually("a lease for a relay", async || ask(b2).await == Ok(())).await;
-    b2.handles.usability.say(Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() });
+    b2.handles.usability.set_faults(&["drained"]);
     let forged = v1::Lease { node_id: a1.id().0, ..v1::Lease::default() };
     let forged = b2.handles.status.fleet.change(v1::change_request::Change::Lease(forged), None).await;
     assert!(matches!(&forged, Err(AdminError::Unavailable(why)) if why.contains("does not vote")), "{forged:?}");
@@ -28,7 +28,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
         "{refused:?}"
     );
     assert_eq!(ask(a1).await, Ok(()), "another region");
-    a1.handles.usability.say(Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() });
+    a1.handles.usability.set_faults(&["drained"]);
     assert!(matches!(ask(a2).await, Err(AdminError::Refused(_))));
     for node in &nodes {
         let mut both = vec![a1.id(), b2.id()];
@@ -37,7 +37,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     }
 
     // The node is back in service, so its lease ends and the next node may take one.
-    b2.handles.usability.say(Usability::default());
+    b2.handles.usability.set_faults(&[]);
     eventually("the end of a lease", async || holders(b1) == [a1.id()]).await;
     assert!(matches!(ask(b1).await, Err(AdminError::Refused(why)) if why.contains("at most one voter")));
     assert_eq!(ask(b2).await, Ok(()));
@@ -55,16 +55,15 @@ async fn leases_work_below_their_feature_level_and_do_not_raise_it() {
     let leaving = nodes.remove(2);
     let [a1, b1] = &nodes[..] else { panic!("two nodes") };
     let leases = |node: &TestNode| node.cluster().leases.iter().map(|lease| (lease.node_id, lease.kind())).collect::<Vec<_>>();
-    let drained = || Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() };
 
-    b1.handles.usability.say(drained());
+    b1.handles.usability.set_faults(&["drained"]);
     eventually("a lease", async || b1.handles.admin.take_lease_for(Reason::Maintenance("a new disk")).await.is_ok()).await;
     eventually("its report", async || leases(&leaving) == [(b1.id().0, v1::LeaseKind::Maintenance)]).await;
     let refused = leaving.handles.admin.take_lease_for(Reason::Leave).await;
     assert!(matches!(&refused, Err(AdminError::Refused(why)) if why.contains("`b1` is in maintenance")), "{refused:?}");
-    b1.handles.usability.say(Usability::default());
+    b1.handles.usability.set_faults(&[]);
 
-    leaving.handles.usability.say(drained());
+    leaving.handles.usability.set_faults(&["drained"]);
     eventually("the next lease", async || leaving.handles.admin.take_lease_for(Reason::Leave).await.is_ok()).await;
     leaving.handles.admin.release_lease().await.unwrap();
     assert_eq!(leases(&leaving), []);

@@ -5,8 +5,8 @@ use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::order::Wish;
 
 use super::*;
+use crate::AdminError;
 use crate::base::identity::{Operator, Operators};
-use crate::{AdminError, Usability};
 
 fn settings(grace_s: u32) -> v1::DerpMapSettings {
     v1::DerpMapSettings { grace_s, ..v1::DerpMapSettings::default() }
@@ -138,13 +138,13 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     refused(b1.handles.admin.signed(signed.clone()).take_lease_for(Reason::Leave).await, "for a different change");
     b1.handles.admin.signed(signed).take_lease_for(Reason::Maintenance("a new disk")).await.unwrap();
     let leave = Wish::DrainNode(v1::DrainNodeRequest { node: "b1".to_owned(), drain: Some(Reason::Leave.into()) });
-    b1.handles.usability.say(Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() });
+    b1.handles.usability.set_faults(&["drained"]);
     b1.handles.admin.signed(Some(sign(b1, &alice, leave, Duration::ZERO))).take_lease_for(Reason::Leave).await.unwrap();
     let holds = |kind| b1.cluster().leases.iter().any(|lease| lease.kind() == kind);
     eventually("the lease to leave", async || holds(v1::LeaseKind::Leave)).await;
     b1.handles.admin.release_lease().await.unwrap();
     eventually("its cancellation, without a signature", async || holds(v1::LeaseKind::Maintenance)).await;
-    b1.handles.usability.say(Usability::default());
+    b1.handles.usability.set_faults(&[]);
 
     // Rotate the operator CA without locking out any operator.
     let change =

@@ -10,7 +10,6 @@ fn target(prober: &TestNode, node: NodeId) -> ProbeTarget {
     prober.handles.status.probe_targets().into_iter().find(|target| target.node == node).unwrap()
 }
 
-/// The new process may be of 0.1.0, which would take the prober for a client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_restarted_node_is_not_probed_on_the_strength_of_its_predecessors_report() {
     let mut fleet = TestFleet::new();
@@ -44,7 +43,7 @@ async fn a_node_behind_a_cut_link_is_probed_once_its_reports_arrive() {
     nodes.push(fleet.restart(killed).await);
     eventually("the new process is open", async || {
         let target = target(&nodes[0], nodes[2].id());
-        target.epoch == nodes[2].handles.epoch.0 && target.is_open && target.recognises_probers && !target.is_connected
+        target.epoch == nodes[2].handles.epoch.0 && target.is_open && !target.is_connected
     })
     .await;
     nodes.into_iter().for_each(|node| drop(node.kill()));

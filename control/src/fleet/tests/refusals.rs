@@ -112,7 +112,9 @@ async fn a_node_speaks_only_for_itself() {
     let heartbeat = v1::FleetHeartbeat { node_id: a.id().0, epoch: 9, boot_id: vec![1; 16].into(), ..Default::default() };
     let introduction = Some(a.handles.status.fleet.introduction());
     let vote = Some(v1::RaftBallot { term: 99, node_id: a.id().0, committed: false });
-    let ballot = v1::RaftVoteRequest { vote, ..Default::default() };
+    let mut ballot = tonic::Request::new(v1::RaftVoteRequest { vote, ..Default::default() });
+    let history = prost::Message::encode_to_vec(&b.handles.status.fleet.consensus.history());
+    ballot.metadata_mut().insert_bin("causeway-history-bin", tonic::metadata::MetadataValue::from_bytes(&history));
     let denied = [
         fleet_api.propose(command(a.id(), false)).await.err(),
         fleet_api.propose(command(b.id(), true)).await.err(),

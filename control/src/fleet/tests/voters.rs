@@ -415,7 +415,7 @@ async fn the_only_voter_gives_up_its_vote_and_then_its_leadership_when_it_is_rep
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
     nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(2) }).await.unwrap();
     all_healthy(&nodes).await;
-    nodes[0].handles.usability.say(crate::Usability { aside_because: vec!["drained".to_owned()], ..Default::default() });
+    nodes[0].handles.usability.set_faults(&["drained"]);
     let replace = causeway_rpc::reason::Reason::Replace;
     eventually("the lease", async || nodes[0].handles.admin.take_lease_for(replace).await.is_ok()).await;
     eventually("the new voter leads", async || nodes[1].handles.status.fleet.consensus.is_leader()).await;

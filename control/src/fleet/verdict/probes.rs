@@ -27,21 +27,12 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    /// Converts a probe result. `epoch` is that of the target's current process. Returns `None` if the probe says nothing about
-    /// that process.
+    /// Converts a probe result. `epoch` is that of the target's current process. Returns `None` if the probe has no result.
     pub(crate) fn new(by: NodeId, by_name: &str, probe: &Probe, epoch: u64) -> Option<Self> {
         let is_current = probe.epoch >= epoch.max(1);
-        let (mut passed, mut failed): (BTreeSet<Proof>, _) = (probe.passed().collect(), probe.failed.clone());
-        // A prober of release 0.2.0 reports only an error code instead of individual checks, and does not probe a restarted node
-        // until its next round. Translate its result.
+        let (passed, failed): (BTreeSet<Proof>, _) = (probe.passed().collect(), probe.failed.clone());
         if passed.is_empty() && failed.is_empty() {
-            if !is_current {
-                return None;
-            } else if probe.code.is_empty() {
-                passed.extend([Proof::Dns, Proof::Port, Proof::Tls, Proof::Login, Proof::Relay]);
-            } else {
-                failed.push(FailedCheck { code: probe.code.clone(), detail: probe.detail.clone(), ..FailedCheck::default() });
-            }
+            return None;
         }
         Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed, is_contradicted: false })
     }

@@ -1,4 +1,4 @@
-use causeway_rpc::wire::peer::{FailedCheck, Probe};
+use causeway_rpc::wire::peer::FailedCheck;
 use proptest::prelude::*;
 use proptest::sample::select;
 use v1::Verdict::{Failing, Maintenance, Unverified, Verified};
@@ -259,17 +259,6 @@ fn a_full_node_fails_only_if_its_region_has_no_room_and_stays_in_the_map() {
     assert_eq!(outcome(&full), (Unverified, Service::Usable, 1), "earlier probes do not verify a closed port");
     assert_eq!(outcome(&Evidence { has_clients: true, ..full.clone() }), (Verified, Service::Usable, 1));
     assert_eq!(outcome(&Evidence { is_region_closed: true, ..full }), (Failing, Service::Usable, 1));
-}
-
-#[test]
-fn probes_of_release_0_2_0_verify_or_warn() {
-    let old = |code: &str, epoch| {
-        let probe = Probe { epoch, code: code.to_owned(), ..Probe::default() };
-        outcome(&probed(Vec::from_iter(Observation::new(NodeId(1), "n1", &probe, 2))))
-    };
-    assert_eq!(old("", 2), (Verified, Service::Usable, 0));
-    assert_eq!(old("", 1), (Unverified, Service::Usable, 0));
-    assert_eq!(old("certificate_untrusted", 2), (Unverified, Service::Usable, 1));
 }
 
 #[derive(Debug, Clone)]

@@ -41,7 +41,7 @@ pub enum Channel<S> {
     Checked(S),
     /// A framed stream that also has keepalives, for a connection that is replaced when it goes silent.
     Supervised(S),
-    /// Unframed bytes, for the original tx3, kcp-go and smux programs and for older releases.
+    /// Unframed bytes, for the original tx3, kcp-go and smux programs.
     Plain(S),
 }
 

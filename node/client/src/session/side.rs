@@ -35,9 +35,7 @@ impl Session {
     pub async fn dial_side(&self, peer: &Peer, address: &Address, greeting: &[u8]) {
         let _settles = self.has_relays.clone().drop_guard();
         loop {
-            // Release 0.2.0 has no side connections. Offering `PROBE_ALPN` too makes it select that name, and close the
-            // connection without logging a warning.
-            let attempt = || peer.connect_offering(address, &[SIDE_ALPN, PROBE_ALPN], ATTEMPT_TIMEOUT);
+            let attempt = || peer.connect_offering(address, &[SIDE_ALPN], ATTEMPT_TIMEOUT);
             let mut stream = tokio::select! {
                 biased;
                 _ = self.aborted() => return,

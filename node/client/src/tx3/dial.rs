@@ -139,10 +139,7 @@ impl Options {
         })?;
         let relay_digest = head.header(RELAY_DIGEST_HEADER).and_then(|digest| digest.parse().ok());
         let reported = head.header(CONDITION_HEADER).and_then(|byte| byte.parse().ok()).map(Condition::from_byte);
-        let condition = match &self.relays {
-            Some(relays) => reported.unwrap_or_else(|| relays.presumed_condition(&hop.place)),
-            None => Condition::default(),
-        };
+        let condition = reported.filter(|_| self.relays.is_some()).unwrap_or_default();
         Ok(Dialed { link: Either::Right(Box::new(websocket)), addr, relay_digest, condition })
     }
 }

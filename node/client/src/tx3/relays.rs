@@ -32,7 +32,7 @@ pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// When a target's invitation expires, according to its relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// The target has not registered yet, or its relay is older than 0.4.0.
+    /// The target has not registered yet, or its relay reports no expiry.
     #[default]
     Unknown,
     /// It lasts until it is revoked.
@@ -171,15 +171,6 @@ impl Relays {
         self.set_fleet(fleet);
         let expiry = status.map_or(Expiry::Unknown, |status| status.expires_at_us.map_or(Expiry::Never, Expiry::AtUs));
         self.expiry.send_if_modified(|known| std::mem::replace(known, expiry) != expiry);
-    }
-
-    /// Estimates the condition of a relay older than 0.4.0, which reports none.
-    ///
-    /// Only the throttling is taken from the other relays' list: they know its egress budget, but may be wrong about its mesh
-    /// links.
-    pub(super) fn presumed_condition(&self, place: &Place) -> Condition {
-        let is_throttled = lock(&self.conditions).listed.get(place).is_some_and(|listed| listed.is_throttled);
-        Condition { is_throttled, ..Condition::default() }
     }
 
     /// The condition of `place`, if it has answered in the last ranking.

@@ -27,8 +27,8 @@ impl Relay {
         self.entries.iter().any(|current| leads_to(held, current))
     }
 
-    /// Whether this relay runs on the same server as the `causeway link` that connects from `address`. If either is older than
-    /// 0.5.0, only the address can be compared.
+    /// Whether this relay runs on the same server as the `causeway link` that connects from `address`. If either host is
+    /// unknown, only the address can be compared.
     pub(super) fn is_beside(&self, host: Option<Host>, address: &str) -> bool {
         match (self.host, host) {
             (Some(own), Some(other)) => own.shares_server_with(&other),

@@ -253,10 +253,8 @@ impl Link {
                 "nothing gives Headscale a new map when a relay fails: run `causeway link --manage` on {address}"
             ));
         }
-        // Release 0.4.0 of the link reports no `failover_obstacle`, so assume that its first problem blocks new maps.
-        let reported = report.failover_obstacle.as_ref().or(report.problems.first()).filter(|why| !why.is_empty());
-        if reported.is_some() {
-            return reported.cloned();
+        if let Some(obstacle) = report.failover_obstacle.as_ref().filter(|why| !why.is_empty()) {
+            return Some(obstacle.clone());
         }
         if !report.failover {
             return Some(format!("its link publishes no failover map: run `causeway link --failover` on {address}"));

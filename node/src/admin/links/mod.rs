@@ -227,13 +227,7 @@ impl Links {
                 continue;
             }
             let has_quorum = health.has_quorum();
-            let reception = if self.replica.has_older_peer() {
-                Reception::Partial
-            } else if has_quorum && health.lets_clients_in() {
-                Reception::Full
-            } else {
-                Reception::Down
-            };
+            let reception = if has_quorum && health.lets_clients_in() { Reception::Full } else { Reception::Down };
             // A node that lags behind the log may not know a token yet.
             let is_current = has_quorum && self.status.not_ready_because().is_empty();
             let revoked: Vec<String> = tokens.into_iter().filter(|id| is_current && self.admin.token(id).is_none()).collect();

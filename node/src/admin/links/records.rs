@@ -31,8 +31,6 @@ const MARGIN_MS: u64 = 20_000;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reception {
     Full,
-    /// A node of an older release may answer a link without sharing the request.
-    Partial,
     /// This node is cut off, or refuses connections.
     Down,
 }
@@ -89,22 +87,6 @@ impl Record {
         }
     }
 
-    /// Records a request that has no report.
-    ///
-    /// Links of release 0.3.0 send no reports, but neither does a dry run, so such requests count as a running link only once
-    /// they have kept arriving for a while.
-    fn count_request_without_report(&mut self) {
-        if self.is_silent() {
-            self.contact.unreported_ms = 0;
-            return;
-        }
-        self.contact.unreported_ms = self.contact.unreported_ms.saturating_add(self.contact.silent_ms.min(self.interval_ms()));
-        if self.contact.unreported_ms > self.silence_max_ms() {
-            self.contact.interval_ms = self.contact.interval_ms.max(DEFAULT_INTERVAL_MS);
-            self.set_report(Report::default());
-        }
-    }
-
     fn merge(&mut self, other: &LinkRecord) {
         let Some(contact) = &other.contact else { return };
         let known_interval_ms = self.contact.interval_ms.max(contact.interval_ms);
@@ -152,10 +134,7 @@ impl Records {
             if report.message.interval_ms > 0 {
                 record.contact.interval_ms = report.message.interval_ms;
             }
-            record.contact.unreported_ms = 0;
             record.set_report(report);
-        } else {
-            record.count_request_without_report();
         }
         record.contact =
             LinkContact { at_us: now_us, address: address.to_string(), host, silent_ms: 0, missed_ms: 0, ..record.contact };
@@ -168,7 +147,6 @@ impl Records {
             contact.silent_ms = contact.silent_ms.saturating_add(step_ms);
             match reception {
                 Reception::Full => contact.missed_ms = contact.missed_ms.saturating_add(step_ms),
-                Reception::Partial => contact.missed_ms = 0,
                 Reception::Down => {}
             }
             let is_behind = record.report.message.delivery() == Delivery::Behind || record.has_written_other_than(fleet);

@@ -1,6 +1,5 @@
 //! Synchronises the nodes' copies of the records about each `causeway link`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use causeway_control::PeerChannel;
@@ -8,9 +7,8 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::LinkRecords;
 use causeway_rpc::wire::peer::link_sync_client::LinkSyncClient;
 use causeway_rpc::wire::peer::link_sync_server::{LinkSync, LinkSyncServer};
-use parking_lot::Mutex;
 use tokio::sync::watch;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::records::Records;
 use crate::admin::fanout::{BULK, OtherNodes};
@@ -21,23 +19,15 @@ const MESSAGE_LEN_MAX: usize = 64 << 20;
 pub(crate) struct Replica {
     records: watch::Sender<Records>,
     others: OtherNodes,
-    /// The peers that run a release too old to keep these records.
-    older: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Replica {
     pub(super) fn new(records: watch::Sender<Records>, others: OtherNodes) -> Self {
-        Self { records, others, older: Mutex::default() }
+        Self { records, others }
     }
 
     pub(super) fn server(self: Arc<Self>) -> LinkSyncServer<Self> {
         LinkSyncServer::from_arc(self).max_decoding_message_size(MESSAGE_LEN_MAX)
-    }
-
-    /// Whether a running peer is too old to share its records, so that a link may be polling it unnoticed.
-    pub(super) fn has_older_peer(&self) -> bool {
-        let nodes = self.others.all();
-        self.older.lock().iter().any(|peer| nodes.get(*peer).is_some_and(|node| !node.fenced))
     }
 
     pub(super) async fn run(self: Arc<Self>) {
@@ -47,12 +37,7 @@ impl Replica {
 
     async fn exchange_with(&self, peer: NodeId, channel: PeerChannel) -> Result<(), Status> {
         let outline = self.records.borrow().outline();
-        let answer = self.call(channel, outline).await;
-        if answer.as_ref().is_err_and(|status| status.code() == Code::Unimplemented) {
-            self.older.lock().insert(peer);
-        }
-        let theirs = answer?;
-        self.older.lock().remove(&peer);
+        let theirs = self.call(channel, outline).await?;
         let update = self.records.borrow().update_for(&theirs);
         if update.records.iter().any(|record| record.report.is_some()) {
             let channel = self.others.peers.channel(peer, BULK.0).map_err(|error| Status::unavailable(error.to_string()))?;

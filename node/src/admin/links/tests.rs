@@ -133,16 +133,14 @@ fn an_entry_leads_to_a_node_unless_what_clients_dial_or_verify_has_changed() {
 
 #[test]
 fn silence_counts_only_while_the_fleet_would_notice_a_request() {
-    for reception in [Reception::Down, Reception::Partial] {
-        let mut records = Records::with(&report("new", "new"));
-        records.wait(3_600, reception);
-        records.wait(100, Reception::Full);
-        records.expect("unknown", "unknown", &[]);
-        records.wait(20, Reception::Full);
-        records.expect("dead", "unknown", &[Code::MapLinkDead]);
-        records.poll(Some(&report("new", "new")));
-        records.expect("alive", "current", &[]);
-    }
+    let mut records = Records::with(&report("new", "new"));
+    records.wait(3_600, Reception::Down);
+    records.wait(100, Reception::Full);
+    records.expect("unknown", "unknown", &[]);
+    records.wait(20, Reception::Full);
+    records.expect("dead", "unknown", &[Code::MapLinkDead]);
+    records.poll(Some(&report("new", "new")));
+    records.expect("alive", "current", &[]);
 }
 
 #[test]
@@ -157,19 +155,6 @@ fn neither_dry_runs_nor_a_single_run_leave_a_dead_link() {
         records.poll(Some(&MapReport { interval_ms: 0, ..report(host, "old") }));
         records.wait(200, Reception::Full);
         records.expect("finished", served, codes);
-    }
-}
-
-#[test]
-fn only_steady_polls_without_a_report_mean_an_older_link() {
-    let mut rolled_back = Records::with(&report("new", "new"));
-    rolled_back.keep_polling(2, None);
-    rolled_back.expect("alive", "current", &[]);
-    for mut records in [rolled_back, Records::default()] {
-        records.keep_polling(5, None);
-        records.expect("alive", "unknown", &[]);
-        records.wait(200, Reception::Full);
-        records.expect("dead", "unknown", &[Code::MapLinkDead]);
     }
 }
 
@@ -281,7 +266,6 @@ fn failover_needs_a_link_that_can_deliver_a_map_now() {
     let names = || vec!["no names".to_owned()];
     for (sent, reason) in [
         (MapReport { problems: names(), warnings: names(), ..good() }, ""),
-        (MapReport { problems: names(), failover_obstacle: None, ..good() }, "no names"),
         (MapReport { failover_obstacle: None, ..good() }, ""),
         (MapReport { failover_obstacle: Some("held back".to_owned()), ..good() }, "held back"),
         (MapReport { server: ControlServer::Headscale.into(), ..good() }, "--manage"),
@@ -298,7 +282,7 @@ fn failover_needs_a_link_that_can_deliver_a_map_now() {
 }
 
 #[test]
-fn addresses_decide_who_shares_a_server_only_for_older_releases() {
+fn addresses_decide_who_shares_a_server_only_if_a_host_is_unknown() {
     let inside = |namespace| Some(Host { namespace, ..server(1) });
     let relay = Relay { host: inside(7), ..relay("192.0.2.1", 1) };
     for (link, address, is_beside) in [

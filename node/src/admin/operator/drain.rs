@@ -10,7 +10,7 @@ use causeway_control::identity::Role;
 use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlStatus};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::legacy;
+use causeway_rpc::never_member::set_never_member;
 use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -297,8 +297,8 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
         None => QUERY_DEADLINE,
     };
     let mut other = MaintenanceClient::new(channel);
-    match tokio::time::timeout(deadline, other.drain(legacy::request(call))).await {
-        Ok(Ok(answer)) => legacy::from_response(answer).map(Response::into_inner),
+    match tokio::time::timeout(deadline, other.drain(call)).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
         // Only a transport error has a source.
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
         Ok(Err(status)) if is_not_applied(&status) => Err(not_applied(status.message())),
@@ -316,7 +316,7 @@ pub(super) async fn ask(
     options: Option<v1::MaintenanceOptions>,
 ) -> Result<Response<v1::DrainStatus>, Status> {
     if let Some(Wish::Drain(drain)) = &mut wish {
-        // Normalise the reason before forwarding it, because the target may run an older release.
+        // A caller may set only `why` or only `kind`.
         drain.normalise_reason();
     }
     let answer = match options.clone().and_then(|options| options.action) {
@@ -346,7 +346,7 @@ fn find(parts: &OperatorParts, node: &str) -> Result<NodeId, Status> {
         let never_member = matches!(error, AdminError::NotFound(_)) && !parts.admin.was_evicted(node);
         let mut status = Status::from(error);
         if never_member {
-            legacy::set_never_member(&mut status);
+            set_never_member(&mut status);
         }
         status
     })
@@ -401,7 +401,7 @@ fn recorded(
             drop(audit::record_for(name, caller, "undrain_node", audit::Details::new(target.to_owned(), &[]), outcome))
         }
     }
-    answer.map(legacy::response)
+    answer.map(Response::new)
 }
 
 /// Handles the drain requests that other nodes forward for operators.
@@ -428,8 +428,7 @@ impl MaintenanceService {
 impl Maintenance for MaintenanceService {
     async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
         let (caller, allowed) = forwarded_caller(&self.status, &request, &request.get_ref().who)?;
-        let call =
-            v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..legacy::from_request(request)? };
+        let call = v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..request.into_inner() };
         let is_signed = || match (&call.wish, action_of(&call)) {
             (Some(Wish::Drain(drain)), _) => self.status.is_drain_ordered(drain),
             (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {

@@ -24,7 +24,6 @@ use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Se
 use causeway_proto::quicpipe::RegistrationId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::convert::{claim_key, key_space};
-use causeway_rpc::legacy;
 use causeway_rpc::wire::tunnels::tunnels_server::TunnelsServer;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::drain_call::Wish;
@@ -229,7 +228,7 @@ impl Operator for OperatorService {
 
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
-        let request = legacy::from_request(request)?;
+        let request = request.into_inner();
         let formed = self.parts.admin.form_fleet(request.clone());
         let done = if self.parts.standalone && !request.change_access && !request.change_voters {
             Err(standalone())
@@ -242,9 +241,14 @@ impl Operator for OperatorService {
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
         let caller = caller_with_signer(&self.parts, &request, request.get_ref().signed.as_ref());
-        let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed, only_if_down } = legacy::from_request(request)?;
-        // The first release's CLI sets neither flag, and expects running nodes to be evicted. Keep that working for unsigned
-        // requests; a signed request must set `even_if_alive`.
+        // Ignoring this metadata would evict a running node.
+        if request.metadata().contains_key("causeway-only-if-down") && !request.get_ref().only_if_down {
+            return Err(Status::invalid_argument(
+                "unsupported metadata causeway-only-if-down: set the field only_if_down instead",
+            ));
+        }
+        let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed, only_if_down } = request.into_inner();
+        // The schema implies `even_if_alive` for an unsigned request that sets neither flag.
         let even_if_alive = even_if_alive || (signed.is_none() && !only_if_down);
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
         let name = self.parts.name_of(&node);
@@ -270,12 +274,12 @@ impl Operator for OperatorService {
     }
 
     async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        let (caller, v1::UndrainNodeRequest { node, options }) = (Caller::of(&request), legacy::from_request(request)?);
+        let (caller, v1::UndrainNodeRequest { node, options }) = (Caller::of(&request), request.into_inner());
         drain::ask(&self.parts, &caller, &node, Some(Wish::Undrain(v1::Undrain {})), options).await
     }
 
     async fn get_drain(&self, request: Request<v1::GetDrainRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        let (caller, v1::GetDrainRequest { node, options }) = (Caller::of(&request), legacy::from_request(request)?);
+        let (caller, v1::GetDrainRequest { node, options }) = (Caller::of(&request), request.into_inner());
         drain::ask(&self.parts, &caller, &node, None, options).await
     }
 

@@ -60,29 +60,14 @@ impl PolicyService {
         Ok(links.iter().map(warning).collect())
     }
 
-    /// Warns about the invitations that a change would revoke. The warning names them, because the CLI of release 0.3.0
-    /// does not.
+    /// Warns about the invitations that a change would revoke.
     fn ending_invitations(&self, network_ids: &[String]) -> Option<String> {
         let ending = self.parts.handles.get::<Invitations>()?.status()?.ending(network_ids);
         if ending.is_empty() {
             return None;
         }
-        // The invitations are not revoked if both the leader and the CLI run release 0.3.0, so add a caveat if the releases
-        // differ.
-        let is_mixed = self
-            .parts
-            .status
-            .node_summaries()
-            .into_iter()
-            .filter_map(|summary| summary.node)
-            .any(|node| node.version != crate::VERSION);
-        let caveat = if is_mixed {
-            ". The nodes' releases differ, so check `causeway tunnel status` afterwards, and revoke any that is still valid"
-        } else {
-            ""
-        };
         Some(format!(
-            "an invitation ends with its network ({}): after `causeway policy undo`, it also needs `causeway tunnel extend`{caveat}",
+            "an invitation ends with its network ({}): after `causeway policy undo`, it also needs `causeway tunnel extend`",
             name_some(&ending)
         ))
     }
@@ -142,20 +127,12 @@ pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>
 }
 
 /// Sums the nodes' `effects`, counting each client once, and removes the keys from them.
-///
-/// Nodes of release 0.3.0 send no keys, so their counts are added as they are.
 fn take_total(effects: &mut [Effect]) -> Effect {
-    let (mut distinct, mut counts) = (<[HashSet<u64>; 4]>::default(), [0; 4]);
-    for effect in effects {
-        if let Some(CountedKeys { clients, refused, moved, undecided }) = effect.keys.take() {
-            distinct.iter_mut().zip([clients, refused, moved, undecided]).for_each(|(all, keys)| all.extend(keys));
-        } else {
-            let own = [effect.clients, effect.refused, effect.moved, effect.undecided];
-            counts.iter_mut().zip(own).for_each(|(sum, count)| *sum = count.saturating_add(*sum));
-        }
+    let mut distinct = <[HashSet<u64>; 4]>::default();
+    for CountedKeys { clients, refused, moved, undecided } in effects.iter_mut().filter_map(|effect| effect.keys.take()) {
+        distinct.iter_mut().zip([clients, refused, moved, undecided]).for_each(|(all, keys)| all.extend(keys));
     }
-    let [clients, refused, moved, undecided] =
-        std::array::from_fn(|index| counts[index].saturating_add(distinct[index].len() as u64));
+    let [clients, refused, moved, undecided] = distinct.map(|keys| keys.len() as u64);
     Effect { clients, refused, moved, undecided, ..Effect::default() }
 }
 

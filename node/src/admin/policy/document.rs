@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use causeway_proto::network::DEFAULT_NETWORK;
-use causeway_proto::units::Unit;
+use causeway_proto::units;
 use causeway_rpc::wire::policy::Content;
 use serde::Deserialize;
 
 use super::sections::Sections;
-use crate::base::config::{Check, ConfigError, Declared, Files, Problem, parse};
+use crate::base::config::{Check, ConfigError, Declared, Files, parse};
 use crate::dataplane::limits::config::{Limits, check_bit_rate};
 use crate::server::admission::config::{Admission, AdmissionSection};
 
@@ -50,18 +50,12 @@ struct Override {
 #[serde(deny_unknown_fields)]
 struct NetworkLimits {
     connections: Option<usize>,
+    #[serde(default, deserialize_with = "units::bits_per_second")]
     rate_bits_per_second: Option<u64>,
 }
 
 impl Document {
     pub(crate) fn parse(content: &Content) -> Result<Self, ConfigError> {
-        let table: toml::Table = parse(Path::new(""), &content.toml, &[])?;
-        if let Some(key) = key_with_unit(&table.into()) {
-            // Refuse values with units: after a rollback, release 0.3.0 could not read the stored policy, and would admit no
-            // client.
-            let problem = Problem::new(key, "expected a number: to use units, apply the policy with `causeway` 0.4.0 or later");
-            return Err(ConfigError::new(Path::new(""), vec![problem]));
-        }
         parse(Path::new(""), &content.toml, &[])
     }
 
@@ -115,17 +109,6 @@ impl NetworkLimits {
         let Some((connections, rate)) = fields else { return check.wrong(at, "the policy's [admission] has no such network") };
         check_bit_rate(check, &format!("{at}.rate_bits_per_second"), self.rate_bits_per_second.unwrap_or_default());
         (*connections, *rate) = (self.connections.unwrap_or(*connections), self.rate_bits_per_second.unwrap_or(*rate));
-    }
-}
-
-/// The first size or rate that is not a plain number.
-fn key_with_unit(value: &toml::Value) -> Option<&str> {
-    match value {
-        toml::Value::Array(values) => values.iter().find_map(key_with_unit),
-        toml::Value::Table(table) => table.iter().find_map(|(key, value)| {
-            if value.is_str() && Unit::of_key(key).is_some() { Some(key.as_str()) } else { key_with_unit(value) }
-        }),
-        _ => None,
     }
 }
 

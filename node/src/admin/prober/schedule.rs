@@ -113,19 +113,13 @@ impl Schedule {
                 && (*node != self.prober.status.own() || self.slots.len() == 1)
             {
                 let rtt_us = reported.rtt.map_or(0, |rtt| rtt.as_micros().try_into().unwrap_or(u32::MAX));
-                for_console.push(monitor::Probe {
-                    node_id: node.to_string(),
-                    at_us: *at_us,
-                    code: code.clone(),
-                    detail: detail.clone(),
-                    rtt_us,
-                });
+                for_console.push(monitor::Probe { node_id: node.to_string(), at_us: *at_us, code, detail, rtt_us });
             }
             let (passed, failed) = (reported.passed.iter().copied().map(i32::from).collect(), reported.failed.clone());
             // Report a target that is down with epoch 0, but keep its record: if the same process returns, it was only cut off,
             // and the outcome holds again.
             let epoch = if target.is_running { *epoch } else { 0 };
-            for_status.push(peer::Probe { node_id: node.0, epoch, code, detail, passed, failed });
+            for_status.push(peer::Probe { node_id: node.0, epoch, passed, failed });
         }
         self.prober.status.set_probes(for_status);
         *self.prober.latest.lock() = for_console;

@@ -86,7 +86,7 @@ pub(super) struct Steps {
 
 impl Steps {
     /// Probes `entry`. Every step has a time limit. If a node is `expected`, no other may answer.
-    pub(super) async fn run(&self, entry: &Node, may_log_in: bool, expected: Option<NodeId>) -> Outcome {
+    pub(super) async fn run(&self, entry: &Node, expected: Option<NodeId>) -> Outcome {
         let entry = without_needless_lookup(entry);
         let (dns, addresses) = probe::resolve(&entry).await;
         let mut outcome = Outcome::default();
@@ -95,9 +95,7 @@ impl Steps {
         }
         let derp = async {
             let (client, endpoint) = self.check_tls(&Endpoint::of_node(&entry)?, &addresses, &mut outcome).await?;
-            if may_log_in {
-                self.check_login(client, endpoint, expected, &mut outcome).await;
-            }
+            self.check_login(client, endpoint, expected, &mut outcome).await;
             Some(())
         };
         let (_, stun) = tokio::join!(derp, probe::check_stun(&addresses, entry.stun_port()));

@@ -14,11 +14,6 @@ pub(super) fn choose(all: &[ProbeTarget], own: NodeId) -> Vec<NodeId> {
     opposite(&regions, own).chain([own]).map(|index| nodes[index]).collect()
 }
 
-/// Whether every node at which a login for `target` may arrive recognises probers. Behind a load balancer, that is several nodes.
-pub(super) fn may_log_in(all: &[ProbeTarget], target: &ProbeTarget) -> bool {
-    all.iter().all(|server| server.entry.name != target.entry.name || server.recognises_probers)
-}
-
 /// Whether only `target` can answer at its DERP map entry. Nodes behind a load balancer share an entry, and a rebuilt machine
 /// inherits its predecessor's.
 pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool {

@@ -113,17 +113,11 @@ impl Handover {
         let (_turn, nodes) = (self.turn.lock().await, self.fleet.all());
         *self.usage.members.lock() = nodes.iter().map(|node| node.id().0).collect();
         let list = |_, channel| async {
-            match NetworksClient::new(channel).list_ledgers(ListLedgersRequest {}).await {
-                Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
-                listed => Ok(Report::receive(listed?.into_inner()).await?.holdings.pop()),
-            }
+            let listed = NetworksClient::new(channel).list_ledgers(ListLedgersRequest {}).await?;
+            Ok(Report::receive(listed.into_inner()).await?.holdings.pop())
         };
-        let (mut others, mut older, mut is_complete) = (Vec::new(), Vec::new(), true);
+        let (mut others, mut is_complete) = (Vec::new(), true);
         for (node, answer) in self.fleet.ask(LOOKUP, list).await {
-            if answer == Ok(None) {
-                older.push(node.id().0);
-                continue;
-            }
             let held = answer.ok().flatten().filter(|held| held.own.is_some());
             is_complete &= held.is_some() || !self.fleet.is_up(&node);
             others.extend(held.map(|held| Holdings { node_id: node.id().0, ..held }));
@@ -134,7 +128,7 @@ impl Handover {
         let flush = move || {
             usage.store()?;
             all.push(usage.holdings());
-            usage.learn(&all, running, &older);
+            usage.learn(&all, running);
             usage.flush(wall_clock())
         };
         let Ok(Ok(store)) = spawn_blocking(flush).await else { return false };

@@ -67,14 +67,10 @@ impl Usage {
         ledger.node_ids.last().is_some_and(|id| self.members.lock().contains(id))
     }
 
-    /// Records the fleet's members, of which `running` are up and `older` run a release without handover, and takes over the
-    /// egress of this node's predecessors. Blocks.
-    pub(super) fn learn(&self, all: &[Holdings], running: Vec<(u64, String)>, older: &[u64]) {
+    /// Records the fleet's members, of which `running` are up, and takes over the egress of this node's predecessors. Blocks.
+    pub(super) fn learn(&self, all: &[Holdings], running: Vec<(u64, String)>) {
         let (_database, catalogue, today) = (self.database.lock(), Catalogue::new(all), day_of(wall_clock()));
-        let Holdings { own: Some(own), members, copies, .. } = &mut *self.holdings.lock() else { return };
-        // A node that was rolled back to an older release keeps counting, but no longer updates the copies of its ledger, so they
-        // are not final.
-        copies.values_mut().for_each(|copy| copy.closed &= !copy.node_ids.iter().any(|id| older.contains(id)));
+        let Holdings { own: Some(own), members, .. } = &mut *self.holdings.lock() else { return };
         // When a database first learns of other members, assume that they have been running since it was created.
         let first_day = if members.len() <= 1 { day_of_us(own.created_us) } else { today };
         for (id, name) in running {

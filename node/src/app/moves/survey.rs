@@ -86,7 +86,7 @@ impl Moving {
     fn refused_by(&self, answer: &v1::DrainStatus) -> Vec<NetworkId> {
         let mut is_admitted: BTreeMap<NetworkId, bool> = BTreeMap::new();
         for (index, (network, _)) in self.sample.iter().enumerate() {
-            // Releases before 0.4.0 send no per-client results, so fall back to their single result for all clients.
+            // A peer that has not checked the clients has only one result for all of them.
             *is_admitted.entry(*network).or_default() |= answer.admitted.get(index).copied().unwrap_or(!answer.admission_failed);
         }
         is_admitted.into_iter().filter(|(_, is_admitted)| !is_admitted).map(|(network, _)| network).collect()
@@ -161,18 +161,10 @@ impl Surveyor {
             return Offer { peer, ..Offer::default() };
         }
         let closed = self.admission.closed_networks();
-        // A peer on release 0.3.0 reports `admission_failed` if admission is down for any one network. Use its health verdict to
-        // tell whether that is the outage that this node has too.
-        let has_known_outage =
-            peer.availability.works() && !closed.is_empty() && !summary.proofs().any(|proof| proof == v1::Proof::Admission);
-        let (is_admission_failing, refused) = if answer.admission_failed && !answer.by_network && has_known_outage {
-            (false, closed)
-        } else {
-            let closed_there = answer.closed_networks.iter().copied().map(NetworkId).filter(|network| !closed.contains(network));
-            (answer.admission_failed, moving.refused_by(&answer).into_iter().chain(closed_there).collect())
-        };
+        let closed_there = answer.closed_networks.iter().copied().map(NetworkId).filter(|network| !closed.contains(network));
+        let refused = moving.refused_by(&answer).into_iter().chain(closed_there).collect();
         let in_use = answer.networks_in_use.iter().copied().map(NetworkId).collect();
-        Offer { peer, room: answer.room, is_listener_failing, is_admission_failing, refused, in_use }
+        Offer { peer, room: answer.room, is_listener_failing, is_admission_failing: answer.admission_failed, refused, in_use }
     }
 
     /// Queries a peer's capacity. One that is not connected is assumed to have room, and one that does not answer to have none.

@@ -18,7 +18,7 @@ use super::NAME;
 use super::access::{AccessSettings, Port};
 use super::admin::Tx3Admin;
 use super::config::Tx3;
-use super::fleet::{CLAIM, HANDOVER, LEGACY_HANDOVER, only_port_by};
+use super::fleet::{CLAIM, HANDOVER};
 use super::identities::{Identities, Missing};
 use super::overview::Overview;
 use super::relay::{Relay, RelayParts};
@@ -97,7 +97,6 @@ impl Door for Tx3Door {
             access,
             ephemeral: Served::new(&Identity::generate()?)?,
             fleet: node.fleet(),
-            only_port: only_port_by(node.status.clone()),
             networks: Arc::clone(&node.networks),
         });
         attach(&relay, node)?;
@@ -137,9 +136,6 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     let taker = Arc::clone(relay);
     node.protocols.add_streams(HANDOVER, move |stream, _| taker.take_call(stream))?;
     node.streams.tolerate_pauses(HANDOVER);
-    let taker = Arc::clone(relay);
-    node.protocols.add_streams(LEGACY_HANDOVER, move |stream, peer| taker.take_legacy_call(stream, peer.node_id))?;
-    node.streams.tolerate_pauses(LEGACY_HANDOVER);
     let taker = Arc::clone(relay);
     node.protocols.add_streams(CLAIM, move |stream, _| taker.take_claim(stream))?;
     node.streams.tolerate_pauses(CLAIM);

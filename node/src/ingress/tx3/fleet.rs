@@ -2,7 +2,7 @@
 
 use std::io;
 
-use causeway_control::{Alpn, PeerStream, Status};
+use causeway_control::{Alpn, PeerStream};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, Rank};
 use causeway_proto::tx3::mesh::{Answer, CALL_LEN, Call};
@@ -10,16 +10,12 @@ use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Token};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::NAME;
 use super::access::Port;
 use crate::dataplane::mesh::streams::OpenError;
 use crate::server::protocol::claims::Fleet;
 
 /// The mesh protocol that forwards an initiator: a [`Call`], and one byte for the initiator's port.
 pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3-call/1");
-
-/// The older form of `HANDOVER`, without the port byte. It is kept because releases before 0.3.0 support only this one.
-pub(super) const LEGACY_HANDOVER: Alpn = Alpn("causeway-tx3/1");
 
 /// The mesh protocol that forwards a target's connection to the node that issued its token. The request is the token and one
 /// byte, which is 1 if the stream is resumable.
@@ -28,32 +24,11 @@ pub(super) const CLAIM: Alpn = Alpn("causeway-tx3-claim/1");
 const PORT_LISTENER: u8 = 0;
 const PORT_DERP: u8 = 1;
 
-/// Returns the port on which a node serves tx3, or `None` if it may serve both `tx3.listen` and the DERP port. Used with
-/// [`LEGACY_HANDOVER`], which does not carry the initiator's port.
-pub(super) type OnlyPort = Box<dyn Fn(NodeId) -> Option<Port> + Send + Sync>;
-
-/// Builds an `OnlyPort` that looks up each node's release and listeners in the fleet's status.
-pub(super) fn only_port_by(status: Status) -> OnlyPort {
-    Box::new(move |id| {
-        status.node_summaries().into_iter().find_map(|summary| {
-            let record = summary.node.as_ref().filter(|record| record.node_id == id.0)?;
-            only_port(&record.version, summary.doors.contains_key(NAME))
-        })
-    })
-}
-
-fn only_port(version: &str, has_listener: bool) -> Option<Port> {
-    if version.starts_with("0.1.") { Some(Port::Listener) } else { (!has_listener).then_some(Port::Derp) }
-}
-
 /// Why an initiator was not spliced to a target on another node.
 #[derive(Debug)]
 pub(super) enum HandoverError {
     /// The node does not answer.
     Unreachable(OpenError),
-    /// The node runs a release before 0.3.0, which could let this initiator on the DERP port reach a target that registered on
-    /// the private `tx3.listen`.
-    MayBePrivate,
     /// The stream failed or was closed: the initiator was refused, or the target did not accept it.
     Ended(io::Error),
     /// The target is no longer registered there.
@@ -67,30 +42,10 @@ pub(super) const fn key(target: &CertDigest) -> ClaimKey {
 
 /// Forwards an initiator that arrived on `port` to the node of the claim `holder`. Returns a stream to the target once the target
 /// has accepted.
-///
-/// Releases before 0.3.0 do not check the initiator's port, so such a node gets the initiator only if `may_use_legacy` returns
-/// true.
-pub(super) async fn hand_over(
-    fleet: &Fleet,
-    call: &Call,
-    port: Port,
-    holder: Rank,
-    may_use_legacy: impl FnOnce() -> bool,
-) -> Result<PeerStream, HandoverError> {
+pub(super) async fn hand_over(fleet: &Fleet, call: &Call, port: Port, holder: Rank) -> Result<PeerStream, HandoverError> {
     let mut request = call.to_bytes().to_vec();
-    let opened = match fleet.streams.open(holder.node, HANDOVER).await {
-        Err(OpenError::NotSpoken(..)) => {
-            if !may_use_legacy() {
-                return Err(HandoverError::MayBePrivate);
-            }
-            fleet.streams.open(holder.node, LEGACY_HANDOVER).await
-        }
-        opened => {
-            request.push(if port == Port::Listener { PORT_LISTENER } else { PORT_DERP });
-            opened
-        }
-    };
-    let mut stream = opened.map_err(HandoverError::Unreachable)?;
+    request.push(if port == Port::Listener { PORT_LISTENER } else { PORT_DERP });
+    let mut stream = fleet.streams.open(holder.node, HANDOVER).await.map_err(HandoverError::Unreachable)?;
     let asked = async {
         stream.write_all(&request).await?;
         stream.flush().await?;
@@ -106,16 +61,11 @@ pub(super) async fn hand_over(
     }
 }
 
-/// Reads another node's request to connect an initiator. With [`LEGACY_HANDOVER`], which carries no port, `legacy_port` is the
-/// port to assume.
-pub(super) async fn read_call(stream: &mut PeerStream, legacy_port: Option<Port>) -> Option<(Call, Port)> {
+/// Reads another node's request to connect an initiator.
+pub(super) async fn read_call(stream: &mut PeerStream) -> Option<(Call, Port)> {
     let mut call = [0; CALL_LEN];
     stream.read_exact(&mut call).await.ok()?;
-    let port = match legacy_port {
-        Some(port) => port,
-        None if stream.read_u8().await.ok()? == PORT_LISTENER => Port::Listener,
-        None => Port::Derp,
-    };
+    let port = if stream.read_u8().await.ok()? == PORT_LISTENER { Port::Listener } else { Port::Derp };
     Some((Call::from_bytes(&call)?, port))
 }
 
@@ -137,17 +87,4 @@ pub(super) async fn read_claim(stream: &mut PeerStream) -> io::Result<(Token, bo
 pub(super) async fn answer(stream: &mut PeerStream, answer: Answer) -> io::Result<()> {
     stream.write_all(&[answer as u8]).await?;
     stream.flush().await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_port_of_an_earlier_release_is_known_only_if_it_has_no_other() {
-        assert_eq!(only_port("0.1.0+1405f52", true), Some(Port::Listener));
-        assert_eq!(only_port("0.1.0", false), Some(Port::Listener));
-        assert_eq!(only_port("0.2.0+92525fd", false), Some(Port::Derp));
-        assert_eq!(only_port("0.2.0+92525fd", true), None);
-    }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use causeway_control::PeerStream;
-use causeway_proto::id::NodeId;
 use causeway_proto::tx3::mesh::{Answer, Call};
 use causeway_proto::tx3::{CertDigest, Dialect, Notice, Token};
 use causeway_rpc::wire::tunnels::ActiveTunnel;
@@ -22,7 +21,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::access::{Access, AccessSettings, Grant, Port};
 use super::config::Live;
-use super::fleet::{HandoverError, OnlyPort, answer, hand_over, key, read_call};
+use super::fleet::{HandoverError, answer, hand_over, key, read_call};
 use super::mailbox::{Farewell, MailboxSender};
 use super::metrics::{Refused, Tx3Metrics, Waited};
 use super::overview::Overview;
@@ -61,7 +60,6 @@ pub(super) struct RelayParts {
     pub(super) ephemeral: Served,
     /// Presence, and streams to other nodes.
     pub(super) fleet: Fleet,
-    pub(super) only_port: OnlyPort,
     pub(super) networks: Arc<Networks>,
 }
 
@@ -147,7 +145,6 @@ pub(super) struct Relay {
     metrics: Tx3Metrics,
     tasks: Tasks,
     fleet: Fleet,
-    only_port: OnlyPort,
     networks: Arc<Networks>,
     /// Counts control streams.
     controls: TaskTracker,
@@ -166,7 +163,7 @@ impl std::fmt::Debug for Relay {
 impl Relay {
     /// A relay that has only its ephemeral certificate so far.
     pub(super) fn new(parts: RelayParts) -> Arc<Self> {
-        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet, only_port, networks } = parts;
+        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet, networks } = parts;
         let tasks = acceptor.tasks.clone();
         Arc::new(Self {
             dialect,
@@ -183,7 +180,6 @@ impl Relay {
             cuts: ArcSwap::new(Cuts::new(&tasks)),
             tasks,
             fleet,
-            only_port,
             networks,
             controls: TaskTracker::new(),
             splices: TaskTracker::new(),
@@ -235,16 +231,13 @@ impl Relay {
         initiator.permit.authenticate().map_err(Refused::Limit)?;
         let until = Instant::now() + self.live.load().claim;
         while let Some(holder) = self.fleet.elsewhere(&key(&call.target)) {
-            let port = initiator.port;
-            let may_use_legacy = || self.access.may_reach(port, (self.only_port)(holder.node).unwrap_or(Port::Listener));
-            match timeout_at(until, hand_over(&self.fleet, call, port, holder, may_use_legacy)).await {
+            match timeout_at(until, hand_over(&self.fleet, call, initiator.port, holder)).await {
                 Ok(Ok(stream)) => {
                     self.pass_on(stream, initiator);
                     return Ok(());
                 }
                 // The claim was stale. Try the next one.
                 Ok(Err(HandoverError::Stale)) => {}
-                Ok(Err(HandoverError::MayBePrivate)) => return Err(Refused::PrivateTarget),
                 Ok(Err(HandoverError::Unreachable(error))) => {
                     tracing::debug!(target = %call.target, %error, "failed to reach the node that holds a tx3 target");
                     return Err(Refused::Unreachable);
@@ -260,20 +253,10 @@ impl Relay {
     }
 
     /// Takes an initiator that another node forwards to a target on this one.
-    pub(super) fn take_call(self: &Arc<Self>, stream: PeerStream) {
-        self.serve_call(stream, None);
-    }
-
-    /// As [`Self::take_call`], for a node of a release before 0.3.0, which does not send the initiator's port. If the port cannot
-    /// be inferred, the public DERP port is assumed.
-    pub(super) fn take_legacy_call(self: &Arc<Self>, stream: PeerStream, node: NodeId) {
-        self.serve_call(stream, Some((self.only_port)(node).unwrap_or(Port::Derp)));
-    }
-
-    fn serve_call(self: &Arc<Self>, mut stream: PeerStream, legacy_port: Option<Port>) {
+    pub(super) fn take_call(self: &Arc<Self>, mut stream: PeerStream) {
         let relay = Arc::clone(self);
         self.tasks.spawn_on(&self.acceptor.control, async move {
-            let Ok(Some((call, port))) = timeout(OPENING_DEADLINE, read_call(&mut stream, legacy_port)).await else {
+            let Ok(Some((call, port))) = timeout(OPENING_DEADLINE, read_call(&mut stream)).await else {
                 return relay.metrics.refused(Refused::Silent);
             };
             let is_here = relay.rules.lock().handle(&call.target).is_some();

@@ -54,18 +54,10 @@ impl Open {
     fn of(options: Tx3Section, dialect: Dialect, change: impl FnOnce(&mut ConnectionLimits)) -> Self {
         let tasks = Tasks::default();
         let fleet = Fleet::alone(&tasks);
-        Self::on(fleet, None, tasks, options, dialect, change)
+        Self::on(fleet, tasks, options, dialect, change)
     }
 
-    /// `only_port` is what it knows of every other node.
-    fn on(
-        fleet: Fleet,
-        only_port: Option<Port>,
-        tasks: Tasks,
-        options: Tx3Section,
-        dialect: Dialect,
-        change: impl FnOnce(&mut ConnectionLimits),
-    ) -> Self {
+    fn on(fleet: Fleet, tasks: Tasks, options: Tx3Section, dialect: Dialect, change: impl FnOnce(&mut ConnectionLimits)) -> Self {
         let identity = Identity::generate().expect("made");
         let digest = identity.digest();
         let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::of(&Limits::default(), 2) };
@@ -75,8 +67,7 @@ impl Open {
             Acceptor::new("tx3", ConnectionGate::new(connections), [&Handle::current(); 2], &tasks, &IngressMetrics::default());
         let ephemeral = Served::new(&self::identity()).expect("a certificate");
         let access = AccessSettings { on_derp_port: options.on_derp_port, is_admission_open: true, ..AccessSettings::default() };
-        let only_port = Box::new(move |_| only_port);
-        let parts = RelayParts { dialect, acceptor, live, access, ephemeral, fleet, only_port, networks: Arc::default() };
+        let parts = RelayParts { dialect, acceptor, live, access, ephemeral, fleet, networks: Arc::default() };
         let relay = Relay::new(parts);
         relay.serve_as(vec![Served::new(&identity).expect("a certificate")]);
         let [listens, derp_port] = [Port::Listener, Port::Derp].map(|port| {

@@ -89,7 +89,7 @@ struct Status {
     warnings: Vec<String>,
     /// Unlike `healthy`, this distinguishes planned maintenance from a failure.
     state: State,
-    /// The problems and warnings with their codes. Empty if the node runs an older release.
+    /// The problems and warnings with their codes.
     findings: Vec<monitor::Finding>,
     leader: String,
     leader_id: String,

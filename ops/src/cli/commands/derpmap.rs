@@ -120,8 +120,7 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     if MapSettings::names_plain_mode(&text)
         && let Ok((_, health)) = operator.cluster_health().await
     {
-        // Also check `failover`, because nodes of release 0.4.0 report a failover map there instead of in `failover_map`.
-        for link in health.map_links.iter().filter(|link| link.failover_map || link.failover) {
+        for link in health.map_links.iter().filter(|link| link.failover_map) {
             note(&format!(
                 "the link of network `{}` keeps publishing a failover map until you run `causeway link --no-failover` on {}",
                 link.network, link.address

@@ -41,7 +41,6 @@ pub(super) struct NodeView {
     claims: u64,
     /// 0 if the node has not advertised a level.
     pub(super) feature_level: u32,
-    /// Empty if the connected node runs a release before 0.3.0.
     verdict: String,
     proofs: Vec<String>,
 }
@@ -261,8 +260,7 @@ struct ReloadView {
     /// Why the configuration was rejected.
     problems: Vec<ProblemView>,
     file: String,
-    /// The fingerprints of the current and the next mesh key. Empty if there is no such key, or the node runs a release before
-    /// 0.3.0.
+    /// The fingerprints of the current and the next mesh key. Empty if there is no such key.
     mesh_key: String,
     next_mesh_key: String,
 }
@@ -425,7 +423,7 @@ fn has_no_substitute(node: &v1::NodeSummary, all: &[v1::NodeSummary]) -> bool {
     let (near, far): (Vec<_>, Vec<_>) =
         all.iter().filter(|other| *other != node && is_relay(other)).partition(|other| region(other) == region(node));
     let others = if near.is_empty() { far } else { near };
-    let works = |node: &v1::NodeSummary| node.availability_in_any_release().works();
+    let works = |node: &v1::NodeSummary| node.availability().works();
     // An unreachable node may still be running.
     is_relay(node) && (works(node) || !node.heard) && !others.is_empty() && !others.into_iter().any(works)
 }

@@ -13,7 +13,6 @@ use crate::base::output::{Format, Output, note, one_line};
 use crate::base::{prompt, quote};
 use crate::cli::args::{Consent, PolicyCommand};
 use crate::client::connection::Settings;
-use crate::operate::invitations::end_with_network;
 use crate::operate::policy::plan::plan_with;
 use crate::operate::policy::preview::Preview;
 use crate::operate::policy::readmission::Readmit;
@@ -99,12 +98,6 @@ async fn run_with(
     confirm(&preview, &consent, readmit).await?;
     draft.readmission = preview.readmission.clone();
     let Applied { revision, mut in_force, missing } = operator.apply_policy(draft).await?;
-    end_with_network(&mut operator, &preview.ended_invitations).await.map_err(|failure| {
-        anyhow!(
-            "revision {revision} is committed, but invitations of the removed networks may still be valid ({failure}): check \
-             `causeway tunnel status`"
-        )
-    })?;
     in_force.sort();
     let text = format!(
         "revision {revision} is in force on {} of {} nodes: {}",

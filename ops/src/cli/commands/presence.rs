@@ -17,7 +17,7 @@ use crate::client::api::Operator;
 use crate::client::connection::{Settings, open_monitored};
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered, check_complete};
 use crate::client::names::{Names, node_id_text};
-use crate::observe::presence::{Entry, Space, bytes_of, check_space, number};
+use crate::observe::presence::{Entry, Space, bytes_of, number};
 
 /// The maximum number of presence entries or changes whose client names are looked up in one request.
 const BATCH_LEN: usize = 10_000;
@@ -103,7 +103,6 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
         PresenceCommand::Count { of: SpaceArg { space } } => {
             let request = v1::CountPresenceRequest { space: number(space) };
             let counts = operator.count_presence(request).await?.into_inner();
-            check_space(space, counts.space)?;
             let by_node = counts.by_node.into_iter().map(|node| NodeCount {
                 node: node.name,
                 node_id: node_id_text(node.node_id),
@@ -197,7 +196,7 @@ async fn list(
         for entry in batch.into_iter().take(limit - shown) {
             shown += 1;
             let identity = identities.remove(&entry.key).unwrap_or_default();
-            let entry = NamedEntry { entry: Entry::new(entry, space)?, identity, last_seen: None };
+            let entry = NamedEntry { entry: Entry::new(entry, space), identity, last_seen: None };
             // Stream JSON lines, so that a million keys need no memory here. The other formats need the whole list.
             if output.format() == Format::Jsonl {
                 output.event(&entry, String::new)?;

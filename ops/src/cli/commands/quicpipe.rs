@@ -89,7 +89,7 @@ async fn get(registration: RegistrationId, settings: &Settings, output: &mut Out
     let request = v1::GetQuicpipeStatusRequest { registration: registration.as_bytes().to_vec().into() };
     let here = match settings.open().await?.get_quicpipe_status(request).await {
         Ok(status) => status.into_inner().peer.unwrap_or_default(),
-        // The connected node has no quicpipe relay, or runs an older release.
+        // The connected node has no quicpipe relay.
         Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => v1::QuicpipePeer::default(),
         Err(status) => return Err(status.into()),
     };

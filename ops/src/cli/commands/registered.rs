@@ -23,11 +23,10 @@ impl Place {
         [name.to_owned(), self.node.clone(), self.region.clone(), timestamp(self.registered_us)]
     }
 
-    /// `None` if the key has no valid claim, or the entry comes from an older release, which lists DERP clients for every key
-    /// space.
-    fn new(entry: &v1::PresenceEntry, space: v1::KeySpace) -> Option<Self> {
+    /// `None` if the key has no valid claim.
+    fn new(entry: &v1::PresenceEntry) -> Option<Self> {
         let registered_us = |claim: &v1::PresenceClaim| claim.rank.map_or(0, |rank| rank.clock_us);
-        let claims = entry.claims.iter().filter(|claim| claim.valid && entry.space() == space);
+        let claims = entry.claims.iter().filter(|claim| claim.valid);
         let newest = claims.max_by_key(|claim| registered_us(claim))?;
         let (node, region) = (newest.node_name.clone(), newest.region_code.clone());
         Some(Self { node, region, registered_us: registered_us(newest) })
@@ -40,7 +39,7 @@ pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<
     let mut entries = settings.open().await?.list_presence(request).await?.into_inner();
     let mut registered = Vec::new();
     while let Some(entry) = entries.message().await? {
-        registered.extend(Place::new(&entry, space).map(|place| (entry.key, place)));
+        registered.extend(Place::new(&entry).map(|place| (entry.key, place)));
     }
     Ok(registered)
 }
@@ -49,7 +48,7 @@ pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<
 pub(super) async fn one(settings: &Settings, space: v1::KeySpace, key: Vec<u8>) -> Result<Option<Place>, Failure> {
     let request = v1::GetPresenceRequest { key: key.into(), space: space.into(), consistent: false };
     match settings.open().await?.get_presence(request).await {
-        Ok(entry) => Ok(Place::new(entry.get_ref(), space)),
+        Ok(entry) => Ok(Place::new(entry.get_ref())),
         Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
         Err(status) => Err(status.into()),
     }

@@ -76,7 +76,7 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
     let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings, stats(node))).collect();
     let accepts_clients = relays.iter().any(|relay| relay.accepts_clients);
     if accepts_clients {
-        fail_without_relay(&mut health.findings, &health.map_links);
+        fail_without_relay(&mut health.findings);
     }
     let (unfinished, installer) = local_setup(settings);
     if unfinished.is_some() {

@@ -50,7 +50,7 @@ impl Diagnosis {
             client.call(history),
             client.health()
         )?;
-        let refusals = refused.unwrap_or_default().refusals;
+        let refusals = refused.refusals;
         let unanswered: Vec<_> = page.unanswered.into_iter().map(Unanswered::from).collect();
         let mut connections = page.clients;
         connections.sort_by_key(|connection| !connection.home);

@@ -44,7 +44,7 @@ pub(super) fn no_cause(connections: &[Client]) -> Answer {
         return Answer::new(
             Cause::Unmeasured,
             &format!("It is connected, but its connection to {node} was not measured."),
-            "Try again. Measuring needs nodes of release 0.4.0 or later, and a --timeout above 5 s.",
+            "Try again. Measuring needs a --timeout above 5 s.",
         );
     }
     let sees_loss = connections.iter().flat_map(|client| &client.measurement).all(|measured| measured.tcp.is_some());

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use causeway_client::NodePrivate;
-use causeway_rpc::wire::monitor::GetFleetRequest;
 use causeway_rpc::wire::networks::AdmitDoctorRequest;
 use tonic::Code;
 
@@ -25,8 +24,6 @@ pub(super) enum NotAdmitted {
     NoConnection(Failure),
     #[error("only an operator can admit the doctor, and a viewer cannot")]
     NoOperator,
-    #[error("the connected node's release cannot admit the doctor: upgrade it, or pass an admitted --node-key")]
-    OldRelease,
     #[error("the fleet failed to admit the doctor: {0}")]
     Failed(Failure),
 }
@@ -51,19 +48,10 @@ impl Fleet {
         let answer = async { operator.networks()?.admit_doctor(request).await }.await;
         match answer {
             Ok(report) => Ok(Admission { key, exceptions: Unanswered::of(report.into_inner().unanswered) }),
-            Err(status) if status.code() == Code::PermissionDenied => Err(explain_denial(&operator).await),
-            Err(status) if status.code() == Code::Unimplemented => Err(NotAdmitted::OldRelease),
+            Err(status) if status.code() == Code::PermissionDenied => Err(NotAdmitted::NoOperator),
             Err(status) => Err(NotAdmitted::Failed(status.into())),
         }
     }
-}
-
-/// Distinguishes a missing permission from an old release, whose operator port also denies methods that it does not know.
-///
-/// `Fleet.clients` was added in the same release as `AdmitDoctor`, so its presence shows that the method exists.
-async fn explain_denial(operator: &Operator) -> NotAdmitted {
-    let fleet = async { operator.monitor()?.get_fleet(GetFleetRequest::default()).await }.await;
-    if fleet.is_ok_and(|fleet| fleet.get_ref().clients.is_some()) { NotAdmitted::NoOperator } else { NotAdmitted::OldRelease }
 }
 
 impl Admission {

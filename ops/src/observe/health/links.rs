@@ -8,21 +8,8 @@ use crate::observe::advice::{ORDER_UNKNOWN, SILENT_RELAY};
 
 /// Raises the finding that a network's clients have no relay to a failure. Nodes report it only as a warning, so that rollouts
 /// and drains can continue.
-pub(crate) fn fail_without_relay(findings: &mut Vec<Finding>, links: &[MapLink]) {
-    let entry = Code::MapWithoutRelay.entry();
-    // Release 0.4.0 does not report this finding, so derive it from the reports of `causeway link`.
-    if findings.iter().all(|finding| finding.code != entry.name) {
-        findings.extend(links.iter().filter(|link| link.no_working_entry).map(|link| Finding {
-            code: entry.name.to_owned(),
-            message: format!(
-                "network `{}`: its clients have no working relay of the fleet in their map; {}",
-                link.network, link.next_step
-            ),
-            remedy: entry.remedy.to_owned(),
-            ..Finding::default()
-        }));
-    }
-    for finding in findings.iter_mut().filter(|finding| finding.code == entry.name) {
+pub(crate) fn fail_without_relay(findings: &mut [Finding]) {
+    for finding in findings.iter_mut().filter(|finding| finding.code == Code::MapWithoutRelay.entry().name) {
         Severity::Failure.name().clone_into(&mut finding.severity);
     }
 }
@@ -57,24 +44,8 @@ pub(crate) fn failover_notes(links: &[MapLink]) -> String {
     for link in links.iter().filter(|link| !link.no_failover_because.is_empty() && !link.no_working_entry) {
         notes.push(format!("network `{}`: failover is not assured, because {}", link.network, link.no_failover_because));
     }
-    if links.iter().any(|link| link.server == "tailscale" && (link.failover_map || link.failover)) {
+    if links.iter().any(|link| link.server == "tailscale" && link.failover_map) {
         notes.push(ORDER_UNKNOWN.to_owned());
     }
     notes.iter().map(|note| format!("\nnote: {}\n", one_line(note))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_network_without_a_relay_is_one_failure_with_a_node_of_any_release() {
-        let links =
-            [MapLink { no_working_entry: true, next_step: "restart".to_owned(), ..MapLink::default() }, MapLink::default()];
-        let warning = Finding { code: "map_without_relay".to_owned(), message: "restart".to_owned(), ..Finding::default() };
-        for mut findings in [Vec::new(), vec![warning]] {
-            fail_without_relay(&mut findings, &links);
-            assert!(matches!(&findings[..], [only] if only.severity == "failure" && only.message.ends_with("restart")));
-        }
-    }
 }

@@ -32,13 +32,9 @@ pub(crate) fn relay(summary: &NodeSummary, findings: &[Finding], stats: Option<&
     let entry = node.relay.as_ref().filter(|entry| !entry.stun_only)?;
     let host = if entry.host_name.contains(':') { format!("[{}]", entry.host_name) } else { entry.host_name.clone() };
     let has = |code: Code| causes::has(findings, &node.name, code);
-    let availability = match summary.availability_in_any_release() {
-        // A release before 0.5.0 reports this only as a finding.
-        Availability::Open if has(Code::NodeFull) => Availability::Full,
-        availability => availability,
-    };
+    let availability = summary.availability();
     let is_down = availability == Availability::Down;
-    let is_isolated = summary.availability() == Availability::Down && has(Code::LinkDown);
+    let is_isolated = is_down && has(Code::LinkDown);
     Some(Relay {
         region: node.region.as_ref()?.code.clone(),
         node: node.name.clone(),
@@ -89,8 +85,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_of_any_release_has_a_state() {
-        use Availability::{CutOff, Down, Full, Throttled, Unspecified};
+    fn a_node_has_a_state() {
+        use Availability::{CutOff, Down, Full, Throttled};
         use Verdict::{Failing, Maintenance, Verified};
         let node = NodeRecord { region: Some(Region::default()), relay: Some(RelayEndpoint::default()), ..NodeRecord::default() };
         for (availability, heard, verdict, code, expected) in [
@@ -100,10 +96,6 @@ mod tests {
             (CutOff, false, Failing, Code::NodeUnreachable, ("failing", false)),
             (Full, true, Verified, Code::NodeFull, ("full", false)),
             (Throttled, true, Verified, Code::EgressBudgetSpent, ("verified", true)),
-            (Unspecified, false, Failing, Code::NodeUnreachable, ("unreachable", false)),
-            (Unspecified, false, Failing, Code::LinkDown, ("failing", false)),
-            (Unspecified, false, Verified, Code::LinkDown, ("verified", true)),
-            (Unspecified, true, Verified, Code::NodeFull, ("full", false)),
         ] {
             let (availability, verdict) = (availability.into(), verdict.into());
             let summary = NodeSummary { node: Some(node.clone()), availability, heard, verdict, ..NodeSummary::default() };

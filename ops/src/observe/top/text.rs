@@ -77,7 +77,7 @@ pub(super) fn nodes(snapshot: &Snapshot, width: usize) -> Vec<Row<'_>> {
     rows(table, width, nodes.iter().map(|node| verdict(node)))
 }
 
-/// The node's health verdict, or else its state: `down` is more specific than `failing`, and an older release reports no verdict.
+/// The node's health verdict, or else its state: `down` is more specific than `failing`.
 fn verdict(node: &Node) -> &str {
     if node.verdict.is_empty() || node.state == "down" { &node.state } else { &node.verdict }
 }

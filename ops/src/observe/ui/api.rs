@@ -164,8 +164,7 @@ impl ClientsQuery {
 }
 
 async fn refusals(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>) -> Response {
-    let too_old = || ApiError::new(StatusCode::NOT_IMPLEMENTED, "the connected node's release keeps no refusals");
-    let call = async { encode(&api.client.refusals(query.request()?).await?.ok_or_else(too_old)?) };
+    let call = async { encode(&api.client.refusals(query.request()?).await?) };
     respond(api.refusals.get(query.clone(), call).await)
 }
 

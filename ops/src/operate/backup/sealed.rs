@@ -54,7 +54,7 @@ pub(super) struct Export {
     pub(super) sealed: Vec<Sealed>,
     /// Descriptions of what could not be exported.
     pub(super) left_out: Vec<String>,
-    /// The mesh keys, if they were requested and the node's release can export them.
+    /// The mesh keys, if they were requested.
     pub(super) keys: Option<Keys>,
     /// The file with the key that seals the items on a node without a mesh key. Otherwise empty.
     pub(super) key_file: String,
@@ -63,14 +63,7 @@ pub(super) struct Export {
 /// Fetches the sealed items from the fleet. For a node that does not answer, its items are copied from the `earlier` backup.
 pub(super) async fn export(operator: &Operator, earlier: &[Sealed], with_keys: bool) -> Result<Export, Failure> {
     let request = ExportRequest { with_setups: true, with_keys };
-    let Exported { items, missing, key_file, mesh_keys } = match operator.backup_client()?.export(request).await {
-        // On the operator port, an older release denies the methods that it does not know.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            let left_out = vec!["invitations, relay keys and certificates: this node runs an older release".to_owned()];
-            return Ok(Export { left_out, ..Export::default() });
-        }
-        answer => answer?.into_inner(),
-    };
+    let Exported { items, missing, key_file, mesh_keys } = operator.backup_client()?.export(request).await?.into_inner();
     let mut sealed: Vec<_> =
         items.into_iter().map(|Item { kind, node, sealed }| Sealed { kind, node, data: BASE64.encode(&sealed) }).collect();
     let mut left_out = Vec::new();

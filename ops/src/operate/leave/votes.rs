@@ -7,13 +7,11 @@ use anyhow::anyhow;
 use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
-use semver::Version;
 use tokio::time::Instant;
 
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::base::poll::{Polled, poll};
-use crate::base::quote;
 use crate::client::api::Operator;
 use crate::client::names::Names;
 use crate::operate::drain::ASK_INTERVAL;
@@ -21,8 +19,6 @@ use crate::operate::members::set_voters;
 
 /// The feature level from which any node forwards a signed change.
 const SIGNED_CHANGES_LEVEL: u32 = 6;
-/// From this release on, a node that does not vote may ask for its own eviction.
-const OWN_EVICTION_RELEASE: (u64, u64) = (0, 4);
 /// How long to wait for unreachable voters to be fenced (declared down). With a quorum, the fleet does that within this time.
 const FENCE_WAIT: Duration = Duration::from_secs(12);
 
@@ -44,7 +40,7 @@ pub(super) async fn check(
         return Err(Failure::Other { code: if fleet.voters.contains(&asked) { 1 } else { 4 }, text });
     }
     let is_signed = fleet.feature_level >= SIGNED_CHANGES_LEVEL && operator.signer(false).await?.is_some();
-    let needs_voter = !is_signed && (asked != node.node_id || !allows_own_eviction(fleet));
+    let needs_voter = !is_signed && asked != node.node_id;
     if needs_voter && !fleet.voters.contains(&asked) {
         let voters: Vec<String> = fleet.voters.iter().map(|voter| names.of(*voter)).collect();
         let text = format!(
@@ -57,15 +53,7 @@ pub(super) async fn check(
         return Err(Failure::Other { code: 4, text });
     }
     if is_needed {
-        let heirs = list(&heirs(fleet, node)?, fleet);
-        if needs_voter && asked == node.node_id {
-            return Err(anyhow!(
-                "nothing was changed: {name} cannot remove itself while a node runs a release before 0.4.0; run `causeway cluster \
-                 voters {}`, and then this command at {heirs}",
-                quote::operand(&heirs)
-            )
-            .into());
-        }
+        heirs(fleet, node)?;
     }
     Ok(())
 }
@@ -137,12 +125,6 @@ fn heirs(fleet: &v1::ClusterStatus, node: &v1::NodeRecord) -> Result<BTreeSet<No
         "first start or repair another node that may vote (see `causeway status` and `raft.voter_eligible`)"
     };
     Err(anyhow!("removing {}, {role}, would leave the fleet without a quorum: {remedy}", node.name).into())
-}
-
-/// Whether every running node's release lets a non-voter evict itself. Any of them may be the leader by the time of the eviction.
-fn allows_own_eviction(fleet: &v1::ClusterStatus) -> bool {
-    let is_recent = |version: Version| (version.major, version.minor) >= OWN_EVICTION_RELEASE;
-    members(fleet).all(|(node, summary)| !summary.heard || Version::parse(&node.version).is_ok_and(is_recent))
 }
 
 fn members(fleet: &v1::ClusterStatus) -> impl Iterator<Item = (&v1::NodeRecord, &v1::NodeSummary)> {

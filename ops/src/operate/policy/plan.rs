@@ -53,10 +53,6 @@ pub(crate) async fn plan_with(
         None => operator.policy(true).await?.content.unwrap_or_default(),
     };
     plan.warnings.extend(document.iter().flat_map(|document| document.remarks_on_lists(&new)));
-    // Release 0.3.0 does not report the network IDs, so read them from the policy.
-    if plan.network_ids.is_empty() && !plan.unchanged {
-        plan.network_ids = Document::parse(&new.toml).map_err(Failure::Usage)?.network_ids();
-    }
     let tunnels = operator.tunnels(false).await.unwrap_or_else(|status| {
         plan.warnings.push(format!("the invitations that would end are not listed: {}", status.message()));
         TunnelStatus::default()

@@ -1,4 +1,4 @@
-//! Replaces sizes and rates by plain numbers, which are all that release 0.3.0 reads in a stored policy.
+//! Replaces sizes and rates by plain numbers, which are all that release 0.6.0 reads in a stored policy.
 
 use causeway_proto::units::{Unit, UnitError};
 use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};

@@ -124,13 +124,8 @@ pub(super) struct Before {
 }
 
 impl Before {
-    pub(super) fn new(status: &v1::ClusterStatus, node: &Next, to: &str) -> Self {
-        let can_give = |proof: &Proof| match proof {
-            Proof::Login | Proof::Relay => !runs(to, "0.1.0"),
-            Proof::Admission => !runs(to, "0.1.0") && !runs(to, "0.2.0"),
-            _ => true,
-        };
-        let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).filter(can_give).collect();
+    pub(super) fn new(status: &v1::ClusterStatus, node: &Next) -> Self {
+        let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).collect();
         // Never accept `node_not_synced` of this node as an existing fault: it must come back and catch up.
         let must_end = |finding: &Finding| finding.node == node.name && finding.code == Code::NodeNotSynced.entry().name;
         Self { proofs, failures: problems(status).filter(|found| !is_maintenance(found) && !must_end(found)).cloned().collect() }
@@ -144,7 +139,7 @@ impl Before {
             is_among(now, status, &self.failures)
                 || (!node.is_heard && now.node == node.name && self.failures.iter().any(|old| old.code == now.code))
         };
-        // An unhealthy fleet without findings counts as worse, because release 0.1.0 reports no findings to compare.
+        // An unhealthy fleet without findings counts as worse.
         let is_no_worse = status.healthy || (problems(status).next().is_some() && problems(status).all(is_known));
         let summary =
             summary_of(status, node).filter(|summary| (summary.heard || summary.verdict() >= Verdict::Unverified) && is_no_worse);
@@ -161,9 +156,7 @@ impl Before {
         let unverified =
             |why: &str| format!("there is no proof that clients can use {name}, because {why}; check it with `causeway doctor`");
         let has = |code| status.health.as_ref().is_some_and(|health| causes::has(&health.findings, name, code));
-        let proof = if summary.verdict() == Verdict::Unspecified {
-            unverified("the connected node runs a release before 0.3.0")
-        } else if has(Code::EgressBudgetSpent) && has(Code::NodeFull) {
+        let proof = if has(Code::EgressBudgetSpent) && has(Code::NodeFull) {
             unverified("it refuses them while its egress budget is spent")
         } else if !self.proofs.is_subset(&proofs) {
             return Err(format!(
@@ -254,7 +247,7 @@ mod tests {
         let node = next(&start, "2.0.0");
         for (nodes, continues) in [(&["n0", "n1", "n2"][..], true), (&["n0", "n0", "n1", "n2"], false)] {
             let now = outages(begun, nodes);
-            assert_eq!(Before::new(&start, &node, "2.0.0").compare(&now, &node, "2.0.0").is_ok(), continues);
+            assert_eq!(Before::new(&start, &node).compare(&now, &node, "2.0.0").is_ok(), continues);
             assert_eq!(Unrelated::new(&start, "2.0.0").explains(&now), continues);
             assert_eq!(Unrelated::new(&now, "2.0.0").explains(&now), continues, "when it is run again");
         }
@@ -266,7 +259,7 @@ mod tests {
     fn the_new_process_needs_every_proof_of_the_old_one_and_adds_no_failure() {
         let old = fleet(["2.0.0", "1.0.0", "1.0.0"], &[1]);
         let node = next(&old, "1.0.0");
-        let compare = |new: &v1::ClusterStatus| Before::new(&old, &node, "1.0.0").compare(new, &node, "1.0.0");
+        let compare = |new: &v1::ClusterStatus| Before::new(&old, &node).compare(new, &node, "1.0.0");
         assert!(compare(&old).is_err_and(|why| why.contains("still runs 2.0.0")));
         assert!(compare(&fleet(["1.0.0"; 3], &[1, 2])).is_err());
 
@@ -275,7 +268,7 @@ mod tests {
         new.nodes[0].proofs.pop();
         assert!(compare(&new).is_err_and(|why| why.ends_with(": ipv6")));
         new.nodes[0].proofs.clear();
-        let unprobed = Before::new(&new, &node, "1.0.0").compare(&new, &node, "1.0.0");
+        let unprobed = Before::new(&new, &node).compare(&new, &node, "1.0.0");
         assert!(unprobed.is_ok_and(|notes| notes[0].starts_with("there is no proof")));
     }
 }

@@ -1,7 +1,7 @@
 //! The lock that lets one rollout run at a time.
 //!
 //! Every node keeps a copy in memory, so the lock survives the restarts that a rollout causes and needs no feature level. It expires soon after
-//! its holder is killed. Nodes of older releases ignore it.
+//! its holder is killed.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -40,7 +40,6 @@ impl Lock {
             let is_last_try = Instant::now() >= deadline;
             let obstacle = match self.request().await {
                 Ok(None) => break,
-                Err(status) if status.code() == Code::Unimplemented => break,
                 Err(status) if status.code() == Code::Unavailable => status.into(),
                 Err(status) => return Err(status.into()),
                 Ok(Some(other)) => {

@@ -41,8 +41,7 @@ pub(super) struct Next {
     /// The node is down, or a rollout has drained it.
     #[serde(skip)]
     pub(super) is_away: bool,
-    /// Whether the fleet's feature level supports leases. If not, none is taken: a release before 0.3.0 would raise the level to
-    /// get one, which prevents a rollback.
+    /// Whether the fleet's feature level supports leases. If not, none is taken.
     #[serde(skip)]
     pub(super) takes_lease: bool,
     /// A rollout may have left the node drained: either it has a rollout's lease, or the fleet stores no leases.

@@ -131,10 +131,7 @@ impl<'a> Finder<'a> {
             // QUIC setup needs the same unreachable DERP port, so report only the TCP error.
             (Err(tcp), Err(Failure::Unreachable(_) | Failure::Failed(_))) if is_relay_down && self.quic.end.is_none() => Err(tcp),
             // The relay answered over TCP, so report the missing sender rather than an unreachable relay.
-            (Err(absent @ Failure::NotFound(_)), Err(Failure::Unreachable(_))) if self.quic.end.is_none() => Err(absent),
-            (Err(Failure::NotFound(absent)), Err(udp)) if self.quic.end.is_none() => {
-                Err(Failure::NotFound(format!("{absent}; a sender of an older release needs QUIC: {udp}")))
-            }
+            (Err(absent @ Failure::NotFound(_)), Err(_)) if self.quic.end.is_none() => Err(absent),
             (Err(tcp), Err(Failure::Unreachable(udp))) if self.quic.end.is_none() => {
                 Err(Failure::Unreachable(format!("{udp}; over TCP: {tcp}")))
             }
@@ -157,7 +154,7 @@ fn tcp_only(sender: Stream, has_token: bool) -> Stream {
 
 /// Cancels `tried` after the first attempt.
 async fn connect_tcp(peer: &Peer, sender: &Address, limits: Limits, tried: &CancellationToken) -> Result<Stream, ConnectError> {
-    let names = [tcp::OR_QUIC, ""].map(tcp::protocols).concat();
+    let names = [tcp::OR_QUIC, ""].map(|suffix| format!("{}{suffix}", tcp::ALPN));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let attempt = || peer.connect_offering(sender, &names, ATTEMPT_TIMEOUT.min(limits.silent)).inspect(|_| tried.cancel());
     retry(attempt, |error| limits.after(error)).await

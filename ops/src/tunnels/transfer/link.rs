@@ -20,8 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::{InspectReader, StreamReader};
 use tokio_util::sync::PollSender;
 
-use super::quic;
-use super::wire::{IncomingWriter, Queues, Stopped, Version, Wire};
+use super::wire::{IncomingWriter, Queues, Stopped, Wire};
 use crate::base::failure::Failure;
 
 /// Over QUIC: the error code of a failed transfer. The reason phrase says why.
@@ -113,10 +112,7 @@ impl Link {
         session: &Session,
         protocol: impl FnOnce(&mut Wire) -> Result<T, Stopped> + Send + 'static,
     ) -> Result<T, Broken> {
-        let (mut wire, Queues { incoming, outgoing }) = Wire::new(match &self {
-            Self::Quic(connection, ..) => quic::version(connection),
-            Self::Tcp(stream, _) => Version::of(stream.service().unwrap_or_default().as_bytes()),
-        });
+        let (mut wire, Queues { incoming, outgoing }) = Wire::new();
         // The thread returns `wire` instead of dropping it: dropping it ends the stream, which must not happen before a failure
         // has aborted the session.
         let thread = tasks.spawn_blocking(move || (protocol(&mut wire), wire));

@@ -140,7 +140,7 @@ fn new_code(relays: Vec<Relay>) -> Result<Code, Failure> {
 }
 
 async fn register(peer: &tx3::Peer, suffix: &str, relay: &tx3::Address) -> Result<Target, tx3::ConnectError> {
-    Target::register(peer.clone(), [tcp::protocols(suffix), vec![SIDE_ALPN.to_owned()]].concat(), relay).await
+    Target::register(peer.clone(), vec![format!("{}{suffix}", tcp::ALPN), SIDE_ALPN.to_owned()], relay).await
 }
 
 /// Tries each of the user's invitations at `places`. An invitation pins its fleet, so no other relay sees its secret.

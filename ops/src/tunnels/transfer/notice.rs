@@ -25,8 +25,7 @@ pub(super) enum Notice {
         file: String,
         why: String,
     },
-    /// A symbolic link may point outside the transferred directory. This notice is never sent to the peer, because release 0.3.0
-    /// rejects notices that it does not know.
+    /// A symbolic link may point outside the transferred directory. This notice is never sent to the peer.
     #[serde(skip_deserializing)]
     OutsideLink {
         file: String,

@@ -8,7 +8,7 @@ use super::notice::{Notices, Stored};
 use super::progress::Progress;
 use super::source::Source;
 use super::tree::Piece;
-use super::wire::{Stopped, Version, Wire};
+use super::wire::{Stopped, Wire};
 use crate::base::failure::Failure;
 use crate::base::output::one_line;
 
@@ -41,18 +41,13 @@ fn read_json(wire: &mut Wire) -> Result<Vec<u8>, Stopped> {
 }
 
 fn write_notices(wire: &mut Wire, notices: &Notices) -> Result<(), Stopped> {
-    if wire.version < Version::Three {
-        return Ok(());
-    }
     notices.iter().try_for_each(|notice| write_json(wire, notice))?;
     wire.write(&0_u16.to_be_bytes())
 }
 
 fn read_notices(wire: &mut Wire) -> Result<Notices, Stopped> {
     let (mut notices, mut room) = (Notices::new(), 2 * PATHS_LEN_MAX);
-    while wire.version >= Version::Three
-        && let json @ [_, ..] = &read_json(wire)?[..]
-    {
+    while let json @ [_, ..] = &read_json(wire)?[..] {
         room = room.checked_sub(json.len()).ok_or_else(|| failed("the peer reports too many entries"))?;
         notices.insert(serde_json::from_slice(json).map_err(|error| failed(format!("invalid notice: {error}")))?);
     }
@@ -63,21 +58,14 @@ fn read_notices(wire: &mut Wire) -> Result<Notices, Stopped> {
 pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) -> Result<Stored, Stopped> {
     source.connect()?;
     let offer = source.offer();
-    // Only a multi-entry transfer to a version 3 receiver may skip entries. Any other transfer is all or nothing.
-    let may_skip = wire.version >= Version::Three && offer.entries.is_some();
-    let advice = if offer.entries.is_some() { "use --exclude, or upgrade the receiver's older release" } else { "send it again" };
+    // Only a multi-entry transfer may skip entries. Any other transfer is all or nothing.
+    let may_skip = offer.entries.is_some();
     let check = |notices: Notices| match notices.iter().find(|notice| notice.is_failure() && !may_skip) {
-        Some(notice) => Err(failed(format!("{notice}: {advice}"))),
+        Some(notice) => Err(failed(format!("{notice}: send it again"))),
         None => Ok(notices),
     };
-    if wire.version == Version::One && (offer.is_stream || offer.entries.is_some()) {
-        return Err(failed("the receiver runs an older release of causeway, which takes only a single file: upgrade it"));
-    }
     if !may_skip {
         check(source.check())?;
-        if let Some(link) = source.entries().iter().find(|entry| entry.leads_outside()) {
-            return Err(failed(format!("{}: the symbolic link may point outside the directory: {advice}", link.path)));
-        }
     }
     source.tree().inspect(|tree| progress.report(&tree.notices));
     write_json(wire, &offer)?;
@@ -90,11 +78,10 @@ pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) ->
         progress.set_activity("waiting for the receiver");
         let (len, is_data) = (piece.len(), matches!(piece, Piece::Data(_)));
         match piece {
-            Piece::Data(chunk) if wire.version == Version::One => wire.write_chunk(chunk)?,
             Piece::Data(chunk) => wire.write(&(len as u32).to_be_bytes()).and_then(|()| wire.write_chunk(chunk))?,
             Piece::Kept(_) => wire.write(&KEEP.to_be_bytes()).and_then(|()| wire.flush())?,
             Piece::Skipped { why, .. } if may_skip => wire.write(&SKIP.to_be_bytes()).and_then(|()| write_json(wire, &why))?,
-            Piece::Skipped { file, why, .. } => return Err(failed(format!("{file}: {why}: {advice}"))),
+            Piece::Skipped { file, why, .. } => return Err(failed(format!("{file}: {why}: send it again"))),
         }
         if len == 0 {
             break;
@@ -116,25 +103,18 @@ pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) ->
 fn negotiate_start(source: &mut Source, wire: &mut Wire, progress: &Progress) -> Result<u64, Stopped> {
     progress.set_activity("waiting for the receiver to prepare its destination");
     let offset = u64::from_be_bytes(wire.read()?);
-    let prefix = if wire.version == Version::One { None } else { Some(wire.read::<32>()?) };
+    let prefix = wire.read()?;
     progress.set_activity(COMPARING);
     let start = source.resume(offset, prefix, wire)?;
-    if wire.version > Version::One {
-        wire.write(&start.to_be_bytes())?;
-    } else if start != offset {
-        return Err(failed("the receiver asked for an offset beyond the end of the file"));
-    }
-    while wire.version >= Version::Three
-        && let len @ 1.. = u64::from_be_bytes(wire.read()?)
-    {
+    wire.write(&start.to_be_bytes())?;
+    while let len @ 1.. = u64::from_be_bytes(wire.read()?) {
         source.set_kept(u32::from_be_bytes(wire.read()?) as usize, len, wire.read()?);
     }
     // Flush now, because the next read from standard input may block for a long time.
     wire.flush().map(|()| start)
 }
 
-/// Receives what the destination lacks, and stores it. Returns once the sender has been sent the confirmation and, from protocol
-/// version 2 on, has echoed it.
+/// Receives what the destination lacks, and stores it. Returns once the sender has echoed the confirmation.
 pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Progress) -> Result<(), Stopped> {
     progress.set_activity("waiting for the sender's offer");
     let offer = Offer::from_json(&read_json(wire)?).ok_or_else(|| failed("the sender's offer is invalid"))?;
@@ -142,20 +122,16 @@ pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Pr
     let content = destination.open(&offer, manifest, wire, progress)?;
     progress.set_activity(COMPARING);
     wire.write(&content.len().to_be_bytes())?;
-    if wire.version > Version::One {
-        wire.write(&content.hash())?;
-        match u64::from_be_bytes(wire.read()?) {
-            start if start == content.len() => {}
-            0 => content.restart()?,
-            _ => return Err(failed("the sender resumed at the wrong offset")),
-        }
+    wire.write(&content.hash())?;
+    match u64::from_be_bytes(wire.read()?) {
+        start if start == content.len() => {}
+        0 => content.restart()?,
+        _ => return Err(failed("the sender resumed at the wrong offset")),
     }
-    if wire.version >= Version::Three {
-        for (index, len, hash) in content.kept_files(wire)? {
-            wire.write(&[&len.to_be_bytes()[..], &(index as u32).to_be_bytes(), &hash].concat())?;
-        }
-        wire.write(&0_u64.to_be_bytes())?;
+    for (index, len, hash) in content.kept_files(wire)? {
+        wire.write(&[&len.to_be_bytes()[..], &(index as u32).to_be_bytes(), &hash].concat())?;
     }
+    wire.write(&0_u64.to_be_bytes())?;
     progress.begin(content.len(), offer.bytes);
     take_content(content, &offer, wire, progress)?;
 
@@ -163,37 +139,30 @@ pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Pr
     progress.set_activity("writing everything to the disk");
     let stored = destination.complete(sent, progress)?;
     write_notices(wire, &stored.notices)?;
-    if let Some(notice) = stored.notices.iter().find(|notice| notice.is_failure() && wire.version < Version::Three) {
-        // Fail instead of confirming: an older sender gets no notices, and would treat the confirmation as full success.
-        return Err(failed(notice));
-    }
     wire.write(&DONE)?;
     wire.flush()?;
-    if wire.version > Version::One {
-        progress.set_activity("waiting for the sender to confirm");
-        wire.read::<1>()?;
-    }
+    progress.set_activity("waiting for the sender to confirm");
+    wire.read::<1>()?;
     Ok(())
 }
 
 fn take_content(content: &mut Incoming, offer: &Offer, wire: &mut Wire, progress: &Progress) -> Result<(), Stopped> {
     const WAITING: &str = "waiting for data from the sender";
-    let is_per_entry = wire.version >= Version::Three && offer.entries.is_some();
+    let is_per_entry = offer.entries.is_some();
     loop {
         progress.set_activity(WAITING);
-        let mut left = match (wire.version > Version::One).then(|| wire.read()).transpose()?.map(u32::from_be_bytes) {
-            None => offer.bytes - content.len(),
-            Some(KEEP) if is_per_entry => {
+        let mut left = match u32::from_be_bytes(wire.read()?) {
+            KEEP if is_per_entry => {
                 progress.set_activity(COMPARING);
                 progress.add(content.keep(wire)?, false);
                 continue;
             }
-            Some(SKIP) if is_per_entry => {
+            SKIP if is_per_entry => {
                 let why: String = serde_json::from_slice(&read_json(wire)?).map_err(failed)?;
                 progress.add(content.skip(&why[..why.floor_char_boundary(REASON_LEN_MAX)])?, false);
                 continue;
             }
-            Some(len) => len.into(),
+            len => u64::from(len),
         };
         if left == 0 {
             break;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_client::quicpipe::quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
+use causeway_client::quicpipe::quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use causeway_client::quicpipe::quinn::{self, Connection, TransportConfig, VarInt};
 use causeway_client::quicpipe::{Peer, PeerBuilder, RegisterError};
 use causeway_client::session::{KEEPALIVE, Limits};
@@ -29,8 +29,7 @@ use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
 use super::meter::note;
 use super::options::EndArgs;
-use super::tcp::{NAME, certificate};
-use super::wire::Version;
+use super::tcp::{ALPN, NAME, certificate};
 use crate::base::failure::Failure;
 use crate::base::reported::Reported;
 use crate::base::text;
@@ -154,11 +153,6 @@ pub(super) fn no_sender() -> Failure {
     Failure::NotFound("no sender found for this code: `causeway send` must keep running until the file has arrived".to_owned())
 }
 
-pub(super) fn version(connection: &Connection) -> Version {
-    let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    Version::of(&handshake.and_then(|handshake| handshake.protocol).unwrap_or_default())
-}
-
 /// The root certificates that verify the relay.
 pub(super) fn trust(args: &EndArgs, settings: &Settings) -> Result<Trust, Failure> {
     let trust = crate::tunnels::target::configured_trust(args.tls_ca.as_deref(), settings)?.map_or_else(Trust::system, Ok);
@@ -253,7 +247,7 @@ pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn:
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(Arc::clone(&roots))
         .with_client_auth_cert(chain, private)?;
-    client.alpn_protocols = Version::ALL.map(|version| version.alpn().into()).into();
+    client.alpn_protocols = vec![ALPN.into()];
 
     let callers = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
     let (chain, private) = own();

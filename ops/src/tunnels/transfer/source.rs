@@ -99,7 +99,7 @@ impl Source {
     }
 
     /// Resumes at `offset` if the bytes before it have the hash `prefix`, and otherwise restarts at 0. Returns the offset chosen.
-    pub(super) fn resume(&mut self, offset: u64, prefix: Option<Hash>, wire: &Wire) -> Result<u64, Stopped> {
+    pub(super) fn resume(&mut self, offset: u64, prefix: Hash, wire: &Wire) -> Result<u64, Stopped> {
         let known = match &self.input {
             Input::Files(tree) => tree.len(),
             Input::Stdin(replay) => replay.len(),
@@ -109,7 +109,7 @@ impl Source {
             while self.position < offset {
                 self.read(offset, wire)?;
             }
-            if self.position == offset && prefix.is_none_or(|prefix| prefix == self.hash()) {
+            if self.position == offset && prefix == self.hash() {
                 return Ok(offset);
             }
         }

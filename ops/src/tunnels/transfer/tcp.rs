@@ -8,11 +8,13 @@ use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use zeroize::Zeroizing;
 
-use super::wire::Version;
 use crate::base::failure::Failure;
 
 /// The name in the certificate of both ends.
 pub(super) const NAME: &str = "causeway-send";
+
+/// The ALPN name of a transfer, over TCP and QUIC.
+pub(super) const ALPN: &str = "causeway-send/3";
 
 /// Appended to the ALPN name if the sender can also be reached over QUIC.
 pub(super) const OR_QUIC: &str = "+quic";
@@ -29,11 +31,6 @@ pub(super) fn certificate(proof: &[u8; 32]) -> anyhow::Result<(rcgen::Certificat
     let key = Zeroizing::new([&PKCS8_OF_ED25519[..], proof].concat());
     let pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(&key[..]), &rcgen::PKCS_ED25519)?;
     Ok((rcgen::CertificateParams::new([NAME.to_owned()])?.self_signed(&pair)?, key))
-}
-
-/// The ALPN names, newest first, with `suffix`.
-pub(super) fn protocols(suffix: &str) -> Vec<String> {
-    [Version::Three, Version::Two].map(|version| format!("{}{suffix}", version.alpn())).into()
 }
 
 /// A peer that accepts, and can reach, only the other end.

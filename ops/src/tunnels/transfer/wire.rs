@@ -19,34 +19,6 @@ const INCOMING_MAX: usize = 64;
 /// Small messages are collected up to this size.
 const PENDING_MAX: usize = 64 << 10;
 
-/// The version of the protocol that both ends speak.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Version {
-    /// Release 0.1.0: a single file.
-    One,
-    /// Release 0.2.0: directories, as a whole.
-    Two,
-    /// Entries are resumed, skipped and reported one by one.
-    Three,
-}
-
-impl Version {
-    /// Newest first.
-    pub(super) const ALL: [Self; 3] = [Self::Three, Self::Two, Self::One];
-
-    pub(super) const fn alpn(self) -> &'static str {
-        match self {
-            Self::One => "causeway-send/1",
-            Self::Two => "causeway-send/2",
-            Self::Three => "causeway-send/3",
-        }
-    }
-
-    pub(super) fn of(alpn: &[u8]) -> Self {
-        Self::ALL.into_iter().find(|version| alpn.starts_with(version.alpn().as_bytes())).unwrap_or(Self::Two)
-    }
-}
-
 /// Why the protocol has stopped.
 #[derive(Debug)]
 pub(super) enum Stopped {
@@ -95,13 +67,12 @@ pub(super) struct Wire {
     outgoing: mpsc::Sender<Vec<u8>>,
     received: Bytes,
     pending: Vec<u8>,
-    pub(super) version: Version,
 }
 
 impl Wire {
-    pub(super) fn new(version: Version) -> (Self, Queues) {
+    pub(super) fn new() -> (Self, Queues) {
         let ((to_wire, incoming), (outgoing, from_wire)) = (mpsc::channel(INCOMING_MAX), mpsc::channel(OUTGOING_MAX));
-        let wire = Self { incoming, outgoing, received: Bytes::new(), pending: Vec::new(), version };
+        let wire = Self { incoming, outgoing, received: Bytes::new(), pending: Vec::new() };
         (wire, Queues { incoming: to_wire, outgoing: from_wire })
     }
 

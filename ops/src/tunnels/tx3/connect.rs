@@ -43,7 +43,7 @@ impl Service {
     /// Connects, offering up to two ALPN names.
     ///
     /// `checked` selects a framed stream that acknowledges its end. The plain service name, if there is one, selects a raw
-    /// stream, for the original tx3 tools and older Causeway releases.
+    /// stream, for the original tx3 tools.
     async fn connect(&self, checked: &str) -> Result<Stream, ConnectError> {
         let name = self.name.as_deref();
         let names: Vec<&str> = [checked].into_iter().chain(name).collect();

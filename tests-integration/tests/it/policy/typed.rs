@@ -1,17 +1,18 @@
 //! Policies and settings as people type them.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
-use causeway_tests_integration::programs::Programs;
 
 use super::{admits, expect, write};
 
-async fn check_comments_titles_and_units(cluster: Cluster) -> anyhow::Result<()> {
-    let (dir, programs, keys) = (cluster.dir(), Programs::get()?, [(); 4].map(|()| NodePrivate::generate()));
-    let run = async |arguments: &[&str]| cluster.causeway_of(&programs, "a-1", arguments).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn comments_titles_and_units_mean_what_they_say() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let (dir, keys) = (cluster.dir(), [(); 4].map(|()| NodePrivate::generate()));
+    let run = async |arguments: &[&str]| cluster.causeway("a-1", arguments).await;
     let [nas, laptop, phone, stolen] = keys.each_ref().map(|key| key.public().to_text());
     write(
         dir,
@@ -35,19 +36,6 @@ async fn check_comments_titles_and_units(cluster: Cluster) -> anyhow::Result<()>
     expect(&run(&["policy", "get"]).await?, 0, "= 1_000_000_000_000 # the plan")?;
     expect(&run(&["policy", "apply", &file]).await?, 0, "revision 1 is unchanged")?;
     cluster.finish(&["a-1"], &Expected::default().line("commented out")).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn comments_titles_and_units_mean_what_they_say() -> anyhow::Result<()> {
-    check_comments_titles_and_units(Cluster::start(1, 1, &[]).await?).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds earlier releases: make upgrade-test"]
-async fn they_mean_the_same_to_a_node_before_its_upgrade() -> anyhow::Result<()> {
-    let released = Programs::released().context("run `make upgrade-test`")?;
-    let arguments = ["--regions", "1", "--nodes-per-region", "1"].map(str::to_owned);
-    check_comments_titles_and_units(Cluster::start_by(released, None, &arguments).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

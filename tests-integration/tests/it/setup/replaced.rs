@@ -98,14 +98,10 @@ async fn a_reinstalled_voter_keeps_its_name_vote_and_budget_once_confirmed() -> 
     nyc.exits(&format!("{join} --dry-run"), 0, "would replace it").await?;
     let ticket = Ticket::parse(Kind::Join, &word(&join, "cwj1:")?)?;
     let wanted = Use { host: own_loopback().to_string(), region_code: "nyc".to_owned(), ..Use::default() };
-    let common = Join { wanted: Some(wanted), clock_us: unix_us(SystemTime::now()), ..Join::default() };
-    let of_release_0_3 = Join { ports: vec![nyc.ports.derp.into()], ..common.clone() };
-    let unconfirmed = Join { derp_port: nyc.ports.derp.into(), redeem: true, ..common };
-    for request in [of_release_0_3, unconfirmed] {
-        let _listener = TcpListener::bind((own_loopback(), nyc.ports.derp))?;
-        let answer = ask(&ticket, fra.ports.derp, request::Kind::Join(request)).await?;
-        ensure!(answer.error.starts_with("the fleet has node nyc-1"), "{answer:?}");
-    }
+    let (derp_port, clock_us) = (nyc.ports.derp.into(), unix_us(SystemTime::now()));
+    let unconfirmed = Join { wanted: Some(wanted), clock_us, derp_port, redeem: true, ..Join::default() };
+    let answer = ask(&ticket, fra.ports.derp, request::Kind::Join(unconfirmed)).await?;
+    ensure!(answer.error.starts_with("the fleet has node nyc-1"), "{answer:?}");
     // The token is redeemed, but the node cannot bind its metrics port.
     let occupant = TcpListener::bind((own_loopback(), nyc.ports.metrics))?;
     nyc.exits(&format!("{join} --yes"), 1, "This machine is as it was").await?;

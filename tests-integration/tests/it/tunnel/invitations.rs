@@ -144,26 +144,6 @@ async fn an_invitation_that_is_orphaned_already_works_with_a_warning() -> anyhow
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds earlier releases: make upgrade-test"]
-async fn it_ends_if_only_the_node_or_the_cli_is_new() -> anyhow::Result<()> {
-    let old = Programs::released().context("run `make upgrade-test`")?;
-    let new = Programs::get()?;
-    let arguments = ["--regions=1", "--nodes-per-region=1"].map(str::to_owned);
-    for (node, cli) in [(&old, &new), (&new, &old)] {
-        let cluster = Cluster::start_by(node.clone(), None, &arguments).await?;
-        apply(&cluster, ACME).await?;
-        let (user, _) = carol(&cluster, "--network=acme").await?;
-        let (sender, _) = user.start(&["send", "file"]).await?;
-        let output = cluster.causeway_of(cli, "a-1", &["policy", "apply", "--yes", &policy(&cluster, NO_NETWORK)?]).await?;
-        succeeded(&output)?;
-        ensure!(String::from_utf8_lossy(&output.stdout).contains("acme/carol"), "{output:?}");
-        failed_with(&exited(sender).await?, "invitation")?;
-        cluster.finish(&["a-1"], &Expected::default()).await?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_has_missed_an_invitation_does_not_end_its_service() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     let service = Service::start().await?;

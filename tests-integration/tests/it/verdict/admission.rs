@@ -1,7 +1,6 @@
 //! An admission source fails, or refuses its own clients.
 
 use causeway_proto::key::{NodePrivate, NodePublic};
-use causeway_tests_integration::programs::Programs;
 
 use super::*;
 use crate::verify_service::VerifyService;
@@ -11,30 +10,6 @@ async fn apply_networks(cluster: &Cluster, main: &VerifyService, guests: &Verify
     let networks =
         format!("{{ name = 'main', verify_url = '{}' }}, {{ name = 'guest', verify_url = '{}' }}", main.url, guests.url);
     apply_policy(cluster, &format!("[admission]\ndefault_network = false\nstale_seconds = 0\nnetworks = [{networks}]")).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds earlier releases: make upgrade-test"]
-async fn an_earlier_release_takes_over_despite_another_networks_outage() -> anyhow::Result<()> {
-    let released = Programs::released().context("run `make upgrade-test`")?;
-    let member = NodePrivate::generate();
-    let main = VerifyService::start(vec![member.public()]).await?;
-    let guests = VerifyService::start(Vec::new()).await?;
-    let cluster = Cluster::start(2, 1, &[]).await?;
-    apply_networks(&cluster, &main, &guests).await?;
-    guests.fail();
-    wait_verdicts(&cluster, &[Verdict::Verified; 2], &["admission_unavailable"; 2]).await?;
-    let _member = TestClient::connect_as(&cluster, "a-1", member).await?;
-
-    // The step of the upgrade notes before a rollback.
-    for node in ["a-1", "b-1"] {
-        let file = cluster.node_dir(node).join("node.toml");
-        std::fs::write(&file, std::fs::read_to_string(&file)?.replace("open = true\n", ""))?;
-    }
-    // The leader comes last, so its client moves to the node that has been rolled back.
-    let (succeeded, said) = roll_out(&cluster, &released.causewayd(), "60s").await?;
-    ensure!(succeeded && said.matches("installing").count() == 2, "{said}");
-    cluster.finish(&["a-1", "b-1"], &Expected::default().line("admission_unavailable")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 use causeway_control::PeerChannel;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
-use causeway_rpc::wire::networks::{GetUsageRequest, Report, Unanswered, UsageRow};
+use causeway_rpc::wire::networks::{GetUsageRequest, Report, UsageRow};
 use tonic::Status;
 
 use super::{NetworksService, received};
@@ -24,15 +24,9 @@ impl NetworksService {
         };
         let read = if is_own { self.usage.visit_rows(days, add) } else { self.usage.visit_copies(&request.copies, &days, add) };
         read.map_err(Status::unavailable)?;
-        let (mut report, holdings) = (Report { usage: totals.into_rows(), ..Report::default() }, self.usage.holdings());
+        let mut report = Report { usage: totals.into_rows(), ..Report::default() };
         if request.with_holdings {
-            report.holdings.push(holdings);
-        } else if is_own {
-            // The asking node runs release 0.2.0, which does not ask for the copies of departed nodes' ledgers. List those nodes
-            // as unanswered, so that the gap is visible.
-            let left = holdings.copies.into_values().filter(|ledger| ledger.version > 0 && !self.usage.is_of_member(ledger));
-            let why = format!("it has left; run the command at {}, which has its records", self.name);
-            report.unanswered.extend(left.map(|ledger| Unanswered { node: ledger.node, why: why.clone(), lost: false }));
+            report.holdings.push(self.usage.holdings());
         }
         Ok(report)
     }

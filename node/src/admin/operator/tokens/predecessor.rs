@@ -80,12 +80,7 @@ pub(super) struct Predecessors {
 
 impl Predecessors {
     pub(super) async fn find(parts: &OperatorParts, join: &Join, host: &str, sender: IpAddr) -> Self {
-        let (derp_port, mesh_port) = match (join.derp_port, &join.ports[..]) {
-            // Release 0.3.0 sends no `derp_port` or `mesh_port`, so take them from the ports that it asks to have dialled back.
-            (0, [mesh, derp]) => (*derp, *mesh),
-            (0, [derp]) => (*derp, 0),
-            (derp, _) => (derp, join.mesh_port),
-        };
+        let Join { derp_port, mesh_port, .. } = *join;
         let here = Location { host: host.to_owned(), addresses: resolve(host).await, mesh_port };
         let listener = format!("{host}, port {derp_port}");
         let mut found = Self { listener, is_from_there: here.addresses.contains(&sender), ..Self::default() };
@@ -187,8 +182,7 @@ impl Predecessors {
     /// offer.
     pub(super) async fn check(&self, parts: &OperatorParts, join: &Join) -> Result<(), Status> {
         let Some((first, _)) = self.members.first() else { return Ok(()) };
-        let can_confirm = join.derp_port != 0;
-        if can_confirm && !join.redeem {
+        if !join.redeem {
             if join.ports.is_empty() && !self.is_from_there {
                 return Err(self.needs_eviction(first, "and cannot verify that this server has that address"));
             }
@@ -196,9 +190,6 @@ impl Predecessors {
         }
         if let Some(refusal) = self.not_fenced() {
             return Err(refusal);
-        }
-        if !can_confirm {
-            return Err(self.needs_eviction(first, "which `join` can replace only from release 0.4.0 on"));
         }
         if join.wanted.as_ref().is_none_or(|wanted| wanted.replaces != self.ids()) {
             return Err(self.refusal(first, "whose replacement is not confirmed: run this command again"));

@@ -2,11 +2,8 @@
 
 use std::sync::OnceLock;
 
-use causeway_control::{Alpn, PeerIdentity};
-use causeway_proto::tx3::mesh::Call;
-
 use super::*;
-use crate::ingress::tx3::fleet::{HANDOVER, LEGACY_HANDOVER};
+use crate::ingress::tx3::fleet::HANDOVER;
 use crate::testing::LinkedNode;
 
 /// A relay on a node of a fleet.
@@ -15,44 +12,27 @@ struct Node {
     open: Open,
 }
 
-/// How a node is set up.
-#[derive(Clone, Copy)]
-struct Setup {
-    protocol: Alpn,
-    on_derp_port: bool,
-    /// What it knows of the other node.
-    only_port: Option<Port>,
-}
-
-const CURRENT: Setup = Setup { protocol: HANDOVER, on_derp_port: false, only_port: None };
-
-/// As 0.2.0, it connects every initiator to every target.
-const EARLIER: Setup = Setup { protocol: LEGACY_HANDOVER, on_derp_port: true, only_port: None };
-
 impl Node {
-    fn start(seed: u8, mesh_key: &MeshKey, setup: Setup) -> Self {
+    fn start(seed: u8, mesh_key: &MeshKey, on_derp_port: bool) -> Self {
         let taker: Arc<OnceLock<Arc<Relay>>> = Arc::default();
         let relay = Arc::clone(&taker);
-        let take = move |stream, peer: PeerIdentity| {
-            let relay = relay.get().expect("it is open");
-            if setup.protocol == HANDOVER { relay.take_call(stream) } else { relay.take_legacy_call(stream, peer.node_id) }
-        };
-        let linked =
-            LinkedNode::start(seed, mesh_key, |protocols| protocols.add_streams(setup.protocol, take).expect("one taker"));
+        let take = move |stream, _: causeway_control::PeerIdentity| relay.get().expect("it is open").take_call(stream);
+        let linked = LinkedNode::start(seed, mesh_key, |protocols| protocols.add_streams(HANDOVER, take).expect("one taker"));
         linked.log.allow_all_spaces();
         let (claims, view, streams) = (linked.log.clone(), Arc::clone(&linked.view), Arc::clone(&linked.streams));
         let fleet = Fleet { claims, view, streams };
-        let options = Tx3Section { on_derp_port: setup.on_derp_port, ..Tx3Section::default() };
-        let open = Open::on(fleet, setup.only_port, linked.tasks.clone(), options, Dialect::A, |_| {});
+        let options = Tx3Section { on_derp_port, ..Tx3Section::default() };
+        let open = Open::on(fleet, linked.tasks.clone(), options, Dialect::A, |_| {});
         assert!(taker.set(Arc::clone(&open.relay)).is_ok());
         Self { linked, open }
     }
 
     fn two() -> (Self, Self) {
-        Self::two_of(CURRENT, CURRENT)
+        Self::two_of(false, false)
     }
 
-    fn two_of(a: Setup, b: Setup) -> (Self, Self) {
+    /// The arguments are `tx3.on_derp_port` of each node.
+    fn two_of(a: bool, b: bool) -> (Self, Self) {
         let mesh_key = MeshKey::generate();
         let (a, b) = (Self::start(1, &mesh_key, a), Self::start(2, &mesh_key, b));
         a.linked.meet(&[(b.linked.id, b.linked.addr)]);
@@ -147,40 +127,14 @@ async fn is_reached(control: &mut TlsStream<TcpStream>, mut initiator: impl Asyn
 
 #[tokio::test]
 async fn a_target_on_the_listener_is_reachable_on_a_derp_port_only_if_its_node_allows_it() {
-    let (public, knowing) = (Setup { on_derp_port: true, ..CURRENT }, |port| Setup { only_port: Some(port), ..CURRENT });
-    for (case, (of_initiator, of_target, expected)) in [
-        (CURRENT, CURRENT, false),
-        (public, CURRENT, false),
-        (CURRENT, public, true),
-        // An earlier release does not check the port, so the initiator's node decides.
-        (CURRENT, EARLIER, false),
-        (knowing(Port::Listener), EARLIER, false),
-        (knowing(Port::Derp), EARLIER, true),
-        (public, EARLIER, true),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    for (case, (of_initiator, of_target)) in [(false, false), (true, false), (false, true)].into_iter().enumerate() {
         let ((a, b), target) = (Node::two_of(of_initiator, of_target), identity());
         let (mut control, digest) = (b.open.target(1, &target).await, target.digest());
         a.hear(&b);
-        assert_eq!(is_reached(&mut control, a.open.dial_derp_port(digest.as_bytes()).await).await, expected, "case {case}");
+        assert_eq!(is_reached(&mut control, a.open.dial_derp_port(digest.as_bytes()).await).await, of_target, "case {case}");
         let here = is_reached(&mut control, b.open.dial_derp_port(digest.as_bytes()).await).await;
-        assert_eq!(here, of_target.on_derp_port, "case {case}");
+        assert_eq!(here, of_target, "case {case}");
         // A refusal does not hide the claim from other initiators.
         assert!(is_reached(&mut control, a.open.dial(2, digest.as_bytes()).await).await, "case {case}");
-    }
-}
-
-#[tokio::test]
-async fn an_initiator_of_an_earlier_release_reaches_a_private_target_only_if_it_cannot_be_on_the_derp_port() {
-    for (only_port, expected) in [(Some(Port::Listener), true), (Some(Port::Derp), false), (None, false)] {
-        let (a, b) = Node::two_of(EARLIER, Setup { protocol: LEGACY_HANDOVER, on_derp_port: false, only_port });
-        let target = identity();
-        let mut control = b.open.target(1, &target).await;
-        let mut stream = a.linked.streams.open(b.linked.id, LEGACY_HANDOVER).await.expect("opened");
-        stream.write_all(&Call { target: target.digest(), origin: a.open.listens }.to_bytes()).await.expect("written");
-        stream.flush().await.expect("flushed");
-        assert_eq!(is_reached(&mut control, stream).await, expected, "{only_port:?}");
     }
 }

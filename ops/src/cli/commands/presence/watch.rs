@@ -15,7 +15,7 @@ use crate::base::values::KeyArg;
 use crate::client::api::Operator;
 use crate::client::machines;
 use crate::client::names::{Names, kind_text, node_id_text};
-use crate::observe::presence::{Space, bytes_of, check_space, number, text_of};
+use crate::observe::presence::{Space, bytes_of, number, text_of};
 
 /// The pause after a lookup of client names, which keeps the watch below the request limit of the operator port.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
@@ -85,7 +85,6 @@ pub(super) async fn run(
         let identities = machines::identify_quickly(operator, keys).await;
         for change in batch {
             let change = change.map_err(stream_failure)?;
-            check_space(space, change.space)?;
             let what = PresenceChangeKind::told(change.what, &change.change);
             // A second snapshot means that changes were lost: nodes before 0.6.0 send one when a slow reader falls behind.
             if is_synced && matches!(what.as_str(), "present" | "synced") {

@@ -93,7 +93,7 @@ pub(super) async fn check(desired: &Desired, plan: &Plan<'_>, task: &Task<'_>) -
     let restart_keys = staging::check_config(&ssh, staged != Staged::Nothing, has_data, &text).await?;
     let Some(node) = task.server.asked().filter(|_| !task.is_new()) else { return Ok(Checked { staged, ..Checked::default() }) };
     let mut operator = node.open(DEFAULT_TIMEOUT).await?;
-    // An error counts as not draining, because release 0.1.0 does not support this call.
+    // An error counts as not draining.
     let drain = operator.drain_status("").await;
     let is_leaving = drain.is_ok_and(|drain| drain.stage() != v1::DrainStage::Serving && drain.reason().is_permanent());
     let changes_entry = running.as_ref().is_some_and(|running| {

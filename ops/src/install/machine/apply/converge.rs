@@ -144,7 +144,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Apply<'_, F> {
         installer.configure(plan, &[Step::Keep, Step::Adopt], !keeps_own_rules).await?;
         membership::settle(desired, &fleet).await?;
 
-        if lacks_policy && self.enforcer.is_supported(&fleet).await? {
+        if lacks_policy {
             self.enforcer.apply(&fleet.asked, &machines).await?;
             has_policy = true;
         }

@@ -14,7 +14,6 @@ use crate::base::output::note;
 use crate::base::poll::{Polled, poll};
 use crate::client::api::Operator;
 use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Settings, Target};
-use crate::install::machine::fleet::Fleet;
 use crate::install::machine::spec::Machine;
 use crate::install::policy::{self, InstallPolicyArgs};
 use crate::operate::members;
@@ -43,8 +42,7 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
         }
         let mut nodes = Vec::new();
         for node in servers.iter().filter_map(|server| server.asked()) {
-            let fleet = node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?;
-            if fleet.quorum && policy::check_releases(&fleet).is_ok() {
+            if node.open(DEFAULT_TIMEOUT).await?.cluster_status().await?.quorum {
                 nodes.push(node);
             }
         }
@@ -112,10 +110,6 @@ impl<F: AsyncFn(&Path, &Settings) -> Result<(), Failure>> Enforcer<'_, F> {
             Some(access) => revocations::record(access, current.number, servers).await,
             None => Ok(()),
         }
-    }
-
-    pub(super) async fn is_supported(&self, fleet: &Fleet<'_>) -> Result<bool, Failure> {
-        Ok(policy::check_releases(&self.voter(&fleet.asked).await?.cluster_status().await?).is_ok())
     }
 
     pub(super) async fn through_voter(&self, nodes: &[Asked]) -> Result<Settings, Failure> {

@@ -113,7 +113,6 @@ pub(super) async fn wait_probed(plan: &Plan<'_>, operator: &mut Operator) -> Res
     let deadline = Instant::now() + PROBE_WAIT;
     let unprobed = poll::<_, Failure>(POLL_INTERVAL, async || {
         let mut waiting = operator.cluster_status().await?.nodes;
-        // Nodes before 0.3.0 report no verdict, so they are not waited for.
         waiting.retain(|node| node.verdict() >= v1::Verdict::Unverified && !node.proofs().any(|proof| proof == v1::Proof::Dns));
         let waiting: Vec<String> = waiting.into_iter().filter_map(|node| node.node).map(|record| record.name).collect();
         let name = waiting.into_iter().find(|name| names.contains(&name.as_str()));

@@ -29,8 +29,8 @@ fn forward(mut from: tokio::sync::mpsc::Receiver<Vec<u8>>, to: tokio::sync::mpsc
 
 type Outcome = (Result<Stored, Stopped>, Result<Stored, Stopped>);
 
-fn connect(source: &mut Source, destination: &mut Destination, version: Version, limit: usize) -> Outcome {
-    let ((mut sender, of_sender), (mut receiver, of_receiver)) = (Wire::new(version), Wire::new(version));
+fn connect(source: &mut Source, destination: &mut Destination, limit: usize) -> Outcome {
+    let ((mut sender, of_sender), (mut receiver, of_receiver)) = (Wire::new(), Wire::new());
     std::thread::scope(|threads| {
         threads.spawn(move || forward(of_sender.outgoing, of_receiver.incoming, limit));
         threads.spawn(move || forward(of_receiver.outgoing, of_sender.incoming, usize::MAX));
@@ -43,7 +43,7 @@ fn connect(source: &mut Source, destination: &mut Destination, version: Version,
 
 fn transfer(paths: &[PathBuf], to: &Path, overwrite: bool) -> Outcome {
     let mut destination = Destination::new(Some(to.to_owned()), overwrite).expect("usable");
-    connect(&mut Source::files(paths, Excludes::default()).expect("readable"), &mut destination, Version::Three, usize::MAX)
+    connect(&mut Source::files(paths, Excludes::default()).expect("readable"), &mut destination, usize::MAX)
 }
 
 fn message<T: std::fmt::Debug>(result: Result<T, Stopped>) -> String {
@@ -95,13 +95,12 @@ proptest! {
     #[test]
     fn a_tree_arrives_whole_or_not_at_all_whichever_end_restarts(
         cuts in prop::collection::vec((prop_oneof![0..1_500_usize, 0..80_000_usize, 0..700_000_usize], any::<[bool; 2]>()), 0..3),
-        version in prop::sample::select(&[Version::Two, Version::Three]),
     ) {
         let (dir, paths, out) = sample();
         let (new_source, new_destination) = (|| Source::files(&paths, Excludes::default()).expect("it succeeds"), || Destination::new(Some(out.clone()), false).expect("it succeeds"));
         let (mut source, mut destination) = (new_source(), new_destination());
         for (limit, [sender_restarts, receiver_restarts]) in cuts {
-            let (given, taken) = connect(&mut source, &mut destination, version, limit);
+            let (given, taken) = connect(&mut source, &mut destination, limit);
             prop_assert!(matches!((&given, &taken), (Err(Stopped::Disconnected), Err(Stopped::Disconnected))), "{:?}", (given, taken));
             prop_assert!(!out.join("tree").exists() && !out.join("single").exists());
             if sender_restarts {
@@ -111,7 +110,7 @@ proptest! {
                 destination = new_destination();
             }
         }
-        let (given, taken) = connect(&mut source, &mut destination, Version::Three, usize::MAX);
+        let (given, taken) = connect(&mut source, &mut destination, usize::MAX);
         prop_assert_eq!(given.expect("it succeeds"), taken.expect("it succeeds"));
         let original = dir.path().join("in");
         prop_assert_eq!(listing(&out), listing(&original));
@@ -125,7 +124,7 @@ proptest! {
         let dir = tempfile::tempdir().expect("it succeeds");
         let out = dir.path().join("deep/out");
         fs::create_dir_all(&out).expect("it succeeds");
-        let (mut wire, Queues { incoming, outgoing: _outgoing }) = Wire::new(Version::Three);
+        let (mut wire, Queues { incoming, outgoing: _outgoing }) = Wire::new();
         let nothing: Hash = <sha2::Sha256 as sha2::Digest>::digest([]).into();
         let mut offer = Offer::new("a".to_owned(), 0);
         offer.entries = Some(entries.len() as u64);
@@ -154,7 +153,6 @@ fn a_new_sender_sends_only_what_is_missing_unless_the_kept_part_differs() {
             connect(
                 &mut Source::files(std::slice::from_ref(&single), Excludes::default()).expect("readable"),
                 &mut destination,
-                Version::Three,
                 limit,
             )
             .1
@@ -179,8 +177,7 @@ fn a_change_of_a_single_file_fails_the_transfer_even_if_its_time_is_put_back() {
     // The replacement has another inode, which even a file system with coarse timestamps shows.
     fs::write(out.join("new"), content(100, 9)).and_then(|()| fs::rename(out.join("new"), &key)).expect("replaced");
     File::open(&key).and_then(|file| file.set_modified(modified)).expect("set");
-    let (given, taken) =
-        connect(&mut source, &mut Destination::new(Some(out.clone()), false).expect("usable"), Version::Three, usize::MAX);
+    let (given, taken) = connect(&mut source, &mut Destination::new(Some(out.clone()), false).expect("usable"), usize::MAX);
     assert!(message(given).contains("key: the file has changed") && taken.is_err());
     assert_eq!(fs::read_dir(&out).expect("listed").count(), 0);
 }
@@ -201,19 +198,6 @@ fn overwrite_merges_directories_and_never_follows_a_link() {
     assert_eq!(fs::read_dir(&outside).expect("listed").count(), 0);
     fs::remove_file(out.join("tree/mine")).expect("still there");
     assert_eq!(listing(&out.join("tree")), listing(&paths[0]));
-}
-
-#[test]
-fn version_1_resumes_a_single_file_and_refuses_more() {
-    let (_dir, paths, out) = sample();
-    let mut destination = Destination::new(Some(out.clone()), false).expect("usable");
-    let refused =
-        connect(&mut Source::files(&paths, Excludes::default()).expect("readable"), &mut destination, Version::One, usize::MAX).0;
-    assert!(message(refused).contains("older release"));
-    let mut source = Source::files(&paths[1..], Excludes::default()).expect("readable");
-    assert!(connect(&mut source, &mut destination, Version::One, 1_200_000).1.is_err());
-    connect(&mut source, &mut destination, Version::One, 400_000).1.expect("the rest fits");
-    assert!(fs::read(out.join("single")).expect("there") == content(1_500_000, 1));
 }
 
 #[test]
@@ -241,7 +225,7 @@ fn a_changed_entry_costs_only_itself_when_the_transfer_resumes() {
         let (dir, paths, out) = sample();
         let attempt = |limit| {
             let (mut source, mut destination) = ends(&paths, &out);
-            connect(&mut source, &mut destination, Version::Three, limit)
+            connect(&mut source, &mut destination, limit)
         };
         assert!(attempt(1_500_000).1.is_err());
         fs::write(paths[0].join(name), content(len, 9)).and_then(|()| fs::remove_file(paths[0].join("z"))).expect("changed");
@@ -257,11 +241,11 @@ fn a_file_that_changes_meanwhile_is_reported_and_the_others_arrive() {
         let (_dir, paths, out) = sample();
         let (mut source, mut destination) = ends(&paths, &out);
         fs::write(paths[0].join("key"), "edited before the receiver came").expect("written");
-        assert!(connect(&mut source, &mut destination, Version::Three, limit).1.is_err());
+        assert!(connect(&mut source, &mut destination, limit).1.is_err());
         for name in ["sub/run", ".swap"] {
             fs::write(paths[0].join(name), "new").expect("written");
         }
-        assert_eq!(notices(connect(&mut source, &mut destination, Version::Three, usize::MAX)), [expected]);
+        assert_eq!(notices(connect(&mut source, &mut destination, usize::MAX)), [expected]);
         assert_eq!(fs::read(out.join("tree/sub/run")).ok(), (limit > 100_000).then(|| content(70_000, 0o355)));
         assert_eq!(fs::read(out.join("tree/key")).expect("there"), b"edited before the receiver came");
         assert!(fs::read(out.join("single")).expect("there") == content(1_500_000, 1));
@@ -283,8 +267,6 @@ fn odd_entries_are_kept_or_reported() {
     std::os::unix::net::UnixListener::bind(tree.join("socket")).expect("bound");
     File::create(tree.join("sparse")).and_then(|file| file.set_len(8 << 20)).expect("created");
 
-    let (mut source, mut destination) = ends(&paths, &out);
-    assert!(message(connect(&mut source, &mut destination, Version::Two, usize::MAX).0).contains("older release"));
     let second = format!("renamed _env to {}", super::super::layout::portable_name("_env"));
     let expected = [
         "renamed .env to _env",
@@ -318,7 +300,7 @@ fn links_that_lead_outside_are_created_only_on_request_whatever_an_earlier_attem
         inside.iter().chain(&outside).for_each(|(name, to)| symlink(to, paths[0].join(name)).expect("linked"));
         let attempt = |outside_links, limit| {
             let (mut source, destination) = ends(&paths, &out);
-            connect(&mut source, &mut destination.with_outside_links(outside_links), Version::Three, limit)
+            connect(&mut source, &mut destination.with_outside_links(outside_links), limit)
         };
         let check = |tree: &str, outside_links| {
             let exists = |(name, _): &(&str, &str)| out.join(tree).join(name).is_symlink();
@@ -363,10 +345,10 @@ fn a_staged_file_that_disappears_or_shrinks_fails_the_transfer_and_is_sent_again
     for (name, is_removed) in [("tree/key", true), ("tree/key", false), ("single", true), ("single", false)] {
         let (dir, paths, out) = sample();
         let (mut source, mut destination) = ends(&paths, &out);
-        assert!(connect(&mut source, &mut destination, Version::Three, 500_000).1.is_err());
+        assert!(connect(&mut source, &mut destination, 500_000).1.is_err());
         let staged = out.join("tree.causeway-part/data").join(name);
         if is_removed { fs::remove_file(staged) } else { fs::write(staged, "") }.expect("it is staged");
-        assert!(message(connect(&mut source, &mut destination, Version::Three, usize::MAX).1).contains("another program"));
+        assert!(message(connect(&mut source, &mut destination, usize::MAX).1).contains("another program"));
         drop(destination);
         assert_eq!(notices(transfer(&paths, &out, false)), [""; 0]);
         let source = dir.path().join("in");
