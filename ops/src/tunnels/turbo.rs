@@ -51,9 +51,6 @@ pub(crate) struct TurboConnectArgs {
     /// Accept and forward local TCP connections instead of using standard input and output.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
     pub(crate) listen: Option<SocketAddr>,
-    /// No effect: connections always use WebSocket.
-    #[arg(long, conflicts_with = "stock", hide = true)]
-    pub(crate) websocket: bool,
     /// CA certificates (PEM) to verify the node with, instead of the system's roots [env: CAUSEWAY_TLS_CA].
     #[arg(long, value_name = "FILE", conflicts_with = "stock")]
     pub(crate) tls_ca: Option<PathBuf>,

@@ -143,12 +143,6 @@ variable "release" {
   default     = null
 }
 
-variable "checks_removal" {
-  description = "Unused since 0.6.0: a destroy always checks existing servers first."
-  type        = bool
-  default     = false
-}
-
 variable "external_dns_records" {
   description = "DNS records that the operator must publish before the fleet can become healthy. They are printed before the wait."
   type        = map(object({ name = string, type = string, ttl = number, values = list(string) }))

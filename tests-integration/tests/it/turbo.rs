@@ -133,7 +133,7 @@ async fn every_byte_arrives_however_connections_are_cut() -> anyhow::Result<()> 
         ("after=300ms", &["echo"][..]),
         ("after=300ms how=rst", &["echo"]),
         ("bytes=300000+-200000 how=rst", &["echo"]),
-        ("bytes=300000+-200000,s2c hold-old", &["echo", "--websocket"]),
+        ("bytes=300000+-200000,s2c hold-old", &["echo"]),
     ] {
         let proxy = through(door, faults).await?;
         let output = person.says(proxy.address(), arguments, &data).await?;

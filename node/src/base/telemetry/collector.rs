@@ -41,12 +41,7 @@ impl Collector {
             .map_err(|_| Problem::new("otlp.endpoint", "invalid URL: expected one such as https://otlp.example.com:4317"))?
             .timeout(EXPORT_TIMEOUT)
             .connect_timeout(EXPORT_TIMEOUT);
-        if otlp.is_https() {
-            return Ok(Self { endpoint, headers: read_headers()?, tls: Some(Arc::new(read_tls()?)) });
-        }
-        // Release 0.3.0 started despite a malformed `OTEL_EXPORTER_OTLP_HEADERS`. So that an upgrade still starts, that is only a
-        // warning here (see `warnings`), and the `opentelemetry-otlp` crate sends the headers that it can parse.
-        Ok(Self { endpoint, headers: read_headers().unwrap_or_default(), tls: None })
+        Ok(Self { endpoint, headers: read_headers()?, tls: otlp.is_https().then(read_tls).transpose()?.map(Arc::new) })
     }
 
     /// Builds the span exporter, which connects at its first export. Must be called within a Tokio runtime.
@@ -71,7 +66,7 @@ impl Collector {
     }
 }
 
-/// Warnings about `OTEL_EXPORTER_OTLP_*` variables that are set but ignored or malformed.
+/// Warnings about `OTEL_EXPORTER_OTLP_*` variables that are set but ignored.
 pub(crate) fn warnings(otlp: Option<&Otlp>) -> Vec<Problem> {
     let mut warnings = Vec::new();
     if let Some(endpoint) = Variable::find("ENDPOINT")
@@ -86,7 +81,6 @@ pub(crate) fn warnings(otlp: Option<&Otlp>) -> Vec<Problem> {
         warnings.push(protocol.problem("is ignored: traces are always sent over gRPC"));
     }
     if !otlp.is_https() {
-        warnings.extend(read_headers().err());
         for file in ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"].into_iter().filter_map(Variable::find) {
             warnings.push(file.problem("is ignored: traces are not encrypted unless otlp.endpoint starts with https://"));
         }

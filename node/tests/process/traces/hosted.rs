@@ -160,8 +160,8 @@ async fn variables_alone_neither_turn_tracing_on_nor_stop_a_node() {
     let warnings = setup.relay(&[("ENDPOINT", &endpoint), HEADERS, KEY], false).await;
     assert!(warnings.contains("OTEL_EXPORTER_OTLP_ENDPOINT: is ignored"), "{warnings}");
     setup.endpoint = endpoint.replace("https", "http");
-    let warnings = setup.relay(&[("HEADERS", SECRET), KEY, ("PROTOCOL", "http/protobuf")], false).await;
-    for expected in ["_HEADERS: entry 1", "_CLIENT_KEY: is ignored", "_PROTOCOL: is ignored"] {
+    let warnings = setup.relay(&[KEY, ("PROTOCOL", "http/protobuf")], false).await;
+    for expected in ["_CLIENT_KEY: is ignored", "_PROTOCOL: is ignored"] {
         assert!(warnings.contains(expected), "{warnings}");
     }
 }
@@ -186,6 +186,8 @@ async fn an_invalid_variable_is_named_without_its_secret() {
     for (variables, message) in cases {
         setup.assert_refused(variables, message).await;
     }
+    setup.endpoint = setup.endpoint.replace("https", "http");
+    setup.assert_refused(&[("HEADERS", SECRET)], "OTLP_HEADERS: entry 1").await;
     setup.endpoint = setup.endpoint.replace("//", "//user:hunter2@");
     setup.assert_refused(&[], "put credentials in OTEL_EXPORTER_OTLP_HEADERS").await;
 }

@@ -63,9 +63,6 @@ pub(crate) enum MachineCommand {
         #[command(flatten)]
         machines: MachinesArg,
     },
-    /// Does nothing. The Terraform modules of release 0.5.0 call it.
-    #[command(hide = true)]
-    Remember(MachinesArg),
     /// Install a node on a machine and wait until it serves.
     ///
     /// Copies the release, the mesh key and the configuration. A node that already serves is not changed. For a cloud

@@ -82,7 +82,6 @@ async fn run_command(command: MachineCommand, settings: &Settings, output: &mut 
             let said = if unlinked { "the link is removed" } else { "no link of this fleet was found" };
             Ok(output.one(&serde_json::json!({ "unlinked": unlinked }), || said.to_owned())?)
         }
-        MachineCommand::Remember(_) => Ok(()),
         MachineCommand::Install { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             remote::install(&machine, &parse("--node", &node)?, wait).await?;

@@ -44,21 +44,12 @@ pub(super) async fn choose(
     }
     let mut answer = prompt::ask(QUESTION).await?;
     while !answer.is_empty() {
-        match parse_answer(&answer) {
-            Some(choice) => return Ok(choice),
-            None => answer = prompt::ask("Type fallback, drop or keep.").await?,
+        match PublicRelays::from_str(&answer, true) {
+            Ok(choice) => return Ok(choice),
+            Err(_) => answer = prompt::ask("Type fallback, drop or keep.").await?,
         }
     }
     Ok(PublicRelays::Keep)
-}
-
-fn parse_answer(answer: &str) -> Option<PublicRelays> {
-    match &*answer.to_lowercase() {
-        // Release 0.4.0 asked a yes/no question about dropping the public relays. Those answers keep their meaning.
-        "y" | "yes" => Some(PublicRelays::Drop),
-        "n" | "no" => Some(PublicRelays::Keep),
-        word => PublicRelays::from_str(word, false).ok(),
-    }
 }
 
 /// Stores the URL of the public DERP map if `choice` is `Fallback`, and clears it otherwise. `settings` must already list the
@@ -77,18 +68,5 @@ pub(super) const fn option(choice: PublicRelays) -> &'static str {
         PublicRelays::Keep => "--public-relays=keep",
         PublicRelays::Drop => "--public-relays=drop",
         PublicRelays::Fallback => "--public-relays=fallback",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_answers_of_release_0_4_0_keep_their_meaning() {
-        use PublicRelays::{Drop, Fallback, Keep};
-        let answers = ["y", "YES", "n", "No", "Fallback", "drop", "keep"].map(parse_answer);
-        assert_eq!(answers, [Drop, Drop, Keep, Keep, Fallback, Drop, Keep].map(Some));
-        assert_eq!(parse_answer("maybe"), None);
     }
 }

@@ -28,7 +28,7 @@ const CLOSED_WITHOUT_DATA: &str = "the target closed the connection without send
 /// [`Failure::Unreachable`] if there is no answer, [`Failure::NotFound`] if there is no such service, [`Failure::Failed`] if
 /// another peer answers.
 pub(crate) async fn run(args: ConnectArgs, settings: &Settings) -> Result<(), Failure> {
-    let peer = peer(&args.identity, false, settings)?;
+    let peer = peer(&args.identity, settings)?;
     byte_stream::run(Service { peer, address: args.address, name: args.service, timeout: settings.timeout }, args.listen).await
 }
 

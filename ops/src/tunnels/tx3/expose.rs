@@ -44,7 +44,7 @@ pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Outp
         (None, None) => relay_of_node(settings, PLACES_MAX).await.map_err(unnamed_relay)?,
     };
     let names = || services.keys().map(String::as_str).filter(|name| !name.is_empty());
-    let mut peer = peer(&args.identity, relay.digest.is_none(), settings)?.offer(names());
+    let mut peer = peer(&args.identity, settings)?.offer(names());
     if !args.anyone {
         peer = peer.admit(args.allow);
     }

@@ -92,9 +92,3 @@ variable "settings" {
     error_message = "settings.release.sha256 must be 64 hex digits, as printed by `sha256sum`."
   }
 }
-
-variable "cli" {
-  description = "Path of the `causeway` program, or its name on the PATH. Unused since 0.5.0."
-  type        = object({ path = string })
-  default     = null
-}

@@ -58,9 +58,3 @@ variable "settings" {
     config        = optional(any, {})
   })
 }
-
-variable "cli" {
-  description = "Path of the `causeway` program, or its name on the PATH. Unused since 0.5.0."
-  type        = object({ path = string })
-  default     = null
-}

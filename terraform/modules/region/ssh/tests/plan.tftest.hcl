@@ -12,7 +12,6 @@ variables {
       "fra-2" = { host = "fra-2.example.net", port = 2222, user = "admin", host_key = "ssh-ed25519 AAAAC3", ipv6 = "2001:db8::2" }
     }
   }
-  cli = { path = "causeway" }
   nodes = {
     "fra-1" = { region = "fra", ordinal = 1, derp_region_id = 901, fqdn = "fra-1.relay.example.net", voter = true, birth = { generation = 1 } }
     "fra-2" = { region = "fra", ordinal = 2, derp_region_id = 901, fqdn = "fra-2.relay.example.net", voter = false, birth = { generation = 1 } }
