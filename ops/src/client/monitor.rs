@@ -104,7 +104,7 @@ impl FleetClient {
         self.call(|operator| async move { answer(operator.monitor()?.list_clients(request.clone()).await) }).await
     }
 
-    /// Lists the recently refused clients. Returns `None` if the node runs a release that does not record refusals.
+    /// Lists the recently refused clients.
     pub(crate) async fn refusals(&self, request: monitor::ListClientsRequest) -> Result<monitor::RefusalPage, Failure> {
         let request = &request;
         self.call(|operator| async move { answer(operator.monitor()?.list_refusals(request.clone()).await) }).await

@@ -45,8 +45,7 @@ pub(super) async fn add_own_ports(fleet: &mut Fleet, known: &Map, roots: Option<
 fn offered(fleet: &Fleet, known: &Map) -> BTreeMap<String, (Entry, Entry)> {
     let own_port = |proxy: &Entry| match fleet.facts_of(&proxy.relay) {
         Some(facts) => verified(proxy, facts.second_entry.as_ref()?),
-        // Keep the published port: the answering node runs an earlier release, or has had no report from this relay since it
-        // started.
+        // Keep the published port: the answering node has had no report from this relay since it started.
         None if known.proxy_of(&proxy.relay).is_some_and(|before| before.server() == proxy.server()) => {
             known.own_entries().find(|own| own.relay == proxy.relay).map(|own| proxy.with_port_of(own))
         }

@@ -27,8 +27,7 @@ use crate::base::stdio::{close_standard_output, complete_input};
 /// backlog.
 const STREAMS_MAX: usize = 240;
 
-/// Maximum number of streams that are being opened at once, for compatibility with release 0.1.0, whose nodes refuse more from
-/// one source.
+/// Maximum number of streams that are being opened at once.
 const OPENING_MAX: usize = 8;
 
 /// The delay after a failure to accept, which may mean that no file descriptor is left.

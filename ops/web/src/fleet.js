@@ -30,7 +30,7 @@ export function toneOf(state) {
 }
 
 /**
- * "down" says more than "failing", and an older release gives no verdict.
+ * "down" says more than "failing".
  * @param {Node} node
  */
 export function verdictOf({ state, verdict }) {

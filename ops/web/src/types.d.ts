@@ -5,7 +5,7 @@ export interface Fleet {
   health: Health;
   nodes: Node[];
   history: Traffic[];
-  /** Distinct keys. Null from a node before 0.4.0. */
+  /** Distinct keys. */
   clients: number | null;
   /** In the words of the commands: see ops/src/observe/advice.rs. */
   advice: Record<"restrict_admission" | "no_link" | "silent_relay" | "order_unknown", string>;

@@ -151,6 +151,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn sizes_and_rates_may_have_units() {
+        let toml = "limits.egress_bytes_per_month = '1TB'\nadmission.fail_open = false\n\
+                    regions.a.networks.default.rate_bits_per_second = '20Mbit'";
+        assert_eq!(sample_rules(toml).unwrap().limits.egress_bytes_per_month, 1_000_000_000_000);
+    }
+
+    #[test]
     fn errors_name_the_field() {
         for (toml, expected) in [
             ("[tls]", "unknown field `tls`"),
@@ -159,7 +166,7 @@ mod tests {
             ("limits.pacing = false", "limits.pacing: cannot change while"),
             ("limits.queue_bytes_total = 9000000", "limits.queue_bytes_total: cannot change while"),
             ("nodes.other.limits.egress_billing_day = 40", "nodes.other.limits.egress_billing_day: 40 is out of range"),
-            ("admission.networks = [{ rate_bits_per_second = '1Mbit' }]", "rate_bits_per_second: expected a number"),
+            ("regions.a.networks.default.rate_bits_per_second = '1M'", "the unit could mean bits or bytes"),
             ("regions.fra.admission = {}", "unknown field `admission`"),
             ("regions.nyc.networks.acme.connections = 1", "regions.nyc.networks.acme: the policy's [admission] has no"),
             ("admission.networks = [{ name = 'a', allow_file = '/etc/keys' }]", "allow_file: the policy does not contain"),

@@ -59,7 +59,6 @@ impl Observation {
     pub(super) fn without_login(status: &Status) -> Self {
         let targets = status.probe_targets();
         let is_open = targets.iter().any(|target| target.node == status.own() && target.is_open);
-        // A peer that reports no `RelayFacts` runs an older release, which does not probe own ports.
         let has_prober = targets
             .iter()
             .any(|other| other.node != status.own() && other.is_connected && status.relay_facts_of(other.node).is_some());

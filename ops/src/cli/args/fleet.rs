@@ -36,8 +36,7 @@ pub(crate) enum ClusterCommand {
         /// Wait until this many nodes are discovered before forming the fleet.
         #[arg(long, value_name = "N", default_value_t = 0, value_parser = any_number::<u32>)]
         expect: u32,
-        /// Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes
-        /// support].
+        /// Start at this feature level [default: the highest that all nodes support].
         #[arg(long, value_name = "N", value_parser = number::<u32>(1..=1000))]
         feature_level: Option<u32>,
     },

@@ -8,8 +8,8 @@ const CONFIG: &str = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLo
 const PREPARE: &str = "sed -i 's/^/no-port-forwarding /' /etc/ssh/test_authorized_keys
     echo 'printf Welcome; echo Welcome >&2' >.bashrc
     useradd -m --password '*' admin; useradd -m --password '*' guest; echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin";
-/// Hides `machine here connect`, which release 0.3.0 lacks.
-const OLD_RELEASE: &str = "ln -s /bin/false /usr/local/bin/causeway";
+/// Hides `machine here connect`, which the host of a container lacks.
+const HIDE_CLI: &str = "ln -s /bin/false /usr/local/bin/causeway";
 const RESTART: &str = "/usr/bin/causeway machine here restart && /usr/bin/causeway cluster status --wait healthy=60s";
 
 #[test]
@@ -38,7 +38,7 @@ fn every_command_logs_in_once_and_needs_no_forwarding() -> anyhow::Result<()> {
             wait_for("the end of the remote commands", DEADLINE, is_idle).await
         };
 
-        for release in ["true", OLD_RELEASE] {
+        for release in ["true", HIDE_CLI] {
             server.run(release)?;
             for (options, code, part) in [
                 ("fra", 0, "home-1"),

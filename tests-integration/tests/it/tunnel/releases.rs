@@ -7,8 +7,6 @@ use super::*;
 async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<()> {
     let releases = [Programs::released().context("run `make upgrade-test`")?, Programs::get()?];
     let service = Service::start().await?;
-    // Release 0.1.0 has no invitations.
-    let has_invitations = Command::new(releases[0].causeway()).args(["tunnel", "--help"]).output().await?.status.success();
     let sets = format!(
         "tx3.listen=127.0.0.1:0 turbo.listen=127.0.0.1:0 turbo.services=['echo={}'] turbo.clients=['everybody'] \
          quicpipe.listen=127.0.0.1:0 quicpipe.allow_anonymous=true quicpipe.allow_private=true",
@@ -41,15 +39,13 @@ async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<
         succeeded(&finished(sender).await?)?;
         ensure!(std::fs::read(bob.home.join("file"))? == b"text", "the file differs");
 
-        if has_invitations {
-            alice.login(&invite(&cluster, "alice", Some(&node.listeners.derp)).await?).await?;
-            let (_exposed, address) = alice.start(&["expose", &service.address]).await?;
-            bob.reaches(&address).await?;
-            if listening != connecting {
-                differential::complete_or_reset(&alice, &bob).await?;
-            }
-            continues_after_an_upgrade(alice, bob, &service, &address).await?;
+        alice.login(&invite(&cluster, "alice", Some(&node.listeners.derp)).await?).await?;
+        let (_exposed, address) = alice.start(&["expose", &service.address]).await?;
+        bob.reaches(&address).await?;
+        if listening != connecting {
+            differential::complete_or_reset(&alice, &bob).await?;
         }
+        continues_after_an_upgrade(alice, bob, &service, &address).await?;
         cluster.finish(&["a-1"], &Expected::default()).await?;
     }
     Ok(())

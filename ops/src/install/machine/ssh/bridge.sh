@@ -13,7 +13,7 @@ if [ -z "$3$CAUSEWAY_SOCKET" ]; then
 fi;
 if causeway machine here connect --help </dev/null >/dev/null 2>&1; then
     set -- "$(command -v causeway)" machine here connect ${3:+"--socket=$3"};
-# Release 0.3.0 lacks that command, and so does the host of a container. Every Debian and Ubuntu has Perl.
+# The host of a container lacks that command. Every Debian and Ubuntu has Perl.
 elif perl -MSocket -e1 2>/dev/null; then
     set -- perl -MSocket -e '
         sub copy { my ($from, $to) = @_; select $to; $| = 1; print $data while sysread $from, $data, 65536 }
