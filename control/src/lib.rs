@@ -37,8 +37,6 @@
 //! An `async fn` is compiled again in each crate and codegen unit that awaits it. The large operations that many callers share
 //! therefore return boxed futures, and are never inlined.
 
-#![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
-
 // The layers, lowest first.
 pub mod presence;
 

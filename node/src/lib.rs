@@ -2,8 +2,6 @@
 //!
 //! To run a node inside your own program, start at [`embed`].
 
-#![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
-
 // The layers, lowest first. Each imports only from those before it.
 mod base;
 

@@ -49,12 +49,11 @@ pub mod internals {
     pub use crate::base::files::write_atomically;
     pub use crate::base::layout::FleetDir;
     pub use crate::base::values::Role;
-    pub use crate::install::derper::flags::{FLAGS, Kind};
+    pub use crate::install::derper::known::{FLAGS, Kind};
     pub use crate::install::ready;
     #[cfg(target_os = "linux")]
     pub use crate::{
-        install::host::{leash, process::Identity},
-        install::local::node::CAUSEWAYD_VARIABLE,
+        install::host::{leash, process::Identity, programs::CAUSEWAYD_VARIABLE},
         sandbox::dev::DERP_ONLY_VARIABLE,
     };
 }

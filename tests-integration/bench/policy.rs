@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use causeway_proto::key::{NodePrivate, NodePublic};
-use causeway_rpc::wire::v1::GetRaftStatusRequest;
+use causeway_rpc::v1::GetRaftStatusRequest;
 use causeway_tests_integration::client::TestClient;
 
 use crate::relay::fleet_with;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use causeway_rpc::wire::v1::{GetPresenceRequest, WatchPresenceRequest};
+use causeway_rpc::v1::{GetPresenceRequest, WatchPresenceRequest};
 
 use super::relay::{Door, fleet};
 use super::statistics::percentile;

@@ -11,8 +11,8 @@ use causeway_ops::internals::CAUSEWAYD_VARIABLE;
 use causeway_ops::internals::DERP_ONLY_VARIABLE;
 use causeway_ops::internals::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
-use causeway_rpc::wire::v1::{
+use causeway_rpc::v1::operator_client::OperatorClient;
+use causeway_rpc::v1::{
     CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, NodeSummary, PresenceEntry,
 };
 use tempfile::TempDir;

@@ -15,8 +15,8 @@ use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
 use causeway_proto::text::one_line;
 use causeway_proto::time::whole_us;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
 
 use crate::base::level::LEVEL_KNOWN;
 use crate::base::peers::ChannelUse;

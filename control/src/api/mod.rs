@@ -1,9 +1,9 @@
 //! The interface that the rest of the node uses: control plane startup, operator actions, status, the DERP map and metrics.
 
-pub mod admin;
+pub(crate) mod admin;
 pub(crate) mod derpmap;
-pub mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod newcomer;
 mod restart_marker;
 pub(crate) mod start;
-pub mod status;
+pub(crate) mod status;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::{BootId, Epoch, NodeId};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::future::BoxFuture;
 use rand::RngCore;
 use tokio::sync::watch;

@@ -12,8 +12,7 @@ use std::sync::Arc;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::presence::KeySpace;
-use causeway_proto::time::whole_ms;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use crate::base::discovery::NodeEntry;
 use crate::base::level::Feature;

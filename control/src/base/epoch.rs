@@ -12,7 +12,7 @@ use crate::base::durable::write_durably;
 
 /// How far a peer's view of this node's epoch may plausibly be ahead of the stored counter: the most starts that a restored
 /// backup can have missed.
-pub const EPOCH_AHEAD_MAX: u64 = 1 << 20;
+pub(crate) const EPOCH_AHEAD_MAX: u64 = 1 << 20;
 
 /// Why the epoch counter cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum EpochError {
 
 /// The counter on disk. Only the process that holds the data directory's lock may use it.
 #[derive(Debug)]
-pub struct EpochCounter {
+pub(crate) struct EpochCounter {
     path: PathBuf,
     epoch: Epoch,
     is_stored: bool,
@@ -71,7 +71,7 @@ impl EpochCounter {
     ///
     /// # Errors
     /// [`EpochError`], naming the file.
-    pub fn last(path: &Path) -> Result<Epoch, EpochError> {
+    pub(crate) fn last(path: &Path) -> Result<Epoch, EpochError> {
         match input::read_string(path) {
             Ok(text) => match text.trim().parse::<u64>() {
                 Ok(last) if last > 0 && last < u64::MAX / 2 => Ok(Epoch(last)),
@@ -84,7 +84,7 @@ impl EpochCounter {
 
     /// This process's epoch.
     #[must_use]
-    pub const fn epoch(&self) -> Epoch {
+    pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
@@ -95,7 +95,7 @@ impl EpochCounter {
     ///
     /// # Errors
     /// [`EpochError::Io`], naming the file. The epoch is then raised in memory only.
-    pub fn pass(&mut self, highest_seen: Epoch) -> Result<(), EpochError> {
+    pub(crate) fn pass(&mut self, highest_seen: Epoch) -> Result<(), EpochError> {
         if highest_seen < self.epoch {
             return Ok(());
         }

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use parking_lot::Mutex;
 
 /// The level of a node that advertises none.
-pub const LEVEL_FIRST: u32 = 1;
+pub(crate) const LEVEL_FIRST: u32 = 1;
 
 /// The highest level that this release supports.
-pub const LEVEL_KNOWN: u32 = 7;
+pub(crate) const LEVEL_KNOWN: u32 = 7;
 
 /// A feature that a fleet may use only once all its nodes support it. A feature's level never changes, and no feature is added to
 /// a level that has been released.
@@ -98,7 +98,7 @@ pub(crate) fn level_told(feature_level: u32) -> u32 {
 
 /// The feature levels of the nodes whose watch stream is live here. The watch followers update it.
 #[derive(Debug, Default)]
-pub struct HeardLevels(Mutex<BTreeMap<NodeId, u32>>);
+pub(crate) struct HeardLevels(Mutex<BTreeMap<NodeId, u32>>);
 
 impl HeardLevels {
     pub(crate) fn heard(&self, node: NodeId, feature_level: u32) {

@@ -1,13 +1,13 @@
 //! The lowest layer of the control plane: configuration, durable files, node identity, discovery and channels to other nodes.
 
-pub mod config;
+pub(crate) mod config;
 pub mod discovery;
 pub(crate) mod durable;
-pub mod epoch;
+pub(crate) mod epoch;
 pub mod identity;
 pub(crate) mod level;
 pub mod mesh_server;
-pub mod peers;
+pub(crate) mod peers;
 pub(crate) mod platform;
 pub(crate) mod refusals;
 pub(crate) mod reports;

@@ -34,7 +34,7 @@ pub(crate) const STREAM_WINDOW: u32 = 8 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// Maximum size of a gRPC message between nodes. It fits a command with all the claims that a node may hold. Raft snapshots are
 /// sent in pieces.
-pub const MESSAGE_SIZE_MAX: usize = 12 << 20;
+pub(crate) const MESSAGE_SIZE_MAX: usize = 12 << 20;
 
 const _: () = assert!(CLAIMS_PER_OWNER_MAX * PACKED_OP_LEN + (64 << 10) <= MESSAGE_SIZE_MAX);
 
@@ -146,7 +146,7 @@ impl PeerChannels {
 
     /// A channel to whichever node of the fleet answers at `addr` (a seed).
     #[must_use]
-    pub fn seed_channel(&self, addr: &str) -> PeerChannel {
+    pub(crate) fn seed_channel(&self, addr: &str) -> PeerChannel {
         self.connect_lazily(addr.to_owned(), None, ChannelUse::Fleet)
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::{peer, v1};
+use causeway_rpc::v1;
+use causeway_rpc::wire::peer;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -3,10 +3,10 @@
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, TUNNELS_ITEM, item_purpose};
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::backup::{Exported, Item, Records, Restoration};
 use causeway_rpc::wire::policy::{Content, Draft, Missing};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
 use prost::Message;
 use zeroize::Zeroizing;
 

@@ -9,12 +9,12 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::audit;
 use causeway_rpc::not_applied::is_not_applied;
 use causeway_rpc::policy::REPLICATION_TIMEOUT;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use causeway_rpc::wire::backup::Restoration;
 use causeway_rpc::wire::policy::Draft;
 use causeway_rpc::wire::tokens::TokenChange;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use futures::future::BoxFuture;
 use tonic::Code;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use futures::future::BoxFuture;
 
 use super::{Fleet, PROPOSE_TIMEOUT};

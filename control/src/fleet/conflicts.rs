@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// The ID and code of a node's region.
 fn region(record: &v1::NodeRecord) -> Option<(RegionId, &str)> {

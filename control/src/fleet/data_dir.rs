@@ -117,7 +117,7 @@ impl DataDirError {
 
 /// A locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
-pub struct DataDir {
+pub(crate) struct DataDir {
     path: PathBuf,
     _lock: File,
 }
@@ -127,7 +127,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError`], naming the directory.
-    pub fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
+    pub(crate) fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
         for dir in [path.to_owned(), path.join("identity"), path.join("raft")] {
             // Ignore the error if the node already has an identity key, so that it can start on a disk that refuses writes.
             if let Err(error) = make_dir(&dir)
@@ -181,7 +181,7 @@ impl DataDir {
 
     /// Where the identity key is kept.
     #[must_use]
-    pub fn node_key_file(&self) -> PathBuf {
+    pub(crate) fn node_key_file(&self) -> PathBuf {
         self.path.join(NODE_KEY_FILE)
     }
 
@@ -221,19 +221,19 @@ impl DataDir {
 
     /// Where the epoch counter is kept.
     #[must_use]
-    pub fn epoch_file(&self) -> PathBuf {
+    pub(crate) fn epoch_file(&self) -> PathBuf {
         self.path.join(Epoch::FILE)
     }
 
     /// Where the last DERP map is kept.
     #[must_use]
-    pub fn derp_map_file(&self) -> PathBuf {
+    pub(crate) fn derp_map_file(&self) -> PathBuf {
         self.path.join("derpmap.json")
     }
 
     /// The directory of a Raft group's log and snapshots.
     #[must_use]
-    pub fn raft_dir(&self, group: u32) -> PathBuf {
+    pub(crate) fn raft_dir(&self, group: u32) -> PathBuf {
         raft_dir(&self.path, group)
     }
 }

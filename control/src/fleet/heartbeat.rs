@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::{Epoch, NodeId};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

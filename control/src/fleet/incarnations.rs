@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_rpc::convert;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use parking_lot::Mutex;
 use tonic::Status;
 

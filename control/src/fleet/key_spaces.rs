@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::quorum::Tally;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::{CALL_TIMEOUT, Fleet, PROPOSE_TIMEOUT, within};
 use crate::base::peers::ChannelUse;

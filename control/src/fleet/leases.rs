@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use causeway_proto::id::NodeId;
 use causeway_proto::text::one_line;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::change::Proposed;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -7,10 +7,10 @@ pub(crate) mod change;
 mod checked;
 pub(crate) mod clocks;
 pub(crate) mod conflicts;
-pub mod data_dir;
+pub(crate) mod data_dir;
 pub(crate) mod directory;
 mod encounter;
-pub mod error;
+pub(crate) mod error;
 mod evidence;
 mod fatal;
 mod first_contact;
@@ -46,9 +46,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
+use causeway_rpc::v1;
+use causeway_rpc::v1::fleet_client::FleetClient;
 use causeway_rpc::wire::peer::peer_client::PeerClient;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::fleet_client::FleetClient;
 use tonic::Status;
 
 pub(crate) use bootstrap::{choose_voters, init_cluster, keep_standalone_formed};

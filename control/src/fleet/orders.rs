@@ -14,11 +14,11 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_us;
 use causeway_proto::tx3::CertDigest;
 use causeway_rpc::order::NOT_AUTHORISED;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::v1::order::Wish;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use causeway_rpc::wire::tunnels::{TunnelOrder, tunnel_change};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
-use causeway_rpc::wire::v1::order::Wish;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use prost::Message;
 use sha2::{Digest, Sha256};
 

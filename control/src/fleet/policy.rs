@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use causeway_rpc::policy::{EMBEDDED, check_len};
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use causeway_rpc::wire::policy::{Content, Draft, File, Revision};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use zeroize::Zeroizing;

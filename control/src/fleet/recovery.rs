@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
 use causeway_rpc::wire::peer::Progress;
-use causeway_rpc::wire::v1;
 
 use super::leases::SILENCE_MAX;
 use super::{Fleet, now};

@@ -4,9 +4,9 @@
 //! `join` removes no node.
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command;
 use causeway_rpc::wire::tokens::Use;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command;
 
 use super::Fleet;
 use super::change::Proposed;

@@ -8,8 +8,8 @@ use causeway_proto::id::NodeId;
 use causeway_proto::presence::PACKED_OP_LEN;
 use causeway_rpc::convert;
 use causeway_rpc::not_applied::not_applied;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
+use causeway_rpc::v1;
+use causeway_rpc::v1::fleet_server::{Fleet as FleetApi, FleetServer};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};

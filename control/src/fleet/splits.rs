@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use parking_lot::Mutex;
 
 use super::encounter::{Action, Presented, Standing};

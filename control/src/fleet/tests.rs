@@ -32,7 +32,7 @@ use causeway_proto::checks::Code;
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::key::MeshKey;
 use causeway_proto::presence::{ClaimKey, KeySpace};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;

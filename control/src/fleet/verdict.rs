@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::{self, Availability, Proof};
+use causeway_rpc::v1::{self, Availability, Proof};
 
 pub use moved::readdress_step;
 pub(crate) use probes::Observation;

@@ -11,11 +11,11 @@ use causeway_proto::presence::LogOp;
 ///
 /// The leader also keeps timestamps beyond this limit out of Raft, because nodes of releases before 0.3.0 would advance their
 /// clocks to them.
-pub const AHEAD_MAX_US: u64 = 3_600_000_000;
+pub(crate) const AHEAD_MAX_US: u64 = 3_600_000_000;
 /// If one of a peer's claims is further ahead of the local wall clock than this, its claims are not even used for routing.
 const PLAUSIBLE_MAX_US: u64 = 365 * 24 * AHEAD_MAX_US;
 /// The local clock is corrected if it differs from the median of all clocks by more than this.
-pub const STEP_MAX_US: i64 = 5_000_000;
+pub(crate) const STEP_MAX_US: i64 = 5_000_000;
 /// Maximum number of peers whose clock offsets are tracked.
 const PEERS_MAX: usize = super::OWNERS_MAX;
 
@@ -52,7 +52,7 @@ impl HybridClock {
 
     /// Returns a timestamp that is greater than every earlier one, assigned or observed, and greater than the corrected wall time
     /// `now_us`.
-    pub fn mint(&self, now_us: u64) -> u64 {
+    pub(crate) fn mint(&self, now_us: u64) -> u64 {
         let now_us = self.corrected(now_us);
         let next = |highest: u64| now_us.max(highest).saturating_add(1);
         let previous = self.highest_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |highest| Some(next(highest)));
@@ -67,19 +67,19 @@ impl HybridClock {
 
     /// Sets the offset that is added to the local wall clock, and returns the previous one. It is 0 unless the local clock
     /// disagrees with the peers.
-    pub fn set_correction_us(&self, correction_us: i64) -> i64 {
+    pub(crate) fn set_correction_us(&self, correction_us: i64) -> i64 {
         self.correction_us.swap(correction_us, Ordering::Relaxed)
     }
 
     /// The local wall time `now_us` with the correction applied, as used for ranks and by [`Self::too_far_ahead`].
     #[must_use]
-    pub fn corrected(&self, now_us: u64) -> u64 {
+    pub(crate) fn corrected(&self, now_us: u64) -> u64 {
         now_us.saturating_add_signed(self.correction_us.load(Ordering::Relaxed))
     }
 
     /// Whether any of `ops` is more than 1 h ahead of the local wall time `now_us`. The leader rejects such a batch.
     #[must_use]
-    pub fn too_far_ahead<'a>(&self, ops: impl IntoIterator<Item = &'a LogOp>, now_us: u64) -> bool {
+    pub(crate) fn too_far_ahead<'a>(&self, ops: impl IntoIterator<Item = &'a LogOp>, now_us: u64) -> bool {
         let limit = self.corrected(now_us).saturating_add(AHEAD_MAX_US);
         ops.into_iter().any(|op| op.clock_us() > limit)
     }
@@ -119,7 +119,7 @@ impl PeerClocks {
     ///
     /// Counting the local clock keeps a single faulty peer from shifting a fleet of two.
     #[must_use]
-    pub fn median_offset_us(&self) -> i64 {
+    pub(crate) fn median_offset_us(&self) -> i64 {
         let mut offsets: Vec<i64> = self.offsets_us.values().copied().chain([0]).collect();
         offsets.sort_unstable();
         // Of two middle values, choose the smaller correction.
@@ -129,7 +129,7 @@ impl PeerClocks {
 
     /// The offset to add to the local clock: the median if it exceeds 5 s, otherwise 0.
     #[must_use]
-    pub fn correction_us(&self) -> i64 {
+    pub(crate) fn correction_us(&self) -> i64 {
         let median = self.median_offset_us();
         if median.abs() > STEP_MAX_US { median } else { 0 }
     }

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use causeway_proto::key::NodePublic;
 
 /// How long two home claims must overlap before the alarm is raised.
-pub const CLONE_ALARM_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const CLONE_ALARM_AFTER: Duration = Duration::from_secs(30);
 /// Maximum number of keys tracked: as many as a node may claim.
-pub const SUSPECTS_MAX: usize = super::CLIENTS_PER_OWNER_MAX;
+pub(crate) const SUSPECTS_MAX: usize = super::CLIENTS_PER_OWNER_MAX;
 
 /// A change in the alarm state of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

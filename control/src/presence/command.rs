@@ -86,7 +86,7 @@ pub enum DecodeCommandError {
 }
 
 /// Maximum number of operations in a command. Each key space is also limited to [`claims_max`].
-pub const COMMAND_OPS_MAX: usize = CLAIMS_PER_OWNER_MAX;
+pub(crate) const COMMAND_OPS_MAX: usize = CLAIMS_PER_OWNER_MAX;
 
 const KIND_APPLY: u8 = 1;
 const KIND_RESET: u8 = 2;

@@ -14,11 +14,11 @@ use super::command::Command;
 use super::table::TableOwner;
 
 /// How often nodes send a heartbeat to the leader.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// A node is fenced after this long without a heartbeat.
-pub const SILENCE_MAX: Duration = Duration::from_secs(6);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// A fenced node's claims are deleted after this long.
-pub const DROP_AFTER: Duration = Duration::from_secs(600);
+pub(crate) const DROP_AFTER: Duration = Duration::from_secs(600);
 /// A proposal is retried if it has not taken effect after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

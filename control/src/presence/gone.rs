@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use causeway_proto::key::NodePublic;
 
 /// Mean delay between the end of a key's last valid claim and PeerGone.
-pub const LINGER: Duration = Duration::from_secs(2);
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 /// Maximum number of pending timers. Further keys are reported immediately.
-pub const PENDING_MAX: usize = 65_536;
+pub(crate) const PENDING_MAX: usize = 65_536;
 
 /// The pending PeerGone timer of each key that has lost its last valid claim. Performs no I/O.
 #[derive(Debug, Default)]

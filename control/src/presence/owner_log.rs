@@ -22,7 +22,7 @@ use super::view::PresenceView;
 
 /// The number of operations kept for readers that resume. They take 1.8 MB, and cover 16 s at the sustained limit of 2,000 per
 /// second (`threat-model.md` section 4.4).
-pub const RING_OPS_MAX: usize = 32_768;
+pub(crate) const RING_OPS_MAX: usize = 32_768;
 /// Bytes of the log that the local view reads at a time.
 const VIEW_READ_MAX: usize = 64 << 10;
 
@@ -179,7 +179,7 @@ impl OwnerLog {
 
     /// Whether a protocol is waiting for [`Self::allow_all_spaces`].
     #[must_use]
-    pub fn wants_all_spaces(&self) -> bool {
+    pub(crate) fn wants_all_spaces(&self) -> bool {
         self.inner.all_spaces_wanted.load(Ordering::Relaxed) && !self.inner.all_spaces.load(Ordering::Relaxed)
     }
 

@@ -19,7 +19,8 @@ use super::log_identity::LogIdentity;
 use super::spaces::PerSpace;
 
 pub use outcome::{Applied, Outcome, Refusal, TableEvent};
-pub use snapshot::{BLOCK_SIZE_MAX, TableSnapshot};
+pub(crate) use snapshot::BLOCK_SIZE_MAX;
+pub use snapshot::TableSnapshot;
 
 /// The number of leading key bits that select a shard. A shard holds about 12 KB at 10^6 claims, and 120 KB at 10^7.
 const SHARD_BITS: u32 = 12;

@@ -48,7 +48,7 @@ use return_routes::ReturnRoutes;
 use writer::Writer;
 
 /// How many event batches a subscriber may lag. Beyond that, it must look up its keys again.
-pub const EVENT_BATCHES_MAX: usize = 1024;
+pub(crate) const EVENT_BATCHES_MAX: usize = 1024;
 
 /// The known position in an owner's log, from which a follower resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -210,7 +210,7 @@ impl PresenceView {
 
     /// The live peers that report `node` as reachable, and so can forward packets to it. Sorted by node id.
     #[must_use]
-    pub fn heard_by(&self, node: NodeId) -> Vec<NodeId> {
+    pub(crate) fn heard_by(&self, node: NodeId) -> Vec<NodeId> {
         let owners = self.owners.load();
         let hears = owners.iter().filter(|peer| peer.hears.binary_search(&node).is_ok());
         let mut peers: Vec<NodeId> = hears.map(|peer| peer.node).collect();
@@ -232,7 +232,7 @@ impl PresenceView {
 
     /// Set once a higher epoch of this node is known. The process must then stop.
     #[must_use]
-    pub fn superseded(&self) -> watch::Receiver<Option<Epoch>> {
+    pub(crate) fn superseded(&self) -> watch::Receiver<Option<Epoch>> {
         self.superseded.subscribe()
     }
 

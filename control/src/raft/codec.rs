@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_rpc::MalformedMessage;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use openraft::{EmptyNode, EntryPayload};
 
 use super::types::{Command, Entry, LeaderId, LogId, Membership, Payload, StoredMembership, Vote};

@@ -3,8 +3,8 @@
 //! calls. New rules are checked by the leader, in `fleet/checked.rs`.
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 
 use super::fleet_state::{FleetState, check_record};
 use super::map_settings;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 
 use super::map_state::MapState;
 use super::policy_state::PolicyState;

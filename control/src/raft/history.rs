@@ -9,8 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
 use causeway_rpc::wire::peer::{self, History, StoredHistory};
-use causeway_rpc::wire::v1;
 use causeway_secret_file::input;
 use openraft::EntryPayload;
 use prost::Message;

@@ -1,7 +1,7 @@
 //! Validates the DERP map settings of an operator. Every error names the field as it appears in the settings file.
 
 use causeway_proto::derpmap::REGION_ID_MAX;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// Maximum number of regions in the settings.
 const REGIONS_MAX: usize = 1024;

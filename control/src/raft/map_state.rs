@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// Maximum number of empty regions that stay in the map. Any further region is removed at once.
 pub(crate) const RETIRED_REGIONS_MAX: usize = 64;

@@ -29,8 +29,8 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKind, KeySpace};
 use causeway_proto::time::whole_ms;
+use causeway_rpc::v1;
 use causeway_rpc::wire::peer::{self, History};
-use causeway_rpc::wire::v1;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
@@ -41,9 +41,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use group::Group;
-pub use log::LogError;
+pub(crate) use log::LogError;
 pub(crate) use outage::IF_NO_LOG_IS_LEFT;
-pub use snapshot::SnapshotError;
+pub(crate) use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
 
 use crate::base::config::RaftProfile;

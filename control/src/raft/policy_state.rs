@@ -3,7 +3,7 @@
 //! A revision arrives in parts, so that no log entry holds up the others for long. It is encrypted with a key of its own, which is
 //! one of the fleet's secrets: a mesh key rotation reseals only that key.
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// The kind of the secrets that decrypt revisions.
 pub(crate) const KEY_KIND: &str = "policy";

@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_server::{Raft as RaftApi, RaftServer};
 use causeway_rpc::wire::peer::History;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_server::{Raft as RaftApi, RaftServer};
 use causeway_rpc::{MalformedMessage, convert};
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest};

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
 use causeway_rpc::wire::peer::History;
-use causeway_rpc::wire::v1;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use causeway_proto::id::{BootId, Epoch};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use openraft::{Config, ConfigError, EmptyNode, SnapshotPolicy, StepDownPolicy};
 use prost::Message;
 

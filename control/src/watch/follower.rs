@@ -10,10 +10,10 @@ use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{LogOp, PACKED_OP_LEN, UnpackError};
 use causeway_proto::token_bucket::{Rate, TokenBucket};
 use causeway_rpc::convert;
+use causeway_rpc::v1;
+use causeway_rpc::v1::watch_client::WatchClient;
+use causeway_rpc::v1::watch_message::Message;
 use causeway_rpc::wire::peer::Report;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::watch_client::WatchClient;
-use causeway_rpc::wire::v1::watch_message::Message;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ const OPS_RATE: Rate = Rate { per_second: 2_000, burst: 20_000 };
 const REDIAL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Provides followers with connections.
-pub trait ChannelSource: Send + Sync + 'static {
+pub(crate) trait ChannelSource: Send + Sync + 'static {
     /// Returns a channel whose server is authenticated as `node`.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl ChannelSource for PeerChannels {
 }
 
 /// Follows the owner logs of peers, with one [`Follower::run`] task for each.
-pub struct Follower {
+pub(crate) struct Follower {
     view: Arc<PresenceView>,
     usability: Arc<UsabilityBoard>,
     channels: Arc<dyn ChannelSource>,
@@ -141,7 +141,7 @@ struct Stream {
 impl Follower {
     /// Creates a follower that dials peers through `channels`, and applies their messages to `view` and `usability`.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         view: Arc<PresenceView>,
         usability: Arc<UsabilityBoard>,
         channels: Arc<dyn ChannelSource>,
@@ -162,7 +162,7 @@ impl Follower {
 
     /// Records the feature level of each live peer in `levels`.
     #[must_use]
-    pub fn with_levels(self, levels: Arc<HeardLevels>) -> Self {
+    pub(crate) fn with_levels(self, levels: Arc<HeardLevels>) -> Self {
         Self { levels, ..self }
     }
 
@@ -178,7 +178,7 @@ impl Follower {
     }
 
     /// Follows `peer` until `cancel` fires. `wake` skips the backoff, for example after the peer's address has changed.
-    pub async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
         let mut task = Task { follower: &self, peer, live: None, last_epoch: None, backoff: REDIAL };
         // Cancel safe: each message is applied to the view before the next await.
         cancel.run_until_cancelled(task.follow(&wake)).await;

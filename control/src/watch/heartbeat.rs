@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::WatchHeartbeat;
 use causeway_rpc::wire::peer::Report;
-use causeway_rpc::wire::v1::WatchHeartbeat;
 use prost::{DecodeError, Message};
 use tokio::time::Instant;
 

@@ -40,7 +40,7 @@ struct Refused {
 
 /// The counters and gauges of watch streams, shared by the service and the followers.
 #[derive(Debug, Clone, Default)]
-pub struct WatchMetrics {
+pub(crate) struct WatchMetrics {
     pub(super) streams_served: Gauge,
     pub(super) streams_live: Gauge,
     pub(super) snapshots_sent: Counter,
@@ -57,7 +57,7 @@ pub struct WatchMetrics {
 
 impl WatchMetrics {
     /// Registers all metrics with the prefix `causeway_watch_`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("causeway_watch");
         registry.register("streams_served", "Watch streams to peers that are open", self.streams_served.clone());
         registry.register("streams_live", "Peers whose watch stream is live here", self.streams_live.clone());
@@ -86,7 +86,7 @@ impl WatchMetrics {
     /// The number of rejections for this reason.
     #[must_use]
     #[cfg(test)]
-    pub fn refused(&self, reason: RefusedReason) -> u64 {
+    pub(crate) fn refused(&self, reason: RefusedReason) -> u64 {
         self.refused.get_or_create(&Refused { reason: reason.into() }).get()
     }
 }

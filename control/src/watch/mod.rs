@@ -13,26 +13,26 @@ mod service;
 #[cfg(test)]
 mod tests;
 
-pub use follower::Follower;
+pub(crate) use follower::Follower;
 pub(crate) use follower::OpsBucket;
-pub use metrics::{RefusedReason, WatchMetrics};
-pub use service::WatchService;
+pub(crate) use metrics::{RefusedReason, WatchMetrics};
+pub(crate) use service::WatchService;
 
 use std::time::{Duration, SystemTime};
 
 /// Maximum interval between heartbeats on a watch stream.
-pub const WATCH_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const WATCH_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A stream is late after this long without a message. Other nodes' claims on the same keys are then preferred.
-pub const WATCH_LATE_AFTER: Duration = Duration::from_millis(1_500);
+pub(crate) const WATCH_LATE_AFTER: Duration = Duration::from_millis(1_500);
 /// A stream stops being live after this long without a message.
-pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(crate) const WATCH_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Maximum size of the packed operations in one message.
-pub const WATCH_OPS_BYTES_MAX: usize = 1 << 20;
+pub(crate) const WATCH_OPS_BYTES_MAX: usize = 1 << 20;
 /// Maximum message size in either direction: the operations and their envelope.
-pub const WATCH_MESSAGE_SIZE_MAX: usize = WATCH_OPS_BYTES_MAX + (64 << 10);
+pub(crate) const WATCH_MESSAGE_SIZE_MAX: usize = WATCH_OPS_BYTES_MAX + (64 << 10);
 
 /// Converts wall-clock time to microseconds since the Unix epoch, the unit of the timestamps that rank claims.
 #[must_use]
-pub fn micros(time: SystemTime) -> u64 {
+pub(crate) fn micros(time: SystemTime) -> u64 {
     causeway_proto::time::unix_us(time)
 }

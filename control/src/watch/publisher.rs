@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{PACKED_OP_LEN, pack_log};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::watch_message::Message;
+use causeway_rpc::v1;
+use causeway_rpc::v1::watch_message::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

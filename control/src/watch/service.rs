@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_rpc::convert;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::watch_server::{Watch, WatchServer};
+use causeway_rpc::v1;
+use causeway_rpc::v1::watch_server::{Watch, WatchServer};
 use futures::Stream;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +25,7 @@ use crate::presence::{OWNERS_MAX, OwnerLog, PresenceView};
 
 /// Serves this node's owner log to its peers.
 #[derive(Clone)]
-pub struct WatchService {
+pub(crate) struct WatchService {
     inner: Arc<Inner>,
 }
 

@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime};
 use causeway_proto::id::{BootId, Epoch, NodeId, RegionId};
 use causeway_proto::key::MeshKey;
 use causeway_proto::presence::{ClaimKey, KeySpace, LogOp};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::watch_client::WatchClient;
-use causeway_rpc::wire::v1::watch_message::Message;
+use causeway_rpc::v1;
+use causeway_rpc::v1::watch_client::WatchClient;
+use causeway_rpc::v1::watch_message::Message;
 use std::sync::{Arc, LazyLock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
@@ -464,7 +464,7 @@ fn publisher_of(log: &OwnerLog, view: &PresenceView, cursor: Cursor) -> publishe
         view.live_nodes(),
         &USABILITY,
         clock,
-        crate::base::ticker::Ticker::new(),
+        Ticker::new(),
         WatchMetrics::default(),
         CancellationToken::new(),
         cursor,

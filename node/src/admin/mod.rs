@@ -5,7 +5,7 @@ pub(crate) mod fanout;
 pub(crate) mod invitations;
 pub(crate) mod links;
 pub(crate) mod monitor;
-pub mod operator;
+pub(crate) mod operator;
 pub(crate) mod policy;
 pub(crate) mod prober;
 mod replication;

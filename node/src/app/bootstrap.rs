@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_control::Handles;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// How long one attempt waits for the other nodes.
 const ATTEMPT_MS: u64 = 10_000;

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::Parser;
 
 /// Exit code of a clean shutdown.
-pub const EXIT_OK: u8 = 0;
+pub(crate) const EXIT_OK: u8 = 0;
 /// Exit code when the node failed at start or while running.
-pub const EXIT_FAILED: u8 = 1;
+pub(crate) const EXIT_FAILED: u8 = 1;
 /// Exit code of a bad command line or configuration.
-pub const EXIT_USAGE: u8 = 2;
+pub(crate) const EXIT_USAGE: u8 = 2;
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -19,7 +19,7 @@ use causeway_client::probe::is_own_address;
 use causeway_control::{Admin, Handles, NodeSet, Status, derp_map_entry, set_derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::Node;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use tokio::sync::watch;

@@ -36,10 +36,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const WARNINGS_MAX: usize = 64;
 
 /// The label of this port in metrics.
-pub const LABEL: &str = crate::server::listener::MESH;
+pub(crate) const LABEL: &str = crate::server::listener::MESH;
 
 /// The dependencies of a [`MeshPort`].
-pub struct MeshPortParts {
+pub(crate) struct MeshPortParts {
     /// The configuration for mutual TLS.
     pub tls: Arc<MeshTls>,
     /// The gRPC services of the control plane and of the node.
@@ -65,7 +65,7 @@ impl std::fmt::Debug for MeshPortParts {
 }
 
 /// The port that other nodes connect to.
-pub struct MeshPort {
+pub(crate) struct MeshPort {
     parts: MeshPortParts,
     spoken: Vec<Alpn>,
     handshakes: Arc<Semaphore>,
@@ -83,7 +83,7 @@ impl MeshPort {
     ///
     /// # Errors
     /// A handler for gRPC is already registered.
-    pub(super) fn open(mut parts: MeshPortParts, hurry: CancellationToken) -> Result<Arc<Self>, ProtocolError> {
+    pub(crate) fn open(mut parts: MeshPortParts, hurry: CancellationToken) -> Result<Arc<Self>, ProtocolError> {
         let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
         let (tasks, control, metrics) = (parts.tasks.clone(), parts.control.clone(), parts.metrics.clone());
         parts.protocols.add_connections(Alpn::GRPC, move |stream, peer| {
@@ -112,7 +112,7 @@ impl MeshPort {
     }
 
     /// Serves an accepted socket.
-    pub fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
+    pub(crate) fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
         let Ok(turn) = Arc::clone(&self.handshakes).try_acquire_owned() else {
             return self.parts.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use causeway_control::{Config as ControlConfig, Deps, Tracing};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::listeners::Bound;
 use super::mesh_port;

@@ -32,7 +32,7 @@ section! {
 
 /// A region as the DERP map names it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Region {
+pub(crate) struct Region {
     /// Positive, at most 2^53 - 1.
     pub id: RegionId,
     /// Short code.

@@ -4,7 +4,7 @@
 mod choices;
 mod environment;
 #[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzz;
+pub(crate) mod fuzz;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -25,8 +25,9 @@ use crate::ingress;
 use crate::server::certificates::config::{AcmeChallenge, Tls};
 use crate::server::{admission, certificates, http, listener};
 
-pub use environment::environment_overrides;
-pub use source::Source;
+pub(crate) use environment::environment_overrides;
+pub(crate) use source::Source;
+pub(crate) use source::changed_fields;
 pub(super) use source::restart_keys;
 
 /// Declares the struct for the file and the one for the validated configuration, with one line per section.
@@ -42,7 +43,7 @@ macro_rules! sections {
 
         /// A valid configuration. Secrets are loaded and redacted in `Debug`.
         #[derive(Debug, Clone)]
-        pub struct Config {
+        pub(crate) struct Config {
             /// The top-level fields.
             pub node: Node,
             /// The addresses of all listeners.
@@ -122,7 +123,7 @@ sections! {
 
 /// The top-level fields of the configuration.
 #[derive(Debug, Clone)]
-pub struct Node {
+pub(crate) struct Node {
     /// Unique in the fleet.
     pub name: String,
     /// Where the node keeps its identity, epoch and Raft log.
@@ -221,7 +222,7 @@ impl FileConfig {
     ///
     /// # Errors
     /// A value cannot be represented in JSON, such as an infinite number.
-    pub fn to_line(&self) -> Result<String, serde_json::Error> {
+    pub(crate) fn to_line(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string(&self.redacted())
     }
 }
@@ -251,7 +252,7 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`] with all problems found.
-    pub fn validate(path: &Path, file: &FileConfig) -> Result<Self, ConfigError> {
+    pub(crate) fn validate(path: &Path, file: &FileConfig) -> Result<Self, ConfigError> {
         Self::validate_with(Files::Here, path, file)
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use causeway_control::{Handles, Published};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

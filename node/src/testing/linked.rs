@@ -9,7 +9,7 @@ use causeway_control::{Alpn, MeshKeys, MeshTls, NodeEntry, NodeSet};
 use causeway_proto::enrolment::Incarnation;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -90,7 +90,7 @@ impl LinkedNode {
         add(&mut protocols);
         let enrolment = EnrolmentResponder::new("linked", Incarnation::default(), MeshKeys::new(mesh_key.clone(), None));
         let enrolment = enrolment.expect("a certificate of the moment");
-        let port = MeshPort::open(MeshPortParts {
+        let parts = MeshPortParts {
             tls: Arc::clone(&tls),
             routes: Routes::default(),
             protocols,
@@ -99,7 +99,8 @@ impl LinkedNode {
             packet: here.clone(),
             tasks: tasks.clone(),
             metrics: metrics.clone(),
-        });
+        };
+        let port = MeshPort::open(parts, tokio_util::sync::CancellationToken::new());
         let port = port.expect("nobody else takes gRPC");
         let listener = Listener::bind("mesh.listen", SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port is free");
         let addr = listener.local_addr();

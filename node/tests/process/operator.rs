@@ -6,8 +6,8 @@ mod limits;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::v1;
+use causeway_rpc::v1::operator_client::OperatorClient;
 use causeway_test_support::own_loopback;
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;

@@ -132,7 +132,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
 ///
 /// # Errors
 /// If the file cannot be read or has no certificate. The error names the file.
-pub fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> {
+pub(crate) fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> {
     Ok(text::read_pem(file, "a certificate")?.swap_remove(0))
 }
 
@@ -140,7 +140,7 @@ pub fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> 
 ///
 /// # Errors
 /// If the file cannot be read or has no unencrypted private key. The error names the file.
-pub fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
+pub(crate) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     Ok(text::read_pem(file, "an unencrypted private key")?.swap_remove(0))
 }
 
@@ -148,7 +148,7 @@ pub fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 ///
 /// # Errors
 /// If the file cannot be written, or already exists, since overwriting a key would lose it.
-pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
     write_new(file, text, 0o600)
 }
 
@@ -156,7 +156,7 @@ pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the file cannot be written, or already exists.
-pub fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
     write_new(file, text, 0o644)
 }
 

@@ -72,7 +72,7 @@ struct Unauthorised(String);
 
 /// Returns the innermost cause of an error. The outer layers of a gRPC error say only "transport error".
 #[must_use]
-pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+pub(crate) fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error)
 }
 
@@ -103,7 +103,7 @@ impl Failure {
     /// The error for a connection that closed before the answer. Either the node exited, or it refused the client
     /// certificate, which in TLS 1.3 happens after the client has finished its handshake.
     #[must_use]
-    pub fn broken_connection(error: &(dyn Error + 'static)) -> Self {
+    pub(crate) fn broken_connection(error: &(dyn Error + 'static)) -> Self {
         // The node's TLS alert is lost if the connection is reset first, so mention the likely cause.
         let hint = "with --endpoint, this also happens if the node refuses the certificate";
         Self::Unreachable(format!("connection lost ({hint}): {}", innermost(error)))

@@ -10,7 +10,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 ///
 /// # Errors
 /// If the directory cannot be created. The error names it.
-pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn make_private_dir(path: &Path) -> anyhow::Result<()> {
     causeway_secret_file::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file cannot be removed. The error names it.
-pub fn remove_file(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_file(path: &Path) -> anyhow::Result<()> {
     check_removed(path, fs::remove_file(path))
 }
 
@@ -40,7 +40,7 @@ pub fn remove_file(path: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the directory cannot be removed. The error names it.
-pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_dir(path: &Path) -> anyhow::Result<()> {
     check_removed(path, fs::remove_dir_all(path))
 }
 
@@ -83,7 +83,7 @@ impl FileLock {
     ///
     /// # Errors
     /// If another process holds the lock, or the file cannot be opened. The error names the file.
-    pub fn try_now(path: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn try_now(path: &Path) -> anyhow::Result<Self> {
         let file = Self::open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Self(file)),

@@ -36,7 +36,7 @@ impl FleetDir {
 
     /// The next mesh key, during a rotation.
     #[must_use]
-    pub fn next_mesh_key(&self) -> PathBuf {
+    pub(crate) fn next_mesh_key(&self) -> PathBuf {
         self.0.join("mesh.key.next")
     }
 
@@ -54,13 +54,13 @@ impl FleetDir {
 
     /// Private key of that CA.
     #[must_use]
-    pub fn ca_key(&self) -> PathBuf {
+    pub(crate) fn ca_key(&self) -> PathBuf {
         self.0.join("ca-key.pem")
     }
 
     /// Certificate of the fleet CA, derived from the mesh key by the nodes; operators pin it.
     #[must_use]
-    pub fn fleet_ca(&self) -> PathBuf {
+    pub(crate) fn fleet_ca(&self) -> PathBuf {
         self.0.join("fleet-ca.pem")
     }
 
@@ -95,13 +95,13 @@ impl FleetDir {
 
     /// The options with which `causeway dev` was started.
     #[must_use]
-    pub fn dev_state(&self) -> PathBuf {
+    pub(crate) fn dev_state(&self) -> PathBuf {
         self.0.join("dev.json")
     }
 
     /// The files of the fleet that are not in a node's directory.
     #[must_use]
-    pub fn own_files(&self) -> Vec<PathBuf> {
+    pub(crate) fn own_files(&self) -> Vec<PathBuf> {
         vec![
             self.mesh_key(),
             self.next_mesh_key(),
@@ -161,7 +161,7 @@ fn natural_order(name: &str) -> (&str, u64, &str) {
 ///
 /// # Errors
 /// If the name is invalid. The error describes the expected form.
-pub fn check_node_name(name: &str) -> anyhow::Result<()> {
+pub(crate) fn check_node_name(name: &str) -> anyhow::Result<()> {
     let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let good = (1..=63).contains(&name.len())
         && name.as_bytes()[0].is_ascii_lowercase()
@@ -252,7 +252,7 @@ impl NodeDir {
 
     /// The node's generation number (`--rebirth`). The first generation has no such file.
     #[must_use]
-    pub fn rebirth(&self) -> PathBuf {
+    pub(crate) fn rebirth(&self) -> PathBuf {
         self.path.join("rebirth")
     }
 
@@ -278,7 +278,7 @@ impl NodeDir {
     ///
     /// # Errors
     /// If the path is too long. The error names the directory and the limit.
-    pub fn check_socket_len(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_socket_len(&self) -> anyhow::Result<()> {
         let len = self.socket().as_os_str().len();
         if len > SOCKET_PATH_LEN_MAX {
             bail!(
@@ -291,7 +291,7 @@ impl NodeDir {
 
     /// The last `lines` lines of the log, for error messages; empty if there is none.
     #[must_use]
-    pub fn log_tail(&self, lines: usize) -> String {
+    pub(crate) fn log_tail(&self, lines: usize) -> String {
         use std::io::{Seek, SeekFrom};
         /// Enough for a screen of log lines.
         const TAIL_LEN_MAX: u64 = 32 * 1024;

@@ -12,7 +12,7 @@ use unicode_width::UnicodeWidthStr;
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub(crate) enum Format {
     /// Aligned columns for people; may change between releases.
     #[default]
     Table,
@@ -23,7 +23,7 @@ pub enum Format {
 }
 
 /// Prints results to a writer, in the chosen format.
-pub struct Output<'a> {
+pub(crate) struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
 }
@@ -36,13 +36,13 @@ impl fmt::Debug for Output<'_> {
 
 impl<'a> Output<'a> {
     /// Prints to `out` in `format`.
-    pub fn new(format: Format, out: &'a mut dyn Write) -> Self {
+    pub(crate) fn new(format: Format, out: &'a mut dyn Write) -> Self {
         Self { format, out }
     }
 
     /// The chosen format.
     #[must_use]
-    pub const fn format(&self) -> Format {
+    pub(crate) const fn format(&self) -> Format {
         self.format
     }
 
@@ -55,7 +55,7 @@ impl<'a> Output<'a> {
     ///
     /// # Errors
     /// If the output cannot be written.
-    pub fn one(&mut self, value: &impl Serialize, human: impl FnOnce() -> String) -> io::Result<()> {
+    pub(crate) fn one(&mut self, value: &impl Serialize, human: impl FnOnce() -> String) -> io::Result<()> {
         match self.format {
             Format::Table => {
                 let text = human();
@@ -72,7 +72,7 @@ impl<'a> Output<'a> {
     ///
     /// # Errors
     /// If the output cannot be written.
-    pub fn list<T: Serialize>(&mut self, items: &[T], table: impl FnOnce(&[T]) -> Table) -> io::Result<()> {
+    pub(crate) fn list<T: Serialize>(&mut self, items: &[T], table: impl FnOnce(&[T]) -> Table) -> io::Result<()> {
         match self.format {
             Format::Jsonl => {
                 for item in items {
@@ -88,7 +88,7 @@ impl<'a> Output<'a> {
     ///
     /// # Errors
     /// If the output cannot be written.
-    pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.out.write_all(bytes)?;
         self.out.flush()
     }
@@ -97,7 +97,7 @@ impl<'a> Output<'a> {
     ///
     /// # Errors
     /// If the output cannot be written.
-    pub fn event(&mut self, value: &impl Serialize, human: impl FnOnce() -> String) -> io::Result<()> {
+    pub(crate) fn event(&mut self, value: &impl Serialize, human: impl FnOnce() -> String) -> io::Result<()> {
         match self.format {
             Format::Table => writeln!(self.out, "{}", printable(&human()))?,
             Format::Json | Format::Jsonl => writeln!(self.out, "{}", printable_json(serde_json::to_string(value)?))?,
@@ -129,7 +129,7 @@ impl News {
 
 /// Rows in aligned columns.
 #[derive(Debug, Clone, Default)]
-pub struct Table {
+pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
@@ -137,7 +137,7 @@ pub struct Table {
 impl Table {
     /// A table with column titles.
     #[must_use]
-    pub fn new<const N: usize>(header: [&'static str; N]) -> Self {
+    pub(crate) fn new<const N: usize>(header: [&'static str; N]) -> Self {
         Self { header: header.to_vec(), rows: Vec::new() }
     }
 
@@ -156,12 +156,12 @@ impl Table {
 
     /// A table of properties: name left, value right, no titles.
     #[must_use]
-    pub fn properties() -> Self {
+    pub(crate) fn properties() -> Self {
         Self::default()
     }
 
     /// Adds a row; an empty cell is shown as `-`.
-    pub fn row<const N: usize>(&mut self, cells: [String; N]) -> &mut Self {
+    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) -> &mut Self {
         self.push(cells)
     }
 
@@ -172,7 +172,7 @@ impl Table {
     }
 
     /// Adds a property.
-    pub fn property(&mut self, name: &str, value: impl Into<String>) -> &mut Self {
+    pub(crate) fn property(&mut self, name: &str, value: impl Into<String>) -> &mut Self {
         self.row([name.to_owned(), value.into()])
     }
 
@@ -211,13 +211,13 @@ impl fmt::Display for Table {
 
 /// `yes` or `no`.
 #[must_use]
-pub fn yes_no(value: bool) -> String {
+pub(crate) fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }
 
 /// A count with thousands separated: `1,234,567`.
 #[must_use]
-pub fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -231,7 +231,7 @@ pub fn count(number: u64) -> String {
 
 /// An amount of data in the unit that suits it: `999 B`, `1.5 kB`, `12.3 MB`.
 #[must_use]
-pub fn bytes(number: u64) -> String {
+pub(crate) fn bytes(number: u64) -> String {
     let units = ["kB", "MB", "GB", "TB", "PB", "EB"];
     let unit = (number.checked_ilog10().unwrap_or(0) / 3) as usize;
     match unit.checked_sub(1).and_then(|unit| units.get(unit)) {
@@ -250,7 +250,7 @@ pub(crate) fn byte_rate(per_second: f64) -> String {
 
 /// A span of time in the unit that suits it: `850 ms`, `12.3 s`, `4 min 5 s`, `3 h 20 min`, `12 d 4 h`.
 #[must_use]
-pub fn milliseconds(ms: u64) -> String {
+pub(crate) fn milliseconds(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
         0 => format!("{ms} ms"),
@@ -263,13 +263,13 @@ pub fn milliseconds(ms: u64) -> String {
 
 /// A latency: `180 µs`, `1.25 ms`.
 #[must_use]
-pub fn microseconds(us: u64) -> String {
+pub(crate) fn microseconds(us: u64) -> String {
     if us < 1000 { format!("{us} µs") } else { format!("{}.{:02} ms", us / 1000, us % 1000 / 10) }
 }
 
 /// A point in time given in microseconds since the Unix epoch, in UTC: `2026-11-21 12:00:00.123`.
 #[must_use]
-pub fn timestamp(us: u64) -> String {
+pub(crate) fn timestamp(us: u64) -> String {
     time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(us) * 1000).map_or_else(
         |_| us.to_string(),
         |moment| {

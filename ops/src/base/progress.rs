@@ -5,7 +5,7 @@ use std::time::Instant;
 
 /// Prints progress lines, each with the seconds elapsed since the start.
 #[derive(Debug, Clone, Copy)]
-pub struct Progress {
+pub(crate) struct Progress {
     command: &'static str,
     started: Instant,
 }
@@ -13,12 +13,12 @@ pub struct Progress {
 impl Progress {
     /// Starts the clock. Every line is prefixed with `command`.
     #[must_use]
-    pub fn start(command: &'static str) -> Self {
+    pub(crate) fn start(command: &'static str) -> Self {
         Self { command, started: Instant::now() }
     }
 
     /// Prints a line, and ignores write errors.
-    pub fn say(&self, text: &str) {
+    pub(crate) fn say(&self, text: &str) {
         let seconds = self.started.elapsed().as_secs_f32();
         drop(writeln!(io::stderr().lock(), "{}: {seconds:6.2} s  {text}", self.command));
     }

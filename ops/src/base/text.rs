@@ -23,7 +23,7 @@ const STATEMENT_TOKENS_MAX: usize = 1_000;
 ///
 /// # Errors
 /// An I/O error, or advice on how to save the file in a supported encoding. The error does not name the file.
-pub fn read(file: &Path) -> io::Result<String> {
+pub(crate) fn read(file: &Path) -> io::Result<String> {
     read_at_most(file, input::SMALL)
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn read_file_or_stdin(file: &Path, limit: usize) -> io::Result<String
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_stdin(length_max: usize) -> io::Result<String> {
+pub(crate) fn read_stdin(length_max: usize) -> io::Result<String> {
     text_of(&input::read_stream(io::stdin(), length_max)?)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 ///
 /// # Errors
 /// If the file cannot be read or has no such item. The error names the file and `what`.
-pub fn read_pem<T: PemObject>(file: &Path, what: &str) -> anyhow::Result<Vec<T>> {
+pub(crate) fn read_pem<T: PemObject>(file: &Path, what: &str) -> anyhow::Result<Vec<T>> {
     let bytes = input::read(file, WITH_POLICY_LEN_MAX).map(pem).with_context(|| file.display().to_string())?;
     let found: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
     let found = found.with_context(|| format!("{}: expected {what} in PEM format", file.display()))?;

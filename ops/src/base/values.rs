@@ -20,7 +20,7 @@ use clap::{Arg, Command, ValueEnum};
 
 /// A client key as typed: `nodekey:HEX` or 64 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyArg(pub NodePublic);
+pub(crate) struct KeyArg(pub NodePublic);
 
 impl FromStr for KeyArg {
     type Err = TypedKeyError;
@@ -32,7 +32,7 @@ impl FromStr for KeyArg {
 
 /// A key of any key space as typed: a [`KeyArg`], a tx3 target's digest, or a session name. The last two also imply the space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AnyKeyArg {
+pub(crate) struct AnyKeyArg {
     /// Its bytes.
     pub key: KeyArg,
     /// The key space, if the text implies one.
@@ -77,7 +77,7 @@ impl FromStr for ClientArg {
 
 /// Parses a key. An invalid value is not echoed, because it may be a private key.
 #[derive(Debug, Clone, Copy)]
-pub struct KeyParser<Key>(PhantomData<Key>);
+pub(crate) struct KeyParser<Key>(PhantomData<Key>);
 
 impl<Key> TypedValueParser for KeyParser<Key>
 where
@@ -121,7 +121,7 @@ impl clap::builder::ValueParserFactory for ClientArg {
 ///
 /// # Errors
 /// A message that says what was expected.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     // humantime overflows on millisecond counts that fit a `u64`.
     let milliseconds = || text.strip_suffix("ms")?.parse().ok().map(Duration::from_millis);
     let duration = humantime::parse_duration(text).ok().or_else(milliseconds);
@@ -195,7 +195,7 @@ pub enum Role {
 impl Role {
     /// The value of the Organization field in an operator certificate with this role.
     #[must_use]
-    pub const fn organization(self) -> &'static str {
+    pub(crate) const fn organization(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
             Self::Operator => "operator",

@@ -48,7 +48,7 @@ pub(crate) use container::ContainerArgs;
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use enrol::AnyNodeCommand;
 pub(crate) use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand};
-pub use fleet::Changes;
+pub(crate) use fleet::Changes;
 pub(crate) use fleet::{
     ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
@@ -387,7 +387,7 @@ pub(crate) enum Command {
 
 /// Shells with a completion script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Shell {
+pub(crate) enum Shell {
     /// GNU Bash.
     Bash,
     /// Z shell.

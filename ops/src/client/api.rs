@@ -11,6 +11,10 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::unix_us;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::v1;
+use causeway_rpc::v1::maintenance_options::Action;
+use causeway_rpc::v1::operator_client::OperatorClient;
+use causeway_rpc::v1::order::Wish;
 use causeway_rpc::wire::backup::backup_client::BackupClient;
 use causeway_rpc::wire::backup::{Restoration, RestoreRequest, Restored};
 use causeway_rpc::wire::monitor::Health;
@@ -25,10 +29,6 @@ use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::wire::tunnels::{
     ChangeTunnelsRequest, GetTunnelsRequest, Invitation, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
 };
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::maintenance_options::Action;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
-use causeway_rpc::wire::v1::order::Wish;
 use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;
@@ -92,7 +92,7 @@ impl DerefMut for Operator {
 ///
 /// # Errors
 /// If a file is unreadable or invalid. The error names the flag and the file.
-pub fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
+pub(crate) fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let chain = text::read_pem(cert, "a certificate").context("--cert")?;
     let key_der = ca::read_private_key(key).context("--key")?;
     CertifiedKey::from_der(chain, key_der, &aws_lc_rs::default_provider())

@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::v1::operator_client::OperatorClient;
 use clap::Args;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
@@ -30,9 +30,9 @@ use crate::base::values::parse_duration;
 use crate::base::{ca, text};
 
 /// Where a node's packages put its operator socket.
-pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
+pub(crate) const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
 /// The default timeout of a call.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a call that the caller retries.
 pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Extra timeout for calls over SSH, where the first call also waits for a session and a process to start on the server.
@@ -444,7 +444,7 @@ impl ServerCertVerifier for FleetVerifier {
 
 /// A node to query.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub(crate) struct Asked {
     /// Its name.
     pub name: String,
     /// Its operator socket.

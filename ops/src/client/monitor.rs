@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::{monitor, networks, v1};
+use causeway_rpc::v1;
+use causeway_rpc::wire::{monitor, networks};
 use futures::StreamExt;
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};

@@ -1,7 +1,7 @@
 //! Node IDs, node names and keys as text.
 
 use causeway_rpc::naming::{self, Named, NotOneNode};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use crate::base::failure::Failure;
 
@@ -20,7 +20,7 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 
 /// The name of a kind of claim.
 pub(crate) fn kind_text(kind: i32) -> &'static str {
-    use causeway_rpc::wire::v1::ClaimKind;
+    use causeway_rpc::v1::ClaimKind;
     match ClaimKind::try_from(kind) {
         Ok(ClaimKind::Derp) => "derp",
         Ok(ClaimKind::Tx3) => "tx3",

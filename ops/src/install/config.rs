@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::Context;
-use causeway_rpc::wire::v1::Region;
+use causeway_rpc::v1::Region;
 use serde::Serialize;
 use toml_edit::{DocumentMut, Item, Table, TomlError, Value};
 

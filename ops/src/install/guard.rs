@@ -6,12 +6,12 @@ mod rules;
 use clap::ValueEnum;
 use serde::Serialize;
 
-pub use plan::Plan;
+pub(crate) use plan::Plan;
 
 /// What a plan may do only if that is allowed by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rule {
+pub(crate) enum Rule {
     /// Destroy more voters than the fleet can lose, without a graceful leave.
     Voters,
     /// Change a region's ID, or reuse an ID for another region.
@@ -28,7 +28,7 @@ pub enum Rule {
 
 /// Why a plan is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Reason {
+pub(crate) struct Reason {
     /// The rule that the plan breaks, which `--allow` can waive.
     pub rule: Rule,
     /// The explanation.
@@ -38,7 +38,7 @@ pub struct Reason {
 impl Plan {
     /// All reasons to refuse the plan.
     #[must_use]
-    pub fn reasons(&self) -> Vec<Reason> {
+    pub(crate) fn reasons(&self) -> Vec<Reason> {
         let rules = [
             (Rule::Voters, rules::voters(self)),
             (Rule::RegionId, rules::region_ids(self)),

@@ -4,11 +4,11 @@ pub(crate) mod detached;
 pub(crate) mod eviction;
 pub(crate) mod foreground;
 pub mod leash;
-pub mod process;
+pub(crate) mod process;
 pub(crate) mod programs;
-pub mod service;
+pub(crate) mod service;
 pub(crate) mod sockets;
-pub mod supervisor;
+pub(crate) mod supervisor;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use self::detached::Detached;

@@ -4,15 +4,14 @@ pub(crate) mod config;
 #[cfg(target_os = "linux")]
 pub(crate) mod container;
 mod daemon;
-pub mod derper;
-pub mod guard;
+pub(crate) mod derper;
+pub(crate) mod guard;
 #[cfg(target_os = "linux")]
 pub(crate) mod host;
 pub(crate) mod import;
 pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod machine;
-#[cfg_attr(not(target_os = "linux"), expect(unreachable_pub, reason = "`machine::here` exports them"))]
 mod paths;
 mod plan;
 pub(crate) mod policy;

@@ -1,15 +1,15 @@
 //! Where a node's program and files are on a machine.
 
 /// The node's program.
-pub const PROGRAM: &str = "/usr/bin/causewayd";
+pub(crate) const PROGRAM: &str = "/usr/bin/causewayd";
 /// The node's configuration.
-pub const CONFIG: &str = "/etc/causeway/causewayd.toml";
+pub(crate) const CONFIG: &str = "/etc/causeway/causewayd.toml";
 /// The fleet's mesh key.
-pub const MESH_KEY: &str = "/etc/causeway/mesh.key";
+pub(crate) const MESH_KEY: &str = "/etc/causeway/mesh.key";
 /// The nonce that a cloud machine has instead of the mesh key, until it is enrolled.
-pub const NONCE: &str = "/etc/causeway/nonce";
+pub(crate) const NONCE: &str = "/etc/causeway/nonce";
 /// The mesh addresses of the other nodes.
-pub const SEEDS: &str = "/etc/causeway/seeds.json";
+pub(crate) const SEEDS: &str = "/etc/causeway/seeds.json";
 /// The IDs of the nodes that `causeway machine` has created in this fleet.
 pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
 /// The Terraform configuration that manages this server, and the routes to the other servers of its fleet.
@@ -31,4 +31,4 @@ pub(super) const SSH_KEYS: &str = "/etc/causeway/ssh-keys";
 /// The directory for the settings of `causeway link`. It is not below /etc/causeway, which a node on this machine can read.
 pub(super) const LINK_SETTINGS: &str = "/etc/causeway-link";
 /// The node's data directory.
-pub const DATA: &str = "/var/lib/causeway";
+pub(crate) const DATA: &str = "/var/lib/causeway";

@@ -6,7 +6,7 @@ use std::slice;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::input;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use causeway_rpc::oldest_release;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::Args;
 
 use self::packages::{Packages, common_version};

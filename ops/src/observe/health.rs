@@ -7,8 +7,8 @@ pub(crate) mod relays;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::{Finding, MapLink};
-use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 

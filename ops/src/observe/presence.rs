@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use causeway_proto::presence::KeySpace;
 use causeway_proto::turbo::mesh::SessionName;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -15,7 +15,7 @@ use crate::client::names::{key_text, kind_text, node_id_text};
 
 /// A key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Space {
+pub(crate) enum Space {
     /// Public keys of DERP clients.
     Derp,
     /// Certificate digests of tx3 targets.
@@ -29,7 +29,7 @@ pub enum Space {
 impl Space {
     /// Returns the space that the syntax of `key` implies, or else `self`.
     #[must_use]
-    pub const fn of(self, key: &AnyKeyArg) -> Self {
+    pub(crate) const fn of(self, key: &AnyKeyArg) -> Self {
         match key.space {
             Some(KeySpace::Certificate) => Self::Certificate,
             Some(KeySpace::Session) => Self::Session,
@@ -39,7 +39,7 @@ impl Space {
 
     /// Returns the name used on the command line.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Derp => "derp",
             Self::Certificate => "certificate",
@@ -51,7 +51,7 @@ impl Space {
 
 /// One key and all claims on it, preferred first.
 #[derive(Debug, Clone, Serialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The key as text: 64 hex digits, prefixed with `nodekey:` for a DERP client or `session:` for a session.
     pub key: String,
     /// All claims, in the connected node's order of preference.
@@ -92,7 +92,7 @@ impl Entry {
 
     /// Formats the entry as a table for people.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let header = ["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"];
         let table = Table::of(header, &self.claims, |claim| {
             [
@@ -112,7 +112,7 @@ impl Entry {
 
 /// One node's claim on a key.
 #[derive(Debug, Clone, Serialize)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// Name of the node.
     pub node: String,
     /// 16 hex digits.

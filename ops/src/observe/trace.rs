@@ -1,6 +1,6 @@
 //! The route that a packet would take through the fleet.
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
@@ -11,7 +11,7 @@ use crate::client::names::{Names, key_text, node_id_text};
 
 /// The route of a packet, as `causeway trace` prints it.
 #[derive(Debug, Clone, Serialize)]
-pub struct Trace {
+pub(crate) struct Trace {
     /// Key of the sender.
     pub src: String,
     /// Key of the receiver.
@@ -66,7 +66,7 @@ impl Trace {
 
     /// `a-1 -> b-2`: the nodes passed.
     #[must_use]
-    pub fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         let names: Vec<&str> = self.hops.iter().map(|hop| hop.node.as_str()).collect();
         names.join(" -> ")
     }
@@ -100,7 +100,7 @@ impl Trace {
 
 /// A node on the route that could not be queried.
 #[derive(Debug, Clone, Serialize)]
-pub struct Unanswered {
+pub(crate) struct Unanswered {
     /// Its name.
     pub node: String,
     /// 16 hex digits.
@@ -111,7 +111,7 @@ pub struct Unanswered {
 
 /// One node on the route.
 #[derive(Debug, Clone, Serialize)]
-pub struct Hop {
+pub(crate) struct Hop {
     /// Its name.
     pub node: String,
     /// 16 hex digits.

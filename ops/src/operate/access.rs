@@ -1,6 +1,6 @@
 //! Changes who may join and operate a fleet.
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use causeway_proto::time::unix_us;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use keys::Keys;

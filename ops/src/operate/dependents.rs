@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use super::drain::{FORCE_HINT, TURN_INTERVAL, undone};

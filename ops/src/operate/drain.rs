@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::maintenance_options::Action;
+use causeway_rpc::v1;
+use causeway_rpc::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 

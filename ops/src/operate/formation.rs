@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How to form a fleet.
 #[derive(Debug, Clone)]
-pub struct Init {
+pub(crate) struct Init {
     /// Names of the voters.
     pub voters: Vec<String>,
     /// The number of nodes to wait for before forming the fleet.
@@ -65,7 +65,7 @@ pub(crate) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Res
 
 /// The effect of new DERP map settings.
 #[derive(Debug, Clone, Serialize)]
-pub struct MapEdited {
+pub(crate) struct MapEdited {
     /// The IDs of the regions whose entries have changed.
     pub regions: Vec<u64>,
 }

@@ -6,9 +6,9 @@ use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{Kind, RELAYS_MAX, SECRET_LEN, Ticket, secret_hash};
 use causeway_proto::tx3::{CertDigest, Place};
 use causeway_rpc::relays;
+use causeway_rpc::v1;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
 use causeway_rpc::wire::tunnels::{Invitation, TunnelStatus};
-use causeway_rpc::wire::v1;
 use tokio::time::timeout;
 
 use crate::base::failure::Failure;

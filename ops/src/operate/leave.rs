@@ -12,8 +12,8 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::never_member::is_never_member;
 use causeway_rpc::reason::Reason;
+use causeway_rpc::v1;
 use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
-use causeway_rpc::wire::v1;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -83,7 +83,7 @@ pub(crate) struct LeaveArgs {
 
 /// What to do if the fleet is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Unreachable {
+pub(crate) enum Unreachable {
     /// Assume that the fleet no longer exists, and succeed.
     Continue,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use super::drain;
@@ -22,7 +22,7 @@ pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(8);
 
 /// The desired members and voters of a fleet.
 #[derive(Debug, Clone, Default)]
-pub struct Members {
+pub(crate) struct Members {
     /// The IDs of the nodes that exist.
     pub present: BTreeSet<NodeId>,
     /// The IDs of the nodes that should vote.
@@ -32,8 +32,6 @@ pub struct Members {
 /// Which absent members may be evicted.
 #[derive(Clone, Copy)]
 enum Evictable<'a> {
-    /// Any absent member, because the caller knows of every node.
-    All,
     Listed(&'a Roster),
     /// The names of the nodes that were removed from the deployment. Used if the fleet has no roster yet.
     Removed(&'a [String]),
@@ -42,7 +40,6 @@ enum Evictable<'a> {
 impl Evictable<'_> {
     fn includes(self, node: NodeId, cluster: &v1::ClusterStatus) -> bool {
         match self {
-            Self::All => true,
             Self::Listed(roster) => roster.0.contains(&node),
             Self::Removed(names) => super::roster::was_removed(node, cluster, names),
         }
@@ -50,7 +47,7 @@ impl Evictable<'_> {
 }
 
 /// Whether any of the nodes is in a fleet.
-pub async fn is_formed(nodes: &[Asked]) -> bool {
+pub(crate) async fn is_formed(nodes: &[Asked]) -> bool {
     formed(nodes).await.is_some()
 }
 
@@ -86,7 +83,7 @@ pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
 ///
 /// # Errors
 /// If a node does not answer, or none votes.
-pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
+pub(crate) async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     for node in nodes {
         let mut operator = node.open(DEFAULT_TIMEOUT).await?;
         let own = operator.node_status().await?.node.unwrap_or_default().node_id;
@@ -99,18 +96,8 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     )))
 }
 
-/// Forms a fleet from these nodes, or aligns the existing fleet with them, and waits until it is healthy.
-///
-/// # Errors
-/// If that has not succeeded in time. The error names the obstacle.
-pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
-    let deadline = Instant::now() + request.wait;
-    reconcile(nodes, members, Evictable::All, request).await?;
-    formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
-}
-
-/// Like [`form`], but evicts only the nodes in the roster in `store`. With `before_policy` it does not wait for health, because a
-/// fleet is not healthy until it has its policy.
+/// Forms a fleet from these nodes, or aligns the existing fleet with them. Evicts only the nodes in the roster in `store`. Then waits
+/// for health, unless `before_policy` is set, because a fleet is not healthy until it has its policy.
 pub(crate) async fn provision(
     nodes: &[Asked],
     members: &Members,
@@ -164,7 +151,7 @@ async fn update_members(nodes: &[Asked], members: &Members, evictable: Evictable
         return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
     }
     drain::end_abandoned(&mut member.open(DEFAULT_TIMEOUT).await?).await;
-    members.settle_with(nodes, evictable, wait).await
+    members.settle(nodes, evictable, wait).await
 }
 
 /// Makes exactly these nodes the voters.
@@ -180,19 +167,12 @@ pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId
 
 impl Members {
     /// Changes the fleet until it has these members and voters, through any node that forwards the changes to the leader.
-    ///
-    /// # Errors
-    /// If that has not succeeded within `wait`. The error lists all obstacles.
-    pub async fn settle(&self, nodes: &[Asked], wait: Duration) -> anyhow::Result<()> {
-        self.settle_with(nodes, Evictable::All, wait).await
-    }
-
-    async fn settle_with(&self, nodes: &[Asked], evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
+    async fn settle(&self, nodes: &[Asked], evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         poll_send(ASK_INTERVAL, || async {
             let mut problems = Vec::new();
             for node in nodes {
-                match self.settle_at(node, evictable, began.elapsed() < SILENCE_WAIT).await {
+                match self.settle_at(node, evictable).await {
                     Ok(()) => return Ok(Polled::Done(())),
                     Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                     Err(problem) => problems.push(format!("{}: {problem}", node.name)),
@@ -205,7 +185,7 @@ impl Members {
         .await
     }
 
-    async fn settle_at(&self, node: &Asked, evictable: Evictable<'_>, may_fall_silent: bool) -> Result<(), Failure> {
+    async fn settle_at(&self, node: &Asked, evictable: Evictable<'_>) -> Result<(), Failure> {
         let mut operator = node.open(QUESTION_TIMEOUT * 4).await?;
         let cluster = operator.cluster_status().await?;
         let members = cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
@@ -214,17 +194,15 @@ impl Members {
             absent.partition(|(record, _)| evictable.includes(NodeId(record.node_id), &cluster));
         for (record, is_reachable) in removed {
             let (id, name) = (NodeId(record.node_id), &record.name);
-            if !is_reachable {
-                operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
-                note(&format!("evicted {name} ({id}), which was removed or replaced"));
-            } else if may_fall_silent || !matches!(evictable, Evictable::All) {
-                // The node may have only just stopped, so fail this attempt. With `Evictable::All`, a node that stays reachable
-                // is later assumed to run elsewhere.
+            if is_reachable {
+                // The node may have only just stopped, so fail this attempt.
                 return Err(Failure::Failed(anyhow::anyhow!(
                     "{name} is no longer listed, but still runs in the fleet: list it again, or run `causeway node leave {id}` on \
                      another node and uninstall it"
                 )));
             }
+            operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
+            note(&format!("evicted {name} ({id}), which was removed or replaced"));
         }
         let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
         if voters != self.voters {

@@ -18,7 +18,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// If the file is unreadable or invalid. The error names it.
-pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
+pub(crate) fn read(file: &Path) -> anyhow::Result<MeshKey> {
     let text = match text::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             bail!("{}: no such file; create a mesh key with `causeway mesh-key new {}`", file.display(), quote::path(file))
@@ -32,7 +32,7 @@ pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
 ///
 /// # Errors
 /// If the deadline passes first. The error names the obstacle.
-pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> anyhow::Result<()> {
+pub(crate) async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> anyhow::Result<()> {
     loop {
         let mut why = Vec::new();
         for node in std::mem::take(&mut behind) {

@@ -1,8 +1,8 @@
 //! Replaces and removes the keys that the relays share, together with the invitations that pin them.
 
 use causeway_proto::tx3::CertDigest;
+use causeway_rpc::v1::ChangeTx3CertificatesRequest;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
-use causeway_rpc::wire::v1::ChangeTx3CertificatesRequest;
 
 use crate::base::failure::Failure;
 use crate::base::output::note;

@@ -17,7 +17,7 @@ pub(crate) const INSTALL: &str = include_str!("install-release.sh");
 /// A release of both programs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Release {
+pub(crate) struct Release {
     /// The version as `causewayd --version` prints it. The part after a `+` is optional.
     pub version: String,
     /// An archive with both programs, or a Debian package. It is either a file on the calling machine, or an https URL that each
@@ -32,7 +32,7 @@ impl Release {
     ///
     /// # Errors
     /// [`Failure::NotFound`] if its file cannot be read.
-    pub fn installation<'a>(&'a self, folder: &'a str) -> Result<(Vec<&'a str>, Option<File>), Failure> {
+    pub(crate) fn installation<'a>(&'a self, folder: &'a str) -> Result<(Vec<&'a str>, Option<File>), Failure> {
         let is_url = self.source.starts_with("https://");
         let path = self.source.split(|c| is_url && matches!(c, '?' | '#')).next().unwrap_or_default();
         let name = Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or("release");
@@ -50,7 +50,7 @@ impl Release {
     ///
     /// # Errors
     /// If the source is not a release, or does not match its digest.
-    pub async fn unpack(&self, folder: &Path) -> anyhow::Result<()> {
+    pub(crate) async fn unpack(&self, folder: &Path) -> anyhow::Result<()> {
         let folder = folder.to_string_lossy();
         let (command, input) = self.installation(&folder)?;
         let input = input.map_or_else(Stdio::null, Stdio::from);

@@ -1,7 +1,7 @@
 //! Prepares a node's restart, for rollouts and changed configurations. The node decides whether a drain helps its clients.
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use super::drain;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use causeway_proto::time::whole_ms;
 use causeway_rpc::oldest_release;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};

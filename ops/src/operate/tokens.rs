@@ -6,9 +6,9 @@ use anyhow::Context;
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{Kind, SECRET_LEN, Ticket, secret_hash, token_id};
 use causeway_proto::tx3::CertDigest;
+use causeway_rpc::v1::NodeRecord;
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Token, Use};
-use causeway_rpc::wire::v1::NodeRecord;
 use serde::Serialize;
 
 use super::invitations::derp_ports;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use causeway_proto::derpmap::is_cert_name;
-use causeway_rpc::wire::v1::RelayEndpoint;
+use causeway_rpc::v1::RelayEndpoint;
 use futures::future::join_all;
 
 use super::fleet::Fleet;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::{Deserialize, Serialize};
 
 /// The settings file. Omitted fields have their defaults.

@@ -11,9 +11,9 @@ use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::text::printable;
+use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::Health;
 use causeway_rpc::wire::tokens::MapReport;
-use causeway_rpc::wire::v1;
 
 use super::fleet::Fleet;
 use super::map::{Entry, Map, Role};

@@ -59,7 +59,7 @@ struct DevState {
 
 /// A fleet that runs for as long as this value lives. Stop it with [`DevFleet::down`].
 #[derive(Debug)]
-pub struct DevFleet {
+pub(crate) struct DevFleet {
     dir: FleetDir,
     /// Whether this process created the directory.
     made_dir: bool,
@@ -210,7 +210,7 @@ impl DevFleet {
 
     /// The fleet's directory.
     #[must_use]
-    pub const fn dir(&self) -> &FleetDir {
+    pub(crate) const fn dir(&self) -> &FleetDir {
         &self.dir
     }
 
@@ -221,7 +221,7 @@ impl DevFleet {
     ///
     /// # Cancel safety
     /// The future may be dropped at any point. [`DevFleet::down`] then stops the nodes that were started.
-    pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
+    pub(crate) async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         self.progress.say(&format!("starting {} nodes in {}", self.nodes.len(), self.dir.path().display()));
         let specs: Vec<NodeSpec> = self.nodes.iter().map(|(_, spec)| spec.clone()).collect();
         let (voters, mut order) = (membership::default_voters(&specs), self.nodes.iter().collect::<Vec<_>>());
@@ -273,7 +273,7 @@ impl DevFleet {
     ///
     /// # Errors
     /// If a node has no ready file.
-    pub fn ready(&self) -> anyhow::Result<FleetReady> {
+    pub(crate) fn ready(&self) -> anyhow::Result<FleetReady> {
         describe(&self.dir, &self.nodes, self.derp_mesh_key_file.clone().unwrap_or_default())
     }
 
@@ -297,7 +297,7 @@ impl DevFleet {
     ///
     /// # Errors
     /// If a node cannot be stopped or a file cannot be removed.
-    pub async fn down(self) -> anyhow::Result<()> {
+    pub(crate) async fn down(self) -> anyhow::Result<()> {
         self.stop_watching.cancel();
         self.watches.close();
         self.watches.wait().await;
@@ -427,7 +427,7 @@ fn read_state(dir: &FleetDir) -> anyhow::Result<DevState> {
 ///
 /// # Errors
 /// [`Failure::NotFound`] if there is no fleet in `dir`, or it has no such node.
-pub fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
+pub(crate) fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
     let fleet = FleetDir::new(dir)?;
     read_state(&fleet)?;
     let nodes = fleet.nodes()?;
@@ -446,7 +446,7 @@ pub fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
 ///
 /// # Errors
 /// If the fleet is gone or the node does not start.
-pub async fn start_again(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<FleetNode> {
+pub(crate) async fn start_again(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<FleetNode> {
     let state = read_state(fleet)?;
     if leash::is_free(&fleet.leash()) {
         bail!("the `causeway dev` in {} has exited; start a new one", fleet.path().display());

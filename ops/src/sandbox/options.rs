@@ -49,7 +49,7 @@ pub(crate) struct DemoArgs {
 
 /// How the demo starts its fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum DemoBy {
+pub(crate) enum DemoBy {
     /// Terraform or OpenTofu if installed, otherwise `dev`.
     Auto,
     /// Apply `terraform/fleets/local` with Terraform or OpenTofu.

@@ -18,7 +18,7 @@ use crate::install::local::{background, node, prepare};
 ///
 /// # Errors
 /// If it cannot be started.
-pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Result<Identity> {
+pub(crate) fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Result<Identity> {
     let mut command = std::process::Command::new(node::causeway()?);
     command.args(["dev", "sweep", "--leash"]).arg(leash).arg("--fleet").arg(dir.path());
     if let Some(remove) = remove {
@@ -33,7 +33,7 @@ pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Res
 ///
 /// # Errors
 /// If a node cannot be stopped or a file cannot be removed.
-pub async fn run(leash: &Path, dir: &Path, remove_dir: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) async fn run(leash: &Path, dir: &Path, remove_dir: Option<&Path>) -> anyhow::Result<()> {
     let dir = FleetDir::new(dir)?;
     leash::watch(leash)?.cancelled().await;
     end_nodes(&dir).await?;
@@ -44,7 +44,7 @@ pub async fn run(leash: &Path, dir: &Path, remove_dir: Option<&Path>) -> anyhow:
 ///
 /// # Errors
 /// If a node cannot be stopped.
-pub async fn end_nodes(dir: &FleetDir) -> anyhow::Result<()> {
+pub(crate) async fn end_nodes(dir: &FleetDir) -> anyhow::Result<()> {
     let nodes = dir.nodes()?;
     futures::future::try_join_all(nodes.iter().map(background::stop)).await.map(drop)
 }
@@ -54,7 +54,7 @@ pub async fn end_nodes(dir: &FleetDir) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a file cannot be removed. The error names it.
-pub fn remove(dir: &FleetDir, whole: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) fn remove(dir: &FleetDir, whole: Option<&Path>) -> anyhow::Result<()> {
     if let Some(whole) = whole {
         return remove_dir(whole);
     }

@@ -3,9 +3,9 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
+use causeway_rpc::v1;
+use causeway_rpc::v1::operator_server::Operator;
 use causeway_rpc::wire::monitor::Health;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::operator_server::Operator;
 use futures::Stream;
 use tonic::{Request, Response, Status};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use causeway_ops::internals::Authority;
 use causeway_ops::internals::Role;
-use causeway_rpc::wire::v1::operator_server::OperatorServer;
+use causeway_rpc::v1::operator_server::OperatorServer;
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::pem::PemObject;

@@ -1,6 +1,6 @@
 //! Requests as the audit log shows them: `key=value` pairs, named as in the settings file.
 
-use crate::wire::v1;
+use crate::v1;
 
 /// Describes DERP map settings. A 0 stands for the default.
 #[must_use]

@@ -1,7 +1,7 @@
 //! Whether a node can take clients. Nodes compute their availability in `causeway_control`'s verdict, and all other
 //! code interprets it through this module.
 
-use crate::wire::v1::Availability;
+use crate::v1::Availability;
 
 impl Availability {
     /// Whether the node works for its clients, even if it should get no more.

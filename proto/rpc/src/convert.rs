@@ -4,7 +4,7 @@ use causeway_proto::id::{BootId, NodeId};
 use causeway_proto::key::NodePublic;
 use causeway_proto::presence::{ClaimKey, ClaimKind, KeySpace, PresenceKey, Rank};
 
-use crate::wire::v1;
+use crate::v1;
 
 /// A message of a peer or an operator has a field of the wrong shape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::wire::v1::Listeners;
+use crate::v1::Listeners;
 
 impl Listeners {
     /// Creates the message from addresses by listener name. A disabled listener is empty or absent.

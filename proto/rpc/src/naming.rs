@@ -2,7 +2,7 @@
 
 use causeway_proto::id::NodeId;
 
-use crate::wire::v1;
+use crate::v1;
 
 /// A candidate node.
 #[derive(Debug, Clone, Copy)]

@@ -4,7 +4,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use crate::wire::v1::MaintenanceDetails;
+use crate::v1::MaintenanceDetails;
 
 /// The metadata that carries [`MaintenanceDetails`].
 const KEY: &str = "causeway-maintenance-bin";

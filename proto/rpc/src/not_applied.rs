@@ -6,7 +6,7 @@ use prost::Message;
 use prost_types::Any;
 use tonic::{Code, Status};
 
-use crate::wire::v1::NotApplied;
+use crate::v1::NotApplied;
 
 const TYPE_URL: &str = "type.googleapis.com/causeway.v1.NotApplied";
 

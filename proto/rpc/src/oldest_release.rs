@@ -1,6 +1,6 @@
 //! The oldest release that this one works with (`docs/protocols/versions.md`).
 
-use crate::wire::v1;
+use crate::v1;
 
 /// The major and minor version of the oldest release that interoperates with this one.
 const OLDEST: (u64, u64) = (0, 5);

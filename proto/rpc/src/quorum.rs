@@ -2,7 +2,7 @@
 
 use causeway_proto::id::NodeId;
 
-use crate::wire::v1;
+use crate::v1;
 
 /// One set of voters, divided into those that can vote and those that cannot.
 #[derive(Debug, Default)]

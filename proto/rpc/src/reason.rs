@@ -3,7 +3,7 @@
 //! The Raft log has only the text field `why`, so the kind of a reason must always be derivable from that
 //! text. Only this module interprets it.
 
-use crate::wire::v1::{self, LeaseKind};
+use crate::v1::{self, LeaseKind};
 
 const LEAVES: &str = "leaves the fleet";
 const IS_REPLACED: &str = "makes room for its successor";

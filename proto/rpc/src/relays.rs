@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use causeway_proto::tx3::{Place, Stack};
 
-use crate::wire::v1;
+use crate::v1;
 
 /// Returns the DERP ports of `nodes`, ordered so that any prefix is diverse: one node of each region comes first, and names
 /// alternate with IP addresses. A name outlives an address, but may not be in the user's DNS.

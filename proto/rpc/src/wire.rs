@@ -1,4 +1,4 @@
-//! The live schema, generated from `schema/`. It is internal to nodes and the CLI, so its types may gain fields in any release.
+//! The packages that are generated from `schema/`. All but `v1` are internal to nodes and the CLI.
 
 #![allow(
     clippy::all,
@@ -36,6 +36,7 @@ pub mod tunnels {
     tonic::include_proto!("causeway.tunnels");
 }
 
+/// The messages, clients and servers of the package `causeway.v1`.
 pub mod v1 {
     tonic::include_proto!("causeway.v1");
 }

@@ -1,6 +1,6 @@
 //! String forms of the schema's enums. They are used in the string fields that duplicate enum fields, and in CLI output.
 
-use crate::wire::v1;
+use crate::v1;
 
 /// The string form of an enum value is its schema name in lower case, without the enum's prefix.
 macro_rules! words {

@@ -13,7 +13,7 @@ use causeway_control::testing::sim;
 use causeway_control::{Config, ControlPlane, Deps, Handles, RaftProfile, Tracing};
 use causeway_proto::key::NodePublic;
 use causeway_proto::presence::Rank;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

@@ -10,7 +10,7 @@ use causeway_client::{Trust, load_map};
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
-use causeway_rpc::wire::v1::GetClusterStatusRequest;
+use causeway_rpc::v1::GetClusterStatusRequest;
 use causeway_tests_integration::client::{TestClient, exchange_all, exchange_now};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;

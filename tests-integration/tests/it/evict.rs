@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::process::Command;
 
 use anyhow::Context as _;
-use causeway_rpc::wire::v1::{DerpMapSettings, EvictNodeRequest, SetDerpMapSettingsRequest};
+use causeway_rpc::v1::{DerpMapSettings, EvictNodeRequest, SetDerpMapSettingsRequest};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE};
 use causeway_tests_integration::logs::Expected;
 use futures::future::try_join_all;

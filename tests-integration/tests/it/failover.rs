@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use causeway_client::{Trust, load_map};
-use causeway_rpc::wire::v1::{GetClusterStatusRequest, GetNodeStatusRequest, GetRaftStatusRequest};
+use causeway_rpc::v1::{GetClusterStatusRequest, GetNodeStatusRequest, GetRaftStatusRequest};
 use causeway_tests_integration::client::{SETTLE, TestClient, exchange_all, exchange_now};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use causeway_client::{Trust, load_map};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::v1::{DrainStage, GetDrainRequest};
+use causeway_rpc::v1::{DrainStage, GetDrainRequest};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_rpc::wire::v1::{GetNodeStatusRequest, WatchPresenceRequest};
+use causeway_rpc::v1::{GetNodeStatusRequest, WatchPresenceRequest};
 use causeway_tests_integration::client::{TestClient, exchange_in_order};
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use anyhow::ensure;
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::key::{MeshKey, NodePrivate};
-use causeway_rpc::wire::v1::{ClusterStatus, GetClusterStatusRequest};
+use causeway_rpc::v1::{ClusterStatus, GetClusterStatusRequest};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;

@@ -42,7 +42,7 @@ fn fields(name: &str) -> anyhow::Result<Vec<String>> {
     }
     ensure!(sets.len() == 1, "{name}: {sets:?}");
     // All of the block is a configuration that a node takes.
-    causeway_node::internals::parse::<causeway_node::testing::inputs::FileConfig>(Path::new(name), &text, &[])?;
+    causeway_node::internals::parse::<causeway_node::internals::FileConfig>(Path::new(name), &text, &[])?;
     Ok(sets)
 }
 

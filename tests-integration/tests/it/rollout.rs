@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::programs::{Programs, other_build};

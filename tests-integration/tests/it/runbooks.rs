@@ -3,7 +3,7 @@
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, ensure};
-use causeway_rpc::wire::v1::{DrainStage, GetClusterStatusRequest, GetDrainRequest};
+use causeway_rpc::v1::{DrainStage, GetClusterStatusRequest, GetDrainRequest};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::Expected;

@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::ensure;
-use causeway_rpc::wire::v1::{GetClusterStatusRequest, GetDerpMapSettingsRequest};
+use causeway_rpc::v1::{GetClusterStatusRequest, GetDerpMapSettingsRequest};
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::{Expected, wait_logged};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use causeway_rpc::wire::v1::{ClusterStatus, NodeSummary, Verdict};
+use causeway_rpc::v1::{ClusterStatus, NodeSummary, Verdict};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, PROBES, wait_for};
 use causeway_tests_integration::logs::Expected;

@@ -43,7 +43,7 @@ enum Remedy {
 impl World {
     pub(crate) fn is_healthy(&self) -> bool {
         let running = self.running();
-        let is_healthy = |status: causeway_rpc::wire::v1::ClusterStatus| status.healthy && status.nodes.len() == self.size();
+        let is_healthy = |status: causeway_rpc::v1::ClusterStatus| status.healthy && status.nodes.len() == self.size();
         running.len() == self.size() && running.iter().all(|(_, process)| is_healthy(process.status()))
     }
 

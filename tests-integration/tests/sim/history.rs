@@ -9,7 +9,7 @@ use causeway_control::Secret;
 use causeway_control::testing::sim::{Applied, Replica, Side, state_checksum};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::Rank;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -8,7 +8,7 @@ use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::FutureExt;
 use rand::seq::IndexedRandom;
 

@@ -9,7 +9,7 @@ use causeway_control::testing::sim;
 use causeway_control::{Config, ControlPlane, Deps, Fatal, Handles, StartError, Tracing};
 use causeway_proto::checks::Finding;
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::io::DuplexStream;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc;

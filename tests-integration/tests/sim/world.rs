@@ -9,7 +9,7 @@ use std::time::Duration;
 use causeway_control::{Config, Seeds};
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tempfile::TempDir;

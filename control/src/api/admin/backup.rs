@@ -1,8 +1,8 @@
 //! Exports and restores the encrypted items of a fleet backup, for the operator API.
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::backup::{Exported, Item, Restoration};
-use causeway_rpc::wire::v1::change_request::Change;
 use zeroize::Zeroizing;
 
 use super::Admin;

@@ -2,8 +2,8 @@
 
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
 
 use super::Admin;
 use crate::api::derpmap::build::{build, without_balancer};

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::policy::{Draft, Revision};
-use causeway_rpc::wire::v1::change_request::Change;
 use causeway_secret_file::input;
 use parking_lot::Mutex;
 use prost::Message;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::v1;
+use causeway_rpc::v1::change_request::Change;
 use zeroize::Zeroizing;
 
 use crate::fleet::Fleet;

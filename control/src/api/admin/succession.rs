@@ -1,7 +1,7 @@
 //! Reports the state of current and former members, so that a joining server can tell whether it may replace one of them.
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::Admin;
 use crate::fleet::records::placement::Past;

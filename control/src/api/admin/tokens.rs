@@ -1,9 +1,9 @@
 //! Reads, changes and redeems tokens: join tokens for new nodes, and link tokens for `causeway link`.
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};
-use causeway_rpc::wire::v1::change_request::Change;
 
 use super::Admin;
 use crate::fleet::error::AdminError;

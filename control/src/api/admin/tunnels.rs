@@ -1,8 +1,8 @@
 //! Reads and changes the fleet's tunnel settings for operators.
 
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::tunnels::Invitation;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
-use causeway_rpc::wire::v1::change_request::Change;
 
 use super::Admin;
 use crate::fleet::error::AdminError;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use causeway_proto::derpmap::cross_listing::{balancer_name, substitutes};
 use causeway_proto::derpmap::{DerpMap, HomeParams, Node, Region};
 use causeway_proto::id::RegionId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use crate::base::level::Feature;
 use crate::raft::fleet_state::FleetState;

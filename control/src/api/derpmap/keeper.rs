@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::relays::pins_conflict;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::quarantine::Quarantine;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::NodeId;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

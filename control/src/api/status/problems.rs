@@ -3,7 +3,7 @@
 
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::{Seen, Status};
 use crate::base::discovery::NodeEntry;

@@ -132,7 +132,7 @@ impl DnsSeeds {
     }
 
     /// Waits until every name has been queried once, successfully or not.
-    pub async fn asked_once(&mut self) {
+    pub(crate) async fn asked_once(&mut self) {
         // An error means that the task was cancelled, so the answer is no longer needed.
         drop(self.seeds.wait_for(Option::is_some).await);
     }

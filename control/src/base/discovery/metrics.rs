@@ -27,8 +27,8 @@ impl DiscoveryMetrics {
     }
 
     /// Lookups so far that ended in `outcome`: `ok`, `empty` or `failed`.
-    #[must_use]
-    pub fn dns_lookups(&self, outcome: &'static str) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn dns_lookups(&self, outcome: &'static str) -> u64 {
         self.dns_lookups.get_or_create(&Outcome { outcome }).get()
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::naming::{self, Named, NotOneNode};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 /// A known node.
 #[derive(Debug, Clone, PartialEq)]

@@ -100,7 +100,7 @@ impl FleetTrust {
     }
 
     /// Both authorities, the minting one first.
-    pub fn authorities(&self) -> impl Iterator<Item = &FleetCa> {
+    pub(crate) fn authorities(&self) -> impl Iterator<Item = &FleetCa> {
         std::iter::once(&self.current).chain(&self.next)
     }
 }

@@ -40,7 +40,7 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     /// The identity that belongs to an Ed25519 public key.
     #[must_use]
-    pub fn of_public_key(public_key: [u8; 32]) -> Self {
+    pub(crate) fn of_public_key(public_key: [u8; 32]) -> Self {
         Self { node_id: NodeId::of_public_key(&public_key), public_key }
     }
 }

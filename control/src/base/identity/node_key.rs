@@ -62,7 +62,7 @@ impl NodeKey {
     ///
     /// # Errors
     /// [`NodeKeyError`], naming the file.
-    pub fn load_or_create(path: &Path) -> Result<Self, NodeKeyError> {
+    pub(crate) fn load_or_create(path: &Path) -> Result<Self, NodeKeyError> {
         let io_error = |source| NodeKeyError::Io { path: path.to_owned(), source };
         match input::open(path, input::SMALL) {
             Ok(file) => Self::read(path, file),

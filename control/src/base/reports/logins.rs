@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::Proof;
 use causeway_rpc::wire::peer::{Condition, FailedCheck};
-use causeway_rpc::wire::v1::Proof;
 
 /// How long a client's login counts as evidence against a failing probe. Without a limit, one old login would keep
 /// contradicting the probe after a firewall has closed the port to clients too.

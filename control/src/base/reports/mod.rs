@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::RelayEndpoint;
 use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Report};
 use causeway_rpc::wire::tokens::{Host, RelayFacts};
-use causeway_rpc::wire::v1::RelayEndpoint;
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;

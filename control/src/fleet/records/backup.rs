@@ -1,7 +1,7 @@
 //! Exports and restores the records that a backup contains. They are exported decrypted, because a backup encrypts each of its
 //! items as a whole.
 
-use causeway_rpc::wire::v1::raft_command::Command;
+use causeway_rpc::v1::raft_command::Command;
 use prost::Message;
 
 use super::record::{self, INVITATION, Record, TOKEN, TUNNEL_SETTING, TX3};

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use causeway_rpc::v1;
 use causeway_rpc::wire::tokens::Use;
-use causeway_rpc::wire::v1;
 
 use crate::fleet::error::AdminError;
 use crate::raft::fleet_state::FleetState;

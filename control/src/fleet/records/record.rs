@@ -1,8 +1,8 @@
 //! The kinds of records, their limits, and how they are found and written.
 
 use bytes::Bytes;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_command::Command;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_command::Command;
 
 use crate::raft::fleet_state::FleetState;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
+use causeway_rpc::v1::raft_command::Command;
 use causeway_rpc::wire::tokens::token_change::Action;
 use causeway_rpc::wire::tokens::{Redemption, Token, TokenChange, Use};
-use causeway_rpc::wire::v1::raft_command::Command;
 use prost::Message;
 
 use super::placement::{Past, assign, place_of};

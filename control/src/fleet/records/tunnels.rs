@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::wire::tunnels::Invitation;
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
-use causeway_rpc::wire::v1::change_request::Change;
 
 use super::record::{self, INVITATION, Record, TUNNEL_SETTING, TX3};
 use super::watch::RecordWatch;

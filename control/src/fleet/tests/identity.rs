@@ -1,6 +1,6 @@
 //! Nodes that are evicted, cloned, restored from a backup, or falsely reported as superseded.
 
-use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::v1::change_request::Change;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Signed changes that a non-voter forwards.
 
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1::change_request::Change;
-use causeway_rpc::wire::v1::order::Wish;
+use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::v1::order::Wish;
 
 use super::*;
 use crate::AdminError;

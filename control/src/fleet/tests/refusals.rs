@@ -91,7 +91,7 @@ async fn a_node_speaks_only_for_itself() {
     use crate::base::refusals::CallRefused;
     use causeway_proto::id::BootId;
     use causeway_proto::presence::LogOp;
-    use causeway_rpc::wire::v1::raft_client::RaftClient;
+    use causeway_rpc::v1::raft_client::RaftClient;
 
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;

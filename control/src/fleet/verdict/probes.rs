@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::Proof;
 use causeway_rpc::wire::peer::{FailedCheck, Probe};
-use causeway_rpc::wire::v1::Proof;
 
 use super::{Evidence, Service};
 

@@ -15,7 +15,7 @@ use crate::presence::spaces::PerSpace;
 /// A snapshot block ends with the shard that makes it at least this long.
 const BLOCK_TARGET: usize = 256 << 10;
 /// Maximum size of a block that [`Table::from_blocks`] accepts.
-pub const BLOCK_SIZE_MAX: usize = 64 << 20;
+pub(crate) const BLOCK_SIZE_MAX: usize = 64 << 20;
 pub(super) const OWNER_LEN: usize = 8 + 8 + 16 + 8 + 1 + 8 + 4;
 pub(super) const RECORD_LEN: usize = size_of::<Record>();
 

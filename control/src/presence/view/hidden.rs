@@ -7,7 +7,7 @@ use causeway_proto::presence::{ClaimKey, Rank};
 use parking_lot::Mutex;
 
 /// Maximum number of hidden claims. Beyond it, the oldest entry is evicted.
-pub const HIDDEN_MAX: usize = 65_536;
+pub(super) const HIDDEN_MAX: usize = 65_536;
 
 /// A bounded set of hidden claims.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ use causeway_proto::presence::ClaimKey;
 use causeway_proto::time::whole_ms;
 
 /// How long a return route is used. A claim that is in transit arrives within this time.
-pub const RETURN_ROUTE_TTL: Duration = Duration::from_secs(10);
+pub(super) const RETURN_ROUTE_TTL: Duration = Duration::from_secs(10);
 
 /// The number of entries in the cache. A colliding key overwrites an entry, which is acceptable because most are needed only for
 /// milliseconds.

@@ -39,7 +39,7 @@ impl SlotWork {
 
 impl PresenceView {
     /// Waits until [`Self::sweep`] has work to do.
-    pub async fn sweep_needed(&self) {
+    pub(crate) async fn sweep_needed(&self) {
         self.sweep_needed.notified().await;
     }
 

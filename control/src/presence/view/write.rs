@@ -65,7 +65,7 @@ impl PresenceView {
     }
 
     /// Records an epoch of this node that was seen elsewhere. Sets [`Self::superseded`] if it is higher than this process's.
-    pub fn own_epoch_seen(&self, epoch: Epoch) {
+    pub(crate) fn own_epoch_seen(&self, epoch: Epoch) {
         let own = self.owners.load()[0].epoch;
         if own > Epoch(0) && epoch > own {
             self.superseded.send_if_modified(|seen| {

@@ -3,5 +3,5 @@
 mod disk;
 mod syncs;
 
-pub use disk::LogError;
+pub(crate) use disk::LogError;
 pub(crate) use disk::{Appended, DiskLog};

@@ -8,9 +8,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
+use causeway_rpc::v1::raft_client::RaftClient;
 use causeway_rpc::wire::peer::History;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::raft_client::RaftClient;
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};

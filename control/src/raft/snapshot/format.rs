@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::input;
 use prost::Message;
 

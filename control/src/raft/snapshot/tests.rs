@@ -7,7 +7,7 @@ use crate::raft::fleet_state::sample_record;
 use crate::raft::state_machine::{Replica, StateMachine};
 use causeway_proto::id::{BootId, Epoch, NodeId, RegionId};
 use causeway_proto::presence::{ClaimKey, KeySpace, LogOp};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
 

@@ -8,7 +8,7 @@ use causeway_control::{Status, derp_map_entry};
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::failover::Relay;
 use super::proxies::proxy_of;

@@ -3,7 +3,8 @@
 use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::{monitor, v1};
+use causeway_rpc::v1;
+use causeway_rpc::wire::monitor;
 
 use crate::admin::invitations::Invitations;
 use crate::admin::links::Links;

@@ -6,9 +6,9 @@ use std::time::UNIX_EPOCH;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
+use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Link, Node, NodeStats, Region, TrafficSample};
-use causeway_rpc::wire::v1;
 
 use super::health::Snapshot;
 use super::{Monitor, micros};

@@ -9,8 +9,8 @@ use causeway_control::NodeEntry;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::key::NodePublic;
+use causeway_rpc::v1::Availability;
 use causeway_rpc::wire::monitor::{Client, ClientPage, ListClientsRequest};
-use causeway_rpc::wire::v1::Availability;
 use tonic::Status;
 
 use super::Monitor;

@@ -75,9 +75,9 @@ pub(super) fn record_for<T, E: std::fmt::Display>(
 }
 
 /// The action and details of an `InitCluster` request, which also changes the voters or the access settings.
-pub(super) fn init_cluster(request: &causeway_rpc::wire::v1::InitClusterRequest) -> (&'static str, Details) {
+pub(super) fn init_cluster(request: &causeway_rpc::v1::InitClusterRequest) -> (&'static str, Details) {
     let voters = format!("voters={:?}", request.voters.join(","));
-    let join_policy = causeway_rpc::wire::v1::JoinPolicy::told(request.joining, &request.join_policy);
+    let join_policy = causeway_rpc::v1::JoinPolicy::told(request.joining, &request.join_policy);
     let operator_ca = if request.operator_ca_der.is_empty() { "none" } else { "given" };
     let access = format!("join_policy={join_policy:?} operator_ca={operator_ca}");
     let remarks = [

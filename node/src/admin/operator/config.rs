@@ -19,7 +19,7 @@ section! {
 
 /// The operator API's listeners.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Operator {
+pub(crate) struct Operator {
     /// Path of the Unix socket.
     pub socket: PathBuf,
     /// The address of the mutual TLS listener, or `None` if it is disabled.

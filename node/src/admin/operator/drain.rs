@@ -13,11 +13,11 @@ use causeway_proto::key::NodePublic;
 use causeway_rpc::never_member::set_never_member;
 use causeway_rpc::not_applied::{is_not_applied, not_applied};
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::drain_call::Wish;
-use causeway_rpc::wire::v1::maintenance_client::MaintenanceClient;
-use causeway_rpc::wire::v1::maintenance_options::Action;
-use causeway_rpc::wire::v1::maintenance_server::{Maintenance, MaintenanceServer};
+use causeway_rpc::v1;
+use causeway_rpc::v1::drain_call::Wish;
+use causeway_rpc::v1::maintenance_client::MaintenanceClient;
+use causeway_rpc::v1::maintenance_options::Action;
+use causeway_rpc::v1::maintenance_server::{Maintenance, MaintenanceServer};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -65,11 +65,11 @@ impl std::fmt::Debug for ListDependents {
 type Answer = Result<v1::DrainStatus, Status>;
 
 /// A drain request, and the channel for its result.
-pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
+pub(super) type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
 
 /// The drainer's side of a [`DrainDesk`]: it receives requests, and publishes its progress.
 #[derive(Debug)]
-pub struct DrainOrders {
+pub(crate) struct DrainOrders {
     /// The operators' requests.
     pub asked: mpsc::Receiver<Asked>,
     /// The stage of the drain, and its reason.
@@ -78,7 +78,7 @@ pub struct DrainOrders {
 
 /// Passes operators' requests to the drainer, once the listeners are open. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct DrainDesk(Arc<OnceLock<Owner>>);
+pub(crate) struct DrainDesk(Arc<OnceLock<Owner>>);
 
 #[derive(Debug)]
 struct Owner {
@@ -100,7 +100,7 @@ struct Owner {
 impl DrainDesk {
     /// Connects the drainer. Call this once, when the listeners are open.
     #[must_use]
-    pub fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
+    pub(crate) fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
         let ((asked, asks), (stage, told)) =
             (mpsc::channel(WAITING_MAX), watch::channel((v1::DrainStage::Serving, String::new())));
         self.0.get_or_init(|| Owner {
@@ -277,7 +277,7 @@ fn applicant(client: &v1::MovingClient) -> Option<Applicant> {
 ///
 /// # Errors
 /// That node's error, or it is unreachable.
-pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
+pub(crate) async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
     forward(peers, node, &node.to_string(), call).await
 }
 
@@ -406,7 +406,7 @@ fn recorded(
 
 /// Handles the drain requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
-pub struct MaintenanceService {
+pub(crate) struct MaintenanceService {
     desk: DrainDesk,
     status: ControlStatus,
 }
@@ -414,13 +414,13 @@ pub struct MaintenanceService {
 impl MaintenanceService {
     /// Passes requests to `desk`. `status` identifies the voters, which alone may forward them.
     #[must_use]
-    pub const fn new(desk: DrainDesk, status: ControlStatus) -> Self {
+    pub(crate) const fn new(desk: DrainDesk, status: ControlStatus) -> Self {
         Self { desk, status }
     }
 
     /// The service, to be added to the routes of the mesh port.
     #[must_use]
-    pub fn server(self) -> MaintenanceServer<Self> {
+    pub(crate) fn server(self) -> MaintenanceServer<Self> {
         MaintenanceServer::new(self)
     }
 }

@@ -2,7 +2,7 @@
 
 use causeway_control::AdminError;
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::v1::Availability;
 
 use super::OperatorParts;
 use crate::admin::prober::Probes;

@@ -24,10 +24,10 @@ use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Se
 use causeway_proto::quicpipe::RegistrationId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::convert::{claim_key, key_space};
+use causeway_rpc::v1;
+use causeway_rpc::v1::drain_call::Wish;
+use causeway_rpc::v1::operator_server::{Operator, OperatorServer};
 use causeway_rpc::wire::tunnels::tunnels_server::TunnelsServer;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::drain_call::Wish;
-use causeway_rpc::wire::v1::operator_server::{Operator, OperatorServer};
 use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -50,12 +50,12 @@ use crate::server::protocol::handles::ProtocolHandles;
 
 pub(crate) use backup::{BackupService, KeyFiles, ReadConfig};
 pub(crate) use drain::{CLIENTS_CHECKED, ListDependents};
-pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
+pub(crate) use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
-pub use reload::{Changes, ConfigurationService, ReloadHandle, Reloaded};
+pub(crate) use reload::{Changes, ConfigurationService, ReloadHandle, Reloaded};
 pub(crate) use tokens::{OpenMeshPort, TokenPort};
 pub(crate) use tunnels::TunnelsService;
-pub use tx3::Tx3Service;
+pub(crate) use tx3::Tx3Service;
 
 /// The largest request.
 const MESSAGE_LEN_MAX: usize = 1 << 20;
@@ -65,7 +65,7 @@ const ANSWER_LEN_MAX: usize = 16 << 20;
 
 /// The dependencies of the service.
 #[derive(Clone)]
-pub struct OperatorParts {
+pub(crate) struct OperatorParts {
     /// Reads the control plane's state.
     pub status: ControlStatus,
     /// Changes the control plane's state.
@@ -118,7 +118,7 @@ impl std::fmt::Debug for OperatorParts {
 
 /// The `Operator` service.
 #[derive(Debug, Clone)]
-pub struct OperatorService {
+pub(crate) struct OperatorService {
     parts: Arc<OperatorParts>,
 }
 
@@ -127,7 +127,7 @@ impl OperatorService {
     ///
     /// # Errors
     /// The built-in schema is invalid.
-    pub async fn routes(parts: OperatorParts) -> Result<Routes, tonic_reflection::server::Error> {
+    pub(crate) async fn routes(parts: OperatorParts) -> Result<Routes, tonic_reflection::server::Error> {
         let (reporter, health) = tonic_health::server::health_reporter();
         reporter.set_service_status("causeway.v1.Operator", ServingStatus::Serving).await;
         let reflection = || {
@@ -475,7 +475,7 @@ impl OperatorParts {
 
     /// Collects the dependencies from the control plane, the packet path and the node.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         control: &Handles,
         packets: PacketParts,
         node: &NodeContext,
@@ -511,7 +511,7 @@ impl OperatorParts {
 
 /// The service's dependencies on the packet path.
 #[derive(Debug, Clone)]
-pub struct PacketParts {
+pub(crate) struct PacketParts {
     /// The clients connected to this node.
     pub registry: Arc<Registry>,
     /// The mesh links to other nodes.

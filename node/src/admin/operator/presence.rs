@@ -9,7 +9,7 @@ use causeway_control::presence::{Candidate, PresenceCounts};
 use causeway_control::{CommittedClaim, NodeSet};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, ClaimKind, KeySpace, Rank};
-use causeway_rpc::wire::v1::{self, PresenceChangeKind};
+use causeway_rpc::v1::{self, PresenceChangeKind};
 use futures::{Stream, stream};
 use tonic::Status;
 

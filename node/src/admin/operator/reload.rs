@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use causeway_control::{ChannelUse, Status as ControlStatus};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::configuration_client::ConfigurationClient;
-use causeway_rpc::wire::v1::configuration_server::{Configuration, ConfigurationServer};
+use causeway_rpc::v1;
+use causeway_rpc::v1::configuration_client::ConfigurationClient;
+use causeway_rpc::v1::configuration_server::{Configuration, ConfigurationServer};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Request, Response, Status};
 
@@ -14,11 +14,11 @@ use super::{OperatorParts, audit, forwarded_caller};
 use crate::base::config::ConfigError;
 
 /// What a reload has changed, or why it failed.
-pub type Reloaded = Result<Changes, ConfigError>;
+pub(crate) type Reloaded = Result<Changes, ConfigError>;
 
 /// The fields that a reload has changed.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub(crate) struct Changes {
     pub(crate) changed: Vec<String>,
     /// Those whose new value has no effect, because the fleet's policy sets them.
     pub(crate) overridden: Vec<String>,
@@ -32,14 +32,14 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Sends reload requests to the task that owns the configuration.
 #[derive(Debug, Clone)]
-pub struct ReloadHandle {
+pub(crate) struct ReloadHandle {
     asked: mpsc::Sender<oneshot::Sender<Reloaded>>,
 }
 
 impl ReloadHandle {
     /// Returns the handle, and the receiver of its requests.
     #[must_use]
-    pub fn new() -> (Self, mpsc::Receiver<oneshot::Sender<Reloaded>>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<oneshot::Sender<Reloaded>>) {
         let (asked, asks) = mpsc::channel(WAITING_MAX);
         (Self { asked }, asks)
     }
@@ -119,7 +119,7 @@ fn recorded(
 
 /// Handles the reload requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
-pub struct ConfigurationService {
+pub(crate) struct ConfigurationService {
     reload: ReloadHandle,
     status: ControlStatus,
 }
@@ -127,7 +127,7 @@ pub struct ConfigurationService {
 impl ConfigurationService {
     /// Reloads through `reload`. `status` identifies the voters, which alone may forward requests.
     #[must_use]
-    pub const fn new(reload: ReloadHandle, status: ControlStatus) -> Self {
+    pub(crate) const fn new(reload: ReloadHandle, status: ControlStatus) -> Self {
         Self { reload, status }
     }
 

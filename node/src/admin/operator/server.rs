@@ -14,8 +14,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use causeway_control::AUDIT_TARGET;
-pub use causeway_control::identity::Role;
+pub(crate) use causeway_control::AUDIT_TARGET;
+pub(crate) use causeway_control::identity::Role;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -27,13 +27,13 @@ use crate::base::telemetry::grpc::TraceLayer;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::refusal::RefusalReason;
 use authorize::AuthorizeLayer;
-pub use caller::Caller;
+pub(crate) use caller::Caller;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use caller::fuzz;
 use connection::Connection;
 use limits::{CALLS_MAX, Limits};
-pub use port::OperatorPort;
-pub use socket::{OperatorSocket, SocketError};
+pub(crate) use port::OperatorPort;
+pub(crate) use socket::{OperatorSocket, SocketError};
 
 /// Accepted connections that wait for the server.
 const ACCEPT_QUEUE: usize = 32;
@@ -49,10 +49,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The metric label of both the socket and the port.
-pub const LABEL: &str = "operator";
+pub(crate) const LABEL: &str = "operator";
 
 /// The gRPC server behind both the socket and the port.
-pub struct OperatorServer {
+pub(crate) struct OperatorServer {
     connections: mpsc::Sender<io::Result<Connection>>,
     limits: Arc<Limits>,
     metrics: IngressMetrics,

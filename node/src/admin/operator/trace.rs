@@ -1,7 +1,7 @@
 //! Traces the nodes that a packet would pass through, with the reason for each hop.
 
 use causeway_rpc::convert::node_public;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tonic::Status;
 
 use super::presence::with_node_name;

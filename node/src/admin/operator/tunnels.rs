@@ -7,6 +7,7 @@ use causeway_control::ChannelUse;
 use causeway_proto::id::NodeId;
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::invitations::{ENDED_WITH_NETWORK, invitation_holder};
+use causeway_rpc::v1;
 use causeway_rpc::wire::tunnels::node_tunnels_client::NodeTunnelsClient;
 use causeway_rpc::wire::tunnels::node_tunnels_server::{NodeTunnels, NodeTunnelsServer};
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
@@ -15,7 +16,6 @@ use causeway_rpc::wire::tunnels::{
     ActiveTunnel, ActiveTunnels, ChangeTunnelsRequest, GetTunnelsRequest, Invitation, ListActiveRequest, ListNetworkIdsRequest,
     NetworkIds, TunnelStatus,
 };
-use causeway_rpc::wire::v1;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::timeout;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use causeway_client::tx3::{CertDigest, Identity};
 use causeway_control::{AdminError, ChannelUse, Secret, Status as ControlStatus};
 use causeway_proto::presence::ClaimKey;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::tx3_client::Tx3Client;
-use causeway_rpc::wire::v1::tx3_server::{Tx3, Tx3Server};
+use causeway_rpc::v1;
+use causeway_rpc::v1::tx3_client::Tx3Client;
+use causeway_rpc::v1::tx3_server::{Tx3, Tx3Server};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
@@ -103,7 +103,7 @@ pub(super) async fn certificates(
 
 /// Handles the tx3 requests that other nodes forward for operators.
 #[derive(Debug, Clone)]
-pub struct Tx3Service {
+pub(crate) struct Tx3Service {
     handles: ProtocolHandles,
     status: ControlStatus,
 }
@@ -112,13 +112,13 @@ impl Tx3Service {
     /// Acts on the relay in `handles`. `status` identifies the voters, which alone may forward
     /// requests.
     #[must_use]
-    pub const fn new(handles: ProtocolHandles, status: ControlStatus) -> Self {
+    pub(crate) const fn new(handles: ProtocolHandles, status: ControlStatus) -> Self {
         Self { handles, status }
     }
 
     /// The service, to be added to the routes of the mesh port.
     #[must_use]
-    pub fn server(self) -> Tx3Server<Self> {
+    pub(crate) fn server(self) -> Tx3Server<Self> {
         Tx3Server::new(self)
     }
 }

@@ -1,6 +1,6 @@
 //! The sections of a policy that apply to one region or one node.
 
-use causeway_rpc::wire::v1::NodeRecord;
+use causeway_rpc::v1::NodeRecord;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sections {

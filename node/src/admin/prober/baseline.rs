@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::Proof;
+use causeway_rpc::v1::Proof;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};

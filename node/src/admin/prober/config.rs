@@ -22,7 +22,7 @@ section! {
 }
 
 #[derive(Debug, Clone)]
-pub struct ProberSettings {
+pub(crate) struct ProberSettings {
     pub(super) interval: Duration,
     /// `None`: the system's roots.
     pub(super) trust: Option<Trust>,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use causeway_rpc::v1::Proof;
 use causeway_rpc::wire::peer::FailedCheck;
-use causeway_rpc::wire::v1::Proof;
 
 use super::steps::Outcome;
 

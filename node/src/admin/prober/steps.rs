@@ -10,8 +10,8 @@ use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{Node, NodeAddress};
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1::Proof;
 use causeway_rpc::wire::peer::FailedCheck;
-use causeway_rpc::wire::v1::Proof;
 
 use crate::dataplane::router::Router;
 use crate::dataplane::router::probes::Mailbox;

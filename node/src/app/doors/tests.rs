@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use causeway_rpc::wire::v1::InitClusterRequest;
+use causeway_rpc::v1::InitClusterRequest;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

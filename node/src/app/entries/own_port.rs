@@ -9,7 +9,7 @@ use std::time::Duration;
 use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::Node;
-use causeway_rpc::wire::v1::RelayEndpoint;
+use causeway_rpc::v1::RelayEndpoint;
 use serde::{Deserialize, Serialize};
 
 /// How long the port may stay unverified before a warning. Other nodes dial an unverified port every 5 s.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::v1::Availability;
 
 use crate::dataplane::clients::ReturnPlan;
 

@@ -2,7 +2,7 @@
 //! table.
 
 use causeway_proto::network::NetworkId;
-use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::v1::Availability;
 
 use super::facts::{Facts, Held, NetworkFacts, Offer, Peer, nearest};
 use super::room::{self, Shortage};

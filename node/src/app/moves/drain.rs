@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use causeway_control::{Admin, AdminError};
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::DrainStage;
-use causeway_rpc::wire::v1::drain_call::Wish;
+use causeway_rpc::v1;
+use causeway_rpc::v1::DrainStage;
+use causeway_rpc::v1::drain_call::Wish;
 use tokio::sync::oneshot;
 
 use super::decide::{Decision, Intent, Obstacle, decide};

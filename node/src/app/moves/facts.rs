@@ -2,7 +2,7 @@
 
 use causeway_proto::id::NodeId;
 use causeway_proto::network::NetworkId;
-use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::v1::Availability;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {

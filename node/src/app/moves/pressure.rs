@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::Availability;
+use causeway_rpc::v1::Availability;
 use tokio::time::{Instant, sleep};
 
 use super::decide::{Decision, Intent, Obstacle};

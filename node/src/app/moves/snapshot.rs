@@ -4,7 +4,7 @@ use causeway_control::ProbeTarget;
 use causeway_control::Status;
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::RegionId;
-use causeway_rpc::wire::v1::{Availability, NodeSummary, Proof, Verdict};
+use causeway_rpc::v1::{Availability, NodeSummary, Proof, Verdict};
 
 use super::facts::Peer;
 use crate::admin::links::leads_to;

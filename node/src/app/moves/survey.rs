@@ -7,9 +7,9 @@ use causeway_control::presence::PresenceView;
 use causeway_control::{PeerChannels, Status};
 use causeway_proto::derpmap::Node;
 use causeway_proto::network::NetworkId;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::Availability;
-use causeway_rpc::wire::v1::maintenance_options::Action;
+use causeway_rpc::v1;
+use causeway_rpc::v1::Availability;
+use causeway_rpc::v1::maintenance_options::Action;
 use futures::future::join_all;
 
 use super::decide::{Decision, Earlier, Intent, candidates, decide};

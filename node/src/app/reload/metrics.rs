@@ -8,13 +8,13 @@ use crate::base::telemetry::labels::Outcome;
 
 /// Counters of the configuration. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct ConfigMetrics {
+pub(crate) struct ConfigMetrics {
     reloads: Family<Outcome, Counter>,
 }
 
 impl ConfigMetrics {
     /// Registers the metrics under `causeway_config_`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("causeway_config_reloads", "Configuration reload attempts", self.reloads.clone());
     }
 

@@ -17,7 +17,7 @@ const UNKNOWN: &str = "matches no configuration field and is ignored: expected i
 /// The settings in the `CAUSEWAYD_*` variables.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Environment {
+pub(crate) struct Environment {
     /// Overrides in the form of `--set`.
     pub overrides: Vec<String>,
     /// The variables that match no field. They may belong to a wrapper script, or to a later release.
@@ -28,7 +28,7 @@ pub struct Environment {
 ///
 /// # Errors
 /// Names each variable whose value is invalid for its field. Ignoring one could leave the node more open than intended.
-pub fn environment_overrides(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Environment, ConfigError> {
+pub(crate) fn environment_overrides(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Environment, ConfigError> {
     let fields: BTreeMap<String, String> = field_paths(&FileConfig::DECLARATION).map(|path| (variable(&path), path)).collect();
     let variables = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
     let ours: BTreeMap<_, _> = variables.filter(|(name, _)| name.starts_with(PREFIX)).collect();

@@ -7,7 +7,7 @@ use crate::base::config::parse;
 
 /// Parses and validates a configuration as the program does, without reading the files that it names. NUL bytes separate the
 /// text from its overrides (`--set`). The result must survive printing and parsing again. The text is also parsed as a policy.
-pub fn config(data: &[u8]) {
+pub(crate) fn config(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.split('\0');
     let file = parts.next().unwrap_or_default();

@@ -8,7 +8,7 @@ use crate::base::config::{self, ConfigError, Declared, Files, Problem};
 
 /// Where the running configuration comes from.
 #[derive(Debug, Clone, Default)]
-pub struct Source {
+pub(crate) struct Source {
     /// `--config`. Empty if there is no file; a reload then only rereads the files that the configuration names.
     pub path: PathBuf,
     /// `--set`, in order.
@@ -38,7 +38,7 @@ impl Source {
     ///
     /// # Errors
     /// [`ConfigError`]: it is invalid, or a changed field needs a restart. The current configuration is kept.
-    pub fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
+    pub(crate) fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
         let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { self.read_file()? };
         let config = Config::validate(&self.path, &file)?;
         config.check_choices(&self.path, &file)?;
@@ -81,7 +81,7 @@ fn is_live(path: &str) -> bool {
 }
 
 /// TOML paths of the fields in which two configurations differ.
-fn changed_fields(old: &FileConfig, new: &FileConfig) -> Vec<String> {
+pub(crate) fn changed_fields(old: &FileConfig, new: &FileConfig) -> Vec<String> {
     let table = |file: &FileConfig| toml::Value::try_from(file).unwrap_or_else(|_| toml::Value::Table(toml::Table::new()));
     let mut changed = Vec::new();
     compare(None, Some(&table(old)), Some(&table(new)), &mut changed);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use causeway_control::{ControlPlane, Handles, standalone_key, standalone_key_file};
 use causeway_proto::checks::Code;
 use causeway_proto::key::NodePrivate;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;

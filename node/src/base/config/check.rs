@@ -25,7 +25,7 @@ const NAME_LEN_MAX: usize = 63;
 
 /// Collects problems. Checking continues after an invalid field, so the values are usable only if no problem was found.
 #[derive(Debug)]
-pub struct Check {
+pub(crate) struct Check {
     /// The node's data directory, the default location of its files.
     pub data_dir: PathBuf,
     /// The name that clients know the node by.
@@ -46,7 +46,7 @@ pub struct Check {
 
 /// An address that the node listens on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Listening {
+pub(crate) struct Listening {
     /// The field that names it.
     pub field: &'static str,
     /// The configured address, which is not bound yet.

@@ -6,12 +6,12 @@ use ipnet::IpNet;
 
 /// A network in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr(pub(crate) IpNet);
+pub(crate) struct Cidr(pub(crate) IpNet);
 
 impl Cidr {
     /// Whether `address` is inside; an IPv4-mapped address counts as IPv4.
     #[must_use]
-    pub fn contains(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
 }

@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 
 /// What stays open to strangers although the configuration does not say so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RanOpen {
+pub(crate) struct RanOpen {
     /// The default network, as with `admission.open = true`.
     pub(crate) admission: bool,
     /// `tx3.listen`.

@@ -69,7 +69,7 @@ impl<T: Declared> Declared for Option<T> {
 }
 
 /// Validates a section and converts it to settings.
-pub trait Section: Declared + Serialize {
+pub(crate) trait Section: Declared + Serialize {
     /// The validated settings.
     type Settings;
 
@@ -136,7 +136,7 @@ pub(crate) const fn plain(identifier: &str) -> &str {
 
 impl Check {
     /// Validates the section called `name`: first the ranges, and then the section's own checks.
-    pub fn section<S: Section>(&mut self, name: &str, section: &S) -> S::Settings {
+    pub(crate) fn section<S: Section>(&mut self, name: &str, section: &S) -> S::Settings {
         match toml::Table::try_from(section) {
             Ok(values) => self.ranges(name, S::DECLARATION.fields, &values),
             Err(error) => self.wrong(name, error.to_string()),

@@ -17,7 +17,7 @@ const KEY_PARTS_MAX: usize = 8;
 ///
 /// # Errors
 /// [`ConfigError`] naming the file and line, or the override.
-pub fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, ConfigError> {
+pub(crate) fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, ConfigError> {
     parse(path, &read(path)?, sets)
 }
 

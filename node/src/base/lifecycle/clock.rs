@@ -11,12 +11,12 @@ pub(crate) fn now() -> Instant {
 
 /// The wall clock's time.
 #[must_use]
-pub fn wall_clock() -> SystemTime {
+pub(crate) fn wall_clock() -> SystemTime {
     SystemTime::now()
 }
 
 /// Microseconds since the Unix epoch; 0 before it.
 #[must_use]
-pub fn wall_clock_us() -> u64 {
+pub(crate) fn wall_clock_us() -> u64 {
     unix_us(wall_clock())
 }

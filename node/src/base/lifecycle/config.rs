@@ -12,7 +12,7 @@ section! {
 
 /// The number of worker threads of each runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Threads {
+pub(crate) struct Threads {
     /// Threads of the packet runtime.
     pub packet: usize,
     /// Threads of the control runtime.

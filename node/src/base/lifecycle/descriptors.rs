@@ -14,7 +14,7 @@ static IN_USE: AtomicUsize = AtomicUsize::new(0);
 
 /// One file descriptor of the clients' budget. Dropping it returns it.
 #[derive(Debug)]
-pub struct Descriptor(());
+pub(crate) struct Descriptor(());
 
 impl Descriptor {
     /// Returns `None` if the budget is used up.
@@ -40,7 +40,7 @@ impl Drop for Descriptor {
 
 /// Raises the soft limit to the hard one, and returns how many clients fit under it.
 #[must_use]
-pub fn clients_max(wanted: usize) -> usize {
+pub(crate) fn clients_max(wanted: usize) -> usize {
     let limits = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limits.maximum, maximum: limits.maximum };
     let current = match setrlimit(Resource::Nofile, raised) {

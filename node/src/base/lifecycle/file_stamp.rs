@@ -6,12 +6,12 @@ use std::time::SystemTime;
 
 /// Identifies a version of a file by its modification time, length and inode. Empty while the file is inaccessible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileStamp(Option<(SystemTime, u64, u64)>);
+pub(crate) struct FileStamp(Option<(SystemTime, u64, u64)>);
 
 impl FileStamp {
     /// The file's current stamp. Symbolic links are followed, so retargeting one counts as a change.
     #[must_use]
-    pub fn of(path: &Path) -> Self {
+    pub(crate) fn of(path: &Path) -> Self {
         let looked = || {
             let metadata = std::fs::metadata(path).ok()?;
             Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))

@@ -11,7 +11,7 @@ use super::job::Job;
 /// The kinds of problem that a node can have. The list is fixed, because each kind determines whether the node keeps accepting
 /// clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// A problem with Raft or the fleet's membership. The node still serves clients and forwards packets.
     Fleet,
     /// The node missed a key rotation, so its clients could not reach peers on other nodes.
@@ -31,7 +31,7 @@ pub enum Cause {
 impl Cause {
     /// Whether new clients cannot use the node. It then refuses them, so that they try the next node.
     #[must_use]
-    pub const fn keeps_clients_out(self) -> bool {
+    pub(crate) const fn keeps_clients_out(self) -> bool {
         match self {
             Self::MeshKey | Self::Certificate | Self::Full | Self::Drained => true,
             Self::Fleet | Self::UnseenCertificate | Self::Door => false,
@@ -41,7 +41,7 @@ impl Cause {
     /// Whether the problem needs a repair, and the node should leave the DERP map until then. A full node stays in the map,
     /// because removing it would drive its clients away.
     #[must_use]
-    pub const fn is_fault(self) -> bool {
+    pub(crate) const fn is_fault(self) -> bool {
         !matches!(self, Self::Full)
     }
 
@@ -58,7 +58,7 @@ impl Cause {
 }
 
 /// Describes the current problems. Returns nothing if there are none.
-pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+pub(crate) type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// Returns the findings of one health check; none if it passes.
 type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
@@ -86,7 +86,7 @@ impl SharedStance {
 
 /// The node's conditions. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Health {
+pub(crate) struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
     warnings: Arc<RwLock<Vec<Check>>>,
     stance: SharedStance,
@@ -102,7 +102,7 @@ impl std::fmt::Debug for Health {
 
 impl Health {
     /// Adds a condition.
-    pub fn add(&self, cause: Cause, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+    pub(crate) fn add(&self, cause: Cause, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         self.conditions.write().push((cause, Box::new(condition)));
     }
 
@@ -154,7 +154,7 @@ impl Health {
 
     /// All current problems. Empty if the node is ready.
     #[must_use]
-    pub fn not_ready_because(&self) -> Vec<String> {
+    pub(crate) fn not_ready_because(&self) -> Vec<String> {
         self.reasons_or_closed_listener(|cause| cause != Cause::Door)
     }
 
@@ -193,7 +193,7 @@ impl Health {
 
     /// Whether new clients can use the node.
     #[must_use]
-    pub fn lets_clients_in(&self) -> bool {
+    pub(crate) fn lets_clients_in(&self) -> bool {
         self.reasons(Cause::keeps_clients_out).is_empty()
     }
 

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 /// The file given to `--leash` cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("--leash {}: {source}: expected a file on which the parent process holds an exclusive lock", path.display())]
-pub struct LeashError {
+pub(crate) struct LeashError {
     path: PathBuf,
     source: io::Error,
 }
@@ -23,7 +23,7 @@ pub struct LeashError {
 ///
 /// # Errors
 /// [`LeashError`] if the file cannot be opened.
-pub fn watch(path: &Path) -> Result<CancellationToken, LeashError> {
+pub(crate) fn watch(path: &Path) -> Result<CancellationToken, LeashError> {
     let failed = |source| LeashError { path: path.to_owned(), source };
     let file = input::open(path, input::SMALL).map_err(failed)?;
     let released = CancellationToken::new();

@@ -1,14 +1,14 @@
 //! The process lifecycle: runtimes, task tracking, signals, `--leash`, the ready file, systemd notification, clocks and health.
 
-pub mod clock;
+pub(crate) mod clock;
 pub(crate) mod config;
-pub mod descriptors;
-pub mod file_stamp;
-pub mod health;
+pub(crate) mod descriptors;
+pub(crate) mod file_stamp;
+pub(crate) mod health;
 pub(crate) mod job;
-pub mod leash;
-pub mod ready_file;
-pub mod runtimes;
+pub(crate) mod leash;
+pub(crate) mod ready_file;
+pub(crate) mod runtimes;
 pub(crate) mod service_manager;
-pub mod shutdown;
-pub mod tasks;
+pub(crate) mod shutdown;
+pub(crate) mod tasks;

@@ -4,12 +4,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::atomic_file::{self, Mode};
 use serde::{Deserialize, Serialize};
 
 /// Version of the format.
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// The contents of the file, documented in `docs/operations/configuration.md`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,14 +34,14 @@ pub struct Ready {
 
 /// The file on disk, removed again on drop.
 #[derive(Debug)]
-pub struct ReadyFile {
+pub(crate) struct ReadyFile {
     path: PathBuf,
 }
 
 /// The ready file cannot be written.
 #[derive(Debug, thiserror::Error)]
 #[error("--ready-file {}: {source}", path.display())]
-pub struct ReadyFileError {
+pub(crate) struct ReadyFileError {
     path: PathBuf,
     source: io::Error,
 }
@@ -51,7 +51,7 @@ impl ReadyFile {
     ///
     /// # Errors
     /// [`ReadyFileError`] if it cannot be removed, or is not a regular file.
-    pub fn clear(path: &Path) -> Result<(), ReadyFileError> {
+    pub(crate) fn clear(path: &Path) -> Result<(), ReadyFileError> {
         match atomic_file::replaceable(path).and_then(fs::remove_file) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => Err(ReadyFileError { path: path.to_owned(), source }),
             Ok(()) | Err(_) => Ok(()),
@@ -62,7 +62,7 @@ impl ReadyFile {
     ///
     /// # Errors
     /// [`ReadyFileError`].
-    pub fn write(path: &Path, ready: &Ready) -> Result<Self, ReadyFileError> {
+    pub(crate) fn write(path: &Path, ready: &Ready) -> Result<Self, ReadyFileError> {
         let file = Self { path: path.to_owned() };
         file.replace(ready).map(|()| file)
     }
@@ -71,7 +71,7 @@ impl ReadyFile {
     ///
     /// # Errors
     /// [`ReadyFileError`].
-    pub fn replace(&self, ready: &Ready) -> Result<(), ReadyFileError> {
+    pub(crate) fn replace(&self, ready: &Ready) -> Result<(), ReadyFileError> {
         let path = &self.path;
         let failed = |source| ReadyFileError { path: path.clone(), source };
         let mut text = serde_json::to_vec_pretty(ready).map_err(|error| failed(error.into()))?;

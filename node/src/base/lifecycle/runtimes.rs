@@ -16,7 +16,7 @@ const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(20);
 
 /// Both runtimes of a node.
 #[derive(Debug)]
-pub struct Runtimes {
+pub(crate) struct Runtimes {
     control: Runtime,
     packet: Runtime,
 }
@@ -26,7 +26,7 @@ impl Runtimes {
     ///
     /// # Errors
     /// The system cannot start that many threads.
-    pub fn start(control_threads: usize, packet_threads: usize) -> io::Result<Self> {
+    pub(crate) fn start(control_threads: usize, packet_threads: usize) -> io::Result<Self> {
         let runtime = |name: &str, threads| {
             Builder::new_multi_thread()
                 .worker_threads(threads)
@@ -40,23 +40,23 @@ impl Runtimes {
 
     /// The runtime for everything except packet forwarding.
     #[must_use]
-    pub fn control(&self) -> &Handle {
+    pub(crate) fn control(&self) -> &Handle {
         self.control.handle()
     }
 
     /// The runtime on which client connections and mesh links run after login.
     #[must_use]
-    pub fn packet(&self) -> &Handle {
+    pub(crate) fn packet(&self) -> &Handle {
         self.packet.handle()
     }
 
     /// Runs `future` on the control runtime, on this thread.
-    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+    pub(crate) fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.control.block_on(future)
     }
 
     /// Shuts both runtimes down, and aborts any remaining tasks.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.packet.shutdown_timeout(BLOCKING_DEADLINE);
         self.control.shutdown_timeout(BLOCKING_DEADLINE);
     }
@@ -66,7 +66,7 @@ impl Runtimes {
 ///
 /// # Errors
 /// The socket cannot be registered.
-pub fn adopt(runtime: &Handle, socket: std::net::TcpStream) -> io::Result<TcpStream> {
+pub(crate) fn adopt(runtime: &Handle, socket: std::net::TcpStream) -> io::Result<TcpStream> {
     let _entered = runtime.enter();
     TcpStream::from_std(socket)
 }

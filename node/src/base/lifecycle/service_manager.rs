@@ -4,17 +4,17 @@
 use sd_notify::NotifyState;
 
 /// Reports that the node is serving clients.
-pub fn ready() {
+pub(crate) fn ready() {
     send_state(&[NotifyState::Ready, NotifyState::Status("serving clients")]);
 }
 
 /// Reports that the node has started, but is waiting for an external event that may take any time.
-pub fn waiting(why: &str) {
+pub(crate) fn waiting(why: &str) {
     send_state(&[NotifyState::Ready, NotifyState::Status(why)]);
 }
 
 /// Reports that the node is shutting down.
-pub fn stopping() {
+pub(crate) fn stopping() {
     send_state(&[NotifyState::Stopping]);
 }
 

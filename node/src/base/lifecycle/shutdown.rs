@@ -7,11 +7,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How long tasks get to finish at shutdown before they are aborted. Clients and derpers have had up to 2 s to
 /// disconnect before that, which makes 8 s in total.
-pub const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(6);
+pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(6);
 
 /// Handlers for SIGTERM, SIGINT and SIGHUP, active from their creation.
 #[derive(Debug)]
-pub struct Signals {
+pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
@@ -19,7 +19,7 @@ pub struct Signals {
 
 /// What a signal asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     /// Stop. Holds the signal's name.
     End(&'static str),
     /// Reload the configuration.
@@ -31,7 +31,7 @@ impl Signals {
     ///
     /// # Errors
     /// The handlers cannot be installed.
-    pub fn catch() -> io::Result<Self> {
+    pub(crate) fn catch() -> io::Result<Self> {
         let [terminate, interrupt, hangup] = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal);
         Ok(Self { terminate: terminate?, interrupt: interrupt?, hangup: hangup? })
     }
@@ -40,7 +40,7 @@ impl Signals {
     ///
     /// # Cancel safety
     /// Safe: no signal is lost.
-    pub async fn next(&mut self) -> Wanted {
+    pub(crate) async fn next(&mut self) -> Wanted {
         tokio::select! {
             _ = self.terminate.recv() => Wanted::End("SIGTERM"),
             _ = self.interrupt.recv() => Wanted::End("SIGINT"),

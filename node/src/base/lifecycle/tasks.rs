@@ -33,7 +33,7 @@ pub struct StillRunning {
 
 impl Tasks {
     /// Starts a task on `runtime`.
-    pub fn spawn_on<F>(&self, runtime: &Handle, task: F) -> JoinHandle<F::Output>
+    pub(crate) fn spawn_on<F>(&self, runtime: &Handle, task: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
@@ -79,7 +79,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 
 /// An executor for hyper, which runs its connection tasks as tasks of the node.
 #[derive(Clone, Debug)]
-pub struct Executor {
+pub(crate) struct Executor {
     runtime: Handle,
     tasks: Tasks,
 }
@@ -87,7 +87,7 @@ pub struct Executor {
 impl Executor {
     /// An executor that spawns on `runtime`.
     #[must_use]
-    pub const fn new(runtime: Handle, tasks: Tasks) -> Self {
+    pub(crate) const fn new(runtime: Handle, tasks: Tasks) -> Self {
         Self { runtime, tasks }
     }
 }

@@ -10,7 +10,7 @@ use crate::base::config::{Check, Cidr, Section, has_authority, section, without_
 
 /// The default metrics address. Headscale and Prometheus have the same default, so the node falls back to another port
 /// if it is taken.
-pub const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
+pub(crate) const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 
 section! {
     pub struct MetricsSection {
@@ -26,7 +26,7 @@ section! {
 
 /// The metrics port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// The address, or `None` if the port is disabled.
     pub listen: Option<SocketAddr>,
     /// The networks that may read the metrics.
@@ -55,7 +55,7 @@ section! {
 
 /// Trace export.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Otlp {
+pub(crate) struct Otlp {
     /// URL of a gRPC receiver.
     pub endpoint: String,
     /// Share of traces that are sampled, 0 to 1.

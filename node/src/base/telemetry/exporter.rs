@@ -9,11 +9,11 @@ use prometheus_client::registry::Registry;
 use super::process::ProcessMetrics;
 
 /// `Content-Type` of [`Exporter::text`].
-pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A registry that holds the process's own metrics. The node's components add theirs at startup.
 #[must_use]
-pub fn registry() -> Registry {
+pub(crate) fn registry() -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessMetrics));
     registry
@@ -21,19 +21,19 @@ pub fn registry() -> Registry {
 
 /// The metrics that the node exports. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Exporter {
+pub(crate) struct Exporter {
     registry: Arc<RwLock<Registry>>,
 }
 
 impl Exporter {
     /// Exports everything registered so far.
     #[must_use]
-    pub fn new(registry: Registry) -> Self {
+    pub(crate) fn new(registry: Registry) -> Self {
         Self { registry: Arc::new(RwLock::new(registry)) }
     }
 
     /// Registers further metrics, such as those of a protocol.
-    pub fn add(&self, register: impl FnOnce(&mut Registry)) {
+    pub(crate) fn add(&self, register: impl FnOnce(&mut Registry)) {
         register(&mut self.registry.write());
     }
 
@@ -41,7 +41,7 @@ impl Exporter {
     ///
     /// # Errors
     /// A collector failed to write its metric.
-    pub fn text(&self) -> Result<String, std::fmt::Error> {
+    pub(crate) fn text(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::with_capacity(16 * 1024);
         text::encode(&mut text, &self.registry.read())?;
         Ok(text)

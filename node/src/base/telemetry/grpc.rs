@@ -19,19 +19,19 @@ use super::traces::{TARGET, extract, sample};
 
 /// A Tower layer that opens a span for each traced gRPC request.
 #[derive(Clone, Copy, Debug)]
-pub struct TraceLayer {
+pub(crate) struct TraceLayer {
     starts: bool,
 }
 
 impl TraceLayer {
     /// Lets a request without a trace start one. Used for operators' requests.
-    pub const STARTS: Self = Self { starts: true };
+    pub(crate) const STARTS: Self = Self { starts: true };
     /// Creates spans only for requests in a sampled trace. Used between nodes, which make calls constantly.
-    pub const CONTINUES: Self = Self { starts: false };
+    pub(crate) const CONTINUES: Self = Self { starts: false };
 
     /// Applies the layer to all services of `routes`.
     #[must_use]
-    pub fn on(self, routes: Routes) -> Routes {
+    pub(crate) fn on(self, routes: Routes) -> Routes {
         Routes::from(routes.into_axum_router().layer(self))
     }
 }
@@ -46,7 +46,7 @@ impl<S> Layer<S> for TraceLayer {
 
 /// A service whose traced requests have a span.
 #[derive(Clone, Debug)]
-pub struct Trace<S> {
+pub(crate) struct Trace<S> {
     inner: S,
     starts: bool,
 }

@@ -16,7 +16,7 @@ use super::stderr::StandardError;
 ///
 /// systemd puts the device and inode of that stream in `JOURNAL_STREAM`. They are compared with those of standard error, because
 /// a child process inherits the variable even if its standard error is redirected to a file.
-pub static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+pub(crate) static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
     let stream = rustix::fs::fstat(io::stderr()).map(|stream| format!("{}:{}", stream.st_dev, stream.st_ino));
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
 });
@@ -60,7 +60,7 @@ impl Write for Line {
 }
 
 /// Writes a warning or an error of the program itself, whatever the log filter is, and waits until it is written.
-pub fn report(format: LogFormat, level: Level, message: &str) {
+pub(crate) fn report(format: LogFormat, level: Level, message: &str) {
     let (mut out, mut timestamp) = (Line(format, level), String::new());
     let label = if level == Level::ERROR { "error" } else { "warning" };
     let written = match format {

@@ -11,7 +11,7 @@ use super::traces::Traces;
 
 /// The log filter or the process's subscriber cannot be set.
 #[derive(Debug, thiserror::Error)]
-pub enum LogsError {
+pub(crate) enum LogsError {
     /// `log.filter` does not parse.
     #[error("log.filter: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
@@ -26,7 +26,7 @@ const QUIETER: &str = "openraft=off,chunked_wal=warn,raft_log=warn,opentelemetry
 
 /// Changes the log filter at run time.
 #[derive(Debug, Clone)]
-pub struct LogFilter {
+pub(crate) struct LogFilter {
     handle: reload::Handle<EnvFilter, Registry>,
 }
 
@@ -35,7 +35,7 @@ impl LogFilter {
     ///
     /// # Errors
     /// [`LogsError::Filter`].
-    pub fn set(&self, filter: &str) -> Result<(), LogsError> {
+    pub(crate) fn set(&self, filter: &str) -> Result<(), LogsError> {
         // This fails only if the subscriber is gone, and it lives as long as the process.
         drop(self.handle.reload(self::filter(filter)?));
         log_fault(filter);
@@ -47,7 +47,7 @@ impl LogFilter {
 ///
 /// # Errors
 /// [`LogsError`].
-pub fn init(filter_text: &str, format: LogFormat, traces: Option<&Traces>) -> Result<LogFilter, LogsError> {
+pub(crate) fn init(filter_text: &str, format: LogFormat, traces: Option<&Traces>) -> Result<LogFilter, LogsError> {
     let lines = tracing_subscriber::fmt::layer().with_writer(Line(format, tracing::Level::INFO));
     let lines = match format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
@@ -64,7 +64,7 @@ const INSTEAD: &str = "info";
 
 /// Describes the mistake if `filter` has a word that was meant as a level but is not one.
 #[must_use]
-pub fn fault(filter: &str) -> Option<String> {
+pub(crate) fn fault(filter: &str) -> Option<String> {
     let word = no_level(filter)?;
     Some(format!(
         "invalid log level `{word}`, which would disable all logging: expected off, error, warn, info, debug or trace; \

@@ -15,7 +15,7 @@ use super::stderr;
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 /// Counts and logs panics from now on.
-pub fn count_panics() {
+pub(crate) fn count_panics() {
     std::panic::set_hook(Box::new(|info| {
         PANICS.fetch_add(1, Ordering::Relaxed);
         let location = info.location().map(ToString::to_string).unwrap_or_default();
@@ -26,7 +26,7 @@ pub fn count_panics() {
 
 /// Collects the metrics named `causeway_process_*`.
 #[derive(Debug)]
-pub struct ProcessMetrics;
+pub(crate) struct ProcessMetrics;
 
 impl Collector for ProcessMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
@@ -81,7 +81,7 @@ fn start_time_seconds() -> Option<u64> {
 
 /// The machine's boot time, in seconds since the Unix epoch.
 #[must_use]
-pub fn boot_time_seconds() -> Option<u64> {
+pub(crate) fn boot_time_seconds() -> Option<u64> {
     input::read_string("/proc/stat").ok()?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 

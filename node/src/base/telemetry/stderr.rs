@@ -41,7 +41,7 @@ impl Write for StandardError {
 }
 
 /// The number of lines dropped because standard error did not accept them.
-pub fn lost_lines() -> u64 {
+pub(crate) fn lost_lines() -> u64 {
     LINES.lost.load(Ordering::Relaxed)
 }
 

@@ -30,7 +30,7 @@ use super::rejections::{self, Rejections};
 use crate::base::config::{Problem, without_credentials};
 
 /// Target of spans that are exported: `info_span!(target: TARGET, ..)`.
-pub const TARGET: &str = "causeway_trace";
+pub(crate) const TARGET: &str = "causeway_trace";
 
 /// The limit both on open spans of queued packets and on spans that await export. The two are equal, because a connection that
 /// closes ends all of its spans at once.
@@ -47,14 +47,14 @@ static THRESHOLD: OnceLock<u64> = OnceLock::new();
 
 /// Decides whether a new trace is sampled.
 #[must_use]
-pub fn sample() -> bool {
+pub(crate) fn sample() -> bool {
     THRESHOLD.get().is_some_and(|threshold| *threshold > 0 && u64::from(rand::random::<u32>()) < *threshold)
 }
 
 /// The exporter cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct TracesError(Problem);
+pub(crate) struct TracesError(Problem);
 
 impl From<ExporterBuildError> for TracesError {
     fn from(error: ExporterBuildError) -> Self {
@@ -84,7 +84,7 @@ impl SpanProcessor for AddAttributes {
 
 /// The trace exporter. Spans are sent in batches in the background.
 #[derive(Debug)]
-pub struct Traces {
+pub(crate) struct Traces {
     provider: SdkTracerProvider,
     abandoned: CancellationToken,
     rejections: Rejections,
@@ -95,7 +95,7 @@ impl Traces {
     ///
     /// # Errors
     /// [`TracesError`] if the endpoint or an `OTEL_EXPORTER_OTLP_*` variable is invalid.
-    pub fn start(otlp: &Otlp, node: &str, region: &str) -> Result<Self, TracesError> {
+    pub(crate) fn start(otlp: &Otlp, node: &str, region: &str) -> Result<Self, TracesError> {
         let exporter = Collector::load(otlp).map_err(TracesError)?.exporter()?;
         let place = [KeyValue::new("causeway.node", node.to_owned()), KeyValue::new("causeway.region", region.to_owned())];
         let resource = Resource::builder()
@@ -127,7 +127,7 @@ impl Traces {
     }
 
     /// The layer that feeds the exporter.
-    pub fn layer<S>(&self) -> impl Layer<S> + use<S>
+    pub(crate) fn layer<S>(&self) -> impl Layer<S> + use<S>
     where
         S: Subscriber + for<'span> LookupSpan<'span>,
     {
@@ -141,7 +141,7 @@ impl Traces {
     ///
     /// # Errors
     /// The exporter's error.
-    pub fn flush(&self) -> Result<(), OTelSdkError> {
+    pub(crate) fn flush(&self) -> Result<(), OTelSdkError> {
         self.flush_within(FLUSH)
     }
 
@@ -162,7 +162,7 @@ impl Traces {
 
 /// A span for a Raft proposal. It starts a new trace if the sampler picks it, and is disabled otherwise.
 #[must_use]
-pub fn proposal() -> tracing::Span {
+pub(crate) fn proposal() -> tracing::Span {
     if sample() {
         tracing::info_span!(target: TARGET, "propose", otel.status_description = tracing::field::Empty)
     } else {
@@ -171,13 +171,13 @@ pub fn proposal() -> tracing::Span {
 }
 
 /// Writes the context of the current span into the headers of a gRPC request (W3C `traceparent`); nothing if it is not exported.
-pub fn inject(headers: &mut http::HeaderMap) {
+pub(crate) fn inject(headers: &mut http::HeaderMap) {
     TraceContextPropagator::new().inject_context(&tracing::Span::current().context(), &mut HeaderInjector(headers));
 }
 
 /// Reads the context of a gRPC or HTTP request; an empty one if there is none.
 #[must_use]
-pub fn extract(headers: &http::HeaderMap) -> Context {
+pub(crate) fn extract(headers: &http::HeaderMap) -> Context {
     TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers))
 }
 

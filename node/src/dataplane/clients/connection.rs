@@ -182,7 +182,7 @@ impl ClientConnection {
 
     /// The liveness state.
     #[must_use]
-    pub const fn proof(&self) -> &Proof {
+    pub(crate) const fn proof(&self) -> &Proof {
         &self.proof
     }
 
@@ -207,7 +207,7 @@ impl ClientConnection {
 
     /// Whether this connection receives the packets for its key.
     #[must_use]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
     }
 
@@ -230,7 +230,7 @@ impl ClientConnection {
 
     /// The reason given to [`Self::close`], if it was called.
     #[must_use]
-    pub fn closed_because(&self) -> Option<CloseReason> {
+    pub(crate) fn closed_because(&self) -> Option<CloseReason> {
         self.closed_because.get().copied()
     }
 

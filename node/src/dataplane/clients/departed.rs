@@ -36,7 +36,7 @@ struct Client {
 
 /// A packet that was not held.
 #[derive(Debug)]
-pub struct NotKept {
+pub(crate) struct NotKept {
     /// The packet.
     pub packet: Delivery,
     /// The client has just reconnected elsewhere, which the sender did not know yet.

@@ -17,7 +17,7 @@ use super::registry::Registry;
 use crate::base::lifecycle::clock::now;
 
 /// Processes the events of `view` from the time of this call until cancelled.
-pub fn follow(
+pub(crate) fn follow(
     registry: Arc<Registry>,
     view: Arc<PresenceView>,
     own: NodeId,

@@ -61,14 +61,14 @@ impl ClientMetrics {
     }
 
     /// How often reading from a client was paused by a rate limit.
-    #[must_use]
-    pub fn rate_pauses(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn rate_pauses(&self) -> u64 {
         self.rate_pauses.get()
     }
 
     /// Clone alarms raised so far.
-    #[must_use]
-    pub fn clone_alarms_raised(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn clone_alarms_raised(&self) -> u64 {
         self.clone_alarms_raised.get()
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
 /// The minimum burst of a connection: the payload of the largest SendPacket frame. Smaller settings are raised to it.
-pub const CLIENT_BURST_MIN: u64 = (KEY_LEN + PACKET_LEN_MAX) as u64;
+pub(crate) const CLIENT_BURST_MIN: u64 = (KEY_LEN + PACKET_LEN_MAX) as u64;
 
 /// The minimum advertised burst. Clients count the header too, and drop a packet that exceeds the burst.
 const ANNOUNCED_BURST_MIN: u64 = DERP_HEADER_LEN as u64 + CLIENT_BURST_MIN;
@@ -30,7 +30,7 @@ pub struct Rates {
 impl Rates {
     /// The ServerInfo that advertises the limit at login.
     #[must_use]
-    pub fn server_info(&self) -> ServerInfo {
+    pub(crate) fn server_info(&self) -> ServerInfo {
         let Some(rate) = self.client else { return ServerInfo::current() };
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         ServerInfo {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::connection::ClientConnection;
 
 /// The most peers tracked per connection. Beyond it, the least recently seen are forgotten.
-pub const TRACKED_PEERS_MAX: usize = 4_096;
+pub(crate) const TRACKED_PEERS_MAX: usize = 4_096;
 
 /// The number of locks in the index. Sharding keeps the writers of different connections from contending for one lock.
 const SHARDS: usize = 64;
@@ -23,7 +23,7 @@ type Subscribers = HashMap<u64, Arc<ClientConnection>>;
 
 /// Maps each source to the connections to notify when it disconnects.
 #[derive(Debug)]
-pub struct PeerGoneIndex {
+pub(crate) struct PeerGoneIndex {
     hasher: RandomState,
     shards: Vec<Mutex<HashMap<NodePublic, Subscribers>>>,
 }
@@ -54,7 +54,7 @@ impl PeerGoneIndex {
     }
 
     /// Sends PeerGone to every subscriber of `source`, and unsubscribes them.
-    pub fn peer_gone(&self, source: NodePublic) {
+    pub(crate) fn peer_gone(&self, source: NodePublic) {
         let subscribers = self.shard(&source).lock().remove(&source).unwrap_or_default();
         for connection in subscribers.values() {
             // A connection that refuses the frame is closed.
@@ -64,7 +64,7 @@ impl PeerGoneIndex {
 
     /// Every source that has a subscriber.
     #[must_use]
-    pub fn sources(&self) -> Vec<NodePublic> {
+    pub(crate) fn sources(&self) -> Vec<NodePublic> {
         self.shards.iter().flat_map(|shard| shard.lock().keys().copied().collect::<Vec<_>>()).collect()
     }
 }

@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 use causeway_proto::time::whole_ms;
 
 /// A connection that has been idle for longer becomes suspect as soon as another claim appears.
-pub const PROOF_AGE_MAX: Duration = Duration::from_secs(3);
+pub(crate) const PROOF_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// How long a connection has to answer a liveness check.
 pub const ANSWER_TIME: Duration = Duration::from_millis(1_500);
 
 /// While its key is also claimed elsewhere, a connection that is sent packets is pinged after this much silence.
-pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// For this long after an answer, further claims do not hold the connection's packets. So a node that claims the key repeatedly
 /// cannot divert them.
-pub const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(10);
 
 /// State: the connection is considered live.
 const PROVEN: u8 = 0;
@@ -35,7 +35,7 @@ const NEVER: u64 = u64::MAX;
 
 /// How a newer claim on another node affects a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub(crate) enum Doubt {
     /// Ping it, and hold its packets until it answers.
     Waits,
     /// Ping it, and keep delivering, because it answered recently.
@@ -48,7 +48,7 @@ pub enum Doubt {
 
 /// The liveness state of one connection.
 #[derive(Debug)]
-pub struct Proof {
+pub(crate) struct Proof {
     since: Instant,
     /// Milliseconds from `since` to the last received byte.
     heard_ms: AtomicU64,
@@ -63,7 +63,7 @@ pub struct Proof {
 impl Proof {
     /// The state of a connection that has just logged in.
     #[must_use]
-    pub const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant) -> Self {
         Self {
             since: now,
             heard_ms: AtomicU64::new(0),
@@ -75,7 +75,8 @@ impl Proof {
     }
 
     /// Records received bytes.
-    pub fn heard(&self, now: Instant) {
+    #[cfg(test)]
+    pub(crate) fn heard(&self, now: Instant) {
         self.heard_and_settled(now);
     }
 
@@ -92,7 +93,7 @@ impl Proof {
     }
 
     /// Records another claim of the key, of any age. Returns true if the connection became suspect and must be probed.
-    pub fn challenge(&self, now: Instant) -> bool {
+    pub(crate) fn challenge(&self, now: Instant) -> bool {
         self.set_contested(true);
         let suspect = self.silent_for(now) > PROOF_AGE_MAX;
         if suspect {
@@ -102,13 +103,13 @@ impl Proof {
     }
 
     /// Marks the connection suspect until a byte arrives.
-    pub fn suspect(&self, now: Instant) {
+    pub(crate) fn suspect(&self, now: Instant) {
         self.asked_ms.store(self.age_ms(now), Ordering::Relaxed);
         self.state.store(SUSPECT, Ordering::Release);
     }
 
     /// Decides how a newer claim of the key affects the connection.
-    pub fn doubt(&self, now: Instant) -> Doubt {
+    pub(crate) fn doubt(&self, now: Instant) -> Doubt {
         match self.state.load(Ordering::Acquire) {
             PROVEN if self.has_answered_lately(now) => Doubt::Trusted,
             PROVEN => Doubt::Waits,
@@ -118,7 +119,7 @@ impl Proof {
     }
 
     /// Starts a liveness check. Returns false if one is pending or has failed.
-    pub fn ask(&self, now: Instant) -> bool {
+    pub(crate) fn ask(&self, now: Instant) -> bool {
         let before = self.asked_ms.swap(self.age_ms(now), Ordering::Relaxed);
         let asked = self.state.compare_exchange(PROVEN, ASKED, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if !asked {
@@ -129,14 +130,14 @@ impl Proof {
 
     /// Whether to start a liveness check before delivering a packet. `has_newer`: the key has a newer local connection.
     #[must_use]
-    pub fn must_ask(&self, has_newer: bool, now: impl FnOnce() -> Instant) -> bool {
+    pub(crate) fn must_ask(&self, has_newer: bool, now: impl FnOnce() -> Instant) -> bool {
         (has_newer || self.is_contested.load(Ordering::Relaxed))
             && self.state.load(Ordering::Relaxed) == PROVEN
             && self.silent_for(now()) >= SILENCE_MAX
     }
 
     /// Fails the pending check if its deadline has passed. Returns true if the connection became suspect.
-    pub fn expire(&self, now: Instant) -> bool {
+    pub(crate) fn expire(&self, now: Instant) -> bool {
         let waited = self.age_ms(now).saturating_sub(self.asked_ms.load(Ordering::Relaxed));
         u128::from(waited) >= ANSWER_TIME.as_millis()
             && self.state.compare_exchange(ASKED, SUSPECT, Ordering::AcqRel, Ordering::Acquire).is_ok()
@@ -144,30 +145,30 @@ impl Proof {
 
     /// The deadline of the last liveness check.
     #[must_use]
-    pub fn answer_due(&self) -> Instant {
+    pub(crate) fn answer_due(&self) -> Instant {
         self.since + Duration::from_millis(self.asked_ms.load(Ordering::Relaxed)) + ANSWER_TIME
     }
 
     /// Whether a liveness check is pending.
     #[must_use]
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         self.state.load(Ordering::Acquire) == ASKED
     }
 
     /// Whether packets may be delivered here although another claim exists.
     #[must_use]
-    pub fn is_proven(&self) -> bool {
+    pub(crate) fn is_proven(&self) -> bool {
         self.state.load(Ordering::Relaxed) != SUSPECT
     }
 
     /// Records whether the key is also claimed elsewhere.
-    pub fn set_contested(&self, is_contested: bool) {
+    pub(crate) fn set_contested(&self, is_contested: bool) {
         self.is_contested.store(is_contested, Ordering::Relaxed);
     }
 
     /// Whether a byte arrived at `at` or later, to the millisecond.
     #[must_use]
-    pub fn is_heard_since(&self, at: Instant) -> bool {
+    pub(crate) fn is_heard_since(&self, at: Instant) -> bool {
         self.heard_ms.load(Ordering::Relaxed) >= self.age_ms(at)
     }
 

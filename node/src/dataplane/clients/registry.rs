@@ -225,7 +225,7 @@ impl Registry {
     }
 
     /// Replaces the limits. Rates apply immediately, the others to new connections.
-    pub fn set_limits(&self, limits: ClientLimits) {
+    pub(crate) fn set_limits(&self, limits: ClientLimits) {
         self.limits.store(Arc::new(limits));
     }
 
@@ -255,12 +255,12 @@ impl Registry {
     }
 
     /// Calls `use_it` with the active connection of `key`, or with `None`. Takes no lock.
-    pub fn look_up<R>(&self, key: &NodePublic, use_it: impl FnOnce(Option<&Arc<ClientConnection>>) -> R) -> R {
+    pub(crate) fn look_up<R>(&self, key: &NodePublic, use_it: impl FnOnce(Option<&Arc<ClientConnection>>) -> R) -> R {
         use_it(self.active.pin().get(key))
     }
 
     /// Records a frame from `connection`, which makes it the active one of its key.
-    pub fn note_frame(&self, connection: &Arc<ClientConnection>) {
+    pub(crate) fn note_frame(&self, connection: &Arc<ClientConnection>) {
         if !connection.must_note_frames() {
             return;
         }
@@ -291,7 +291,7 @@ impl Registry {
     }
 
     /// Sends a frame to every connection of `key`.
-    pub fn send_to_key(&self, key: &NodePublic, frame: &Frame) {
+    pub(crate) fn send_to_key(&self, key: &NodePublic, frame: &Frame) {
         let shard = self.shard(key).lock();
         let connections = shard.get(key).into_iter().flat_map(|state| state.connections.iter());
         for connection in connections {
@@ -324,19 +324,19 @@ impl Registry {
 
     /// The PeerGone subscriptions.
     #[must_use]
-    pub const fn peer_gone(&self) -> &Arc<PeerGoneIndex> {
+    pub(crate) const fn peer_gone(&self) -> &Arc<PeerGoneIndex> {
         &self.peer_gone
     }
 
     /// The number of keys connected here.
     #[must_use]
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.active.len()
     }
 
     /// The number of connections that are their client's home.
     #[must_use]
-    pub fn home_connections(&self) -> u64 {
+    pub(crate) fn home_connections(&self) -> u64 {
         u64::try_from(self.metrics.home_connections.get()).unwrap_or(0)
     }
 
@@ -492,7 +492,7 @@ impl Registration {
 
     /// Charges bytes received from the connection. Returns when reading may resume, if a rate limit is exceeded.
     #[must_use]
-    pub fn spend(&mut self, bytes: usize, now: Instant) -> Option<Instant> {
+    pub(crate) fn spend(&mut self, bytes: usize, now: Instant) -> Option<Instant> {
         if self.connection.facts.is_derper {
             return None;
         }
@@ -509,7 +509,7 @@ impl Registration {
     }
 
     /// Records a clean close, so that the client's peers get PeerGone without delay.
-    pub const fn closed_cleanly(&mut self) {
+    pub(crate) const fn closed_cleanly(&mut self) {
         self.clean = true;
     }
 }

@@ -2,7 +2,7 @@
 
 /// The connections of one key, least recently active first. The last one is active.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientSet<T> {
+pub(crate) struct ClientSet<T> {
     by_recency: Vec<T>,
 }
 
@@ -15,14 +15,14 @@ impl<T> Default for ClientSet<T> {
 impl<T: PartialEq + Clone> ClientSet<T> {
     /// Adds a connection and makes it active. If the set already has `max`, removes and returns the least recently active one,
     /// which the caller must close.
-    pub fn add(&mut self, connection: T, max: usize) -> Option<T> {
+    pub(crate) fn add(&mut self, connection: T, max: usize) -> Option<T> {
         let evicted = (self.by_recency.len() >= max.max(1)).then(|| self.by_recency.remove(0));
         self.by_recency.push(connection);
         evicted
     }
 
     /// Makes `connection` active after a frame from it. Returns whether the active connection changed.
-    pub fn heard(&mut self, connection: &T) -> bool {
+    pub(crate) fn heard(&mut self, connection: &T) -> bool {
         if self.active() == Some(connection) {
             return false;
         }
@@ -33,7 +33,7 @@ impl<T: PartialEq + Clone> ClientSet<T> {
     }
 
     /// Removes a connection, so that the most recent of the rest is active. Returns false if it is not in the set.
-    pub fn remove(&mut self, connection: &T) -> bool {
+    pub(crate) fn remove(&mut self, connection: &T) -> bool {
         let Some(position) = self.by_recency.iter().position(|member| member == connection) else { return false };
         self.by_recency.remove(position);
         true
@@ -41,24 +41,24 @@ impl<T: PartialEq + Clone> ClientSet<T> {
 
     /// The connection that gets the packets.
     #[must_use]
-    pub fn active(&self) -> Option<&T> {
+    pub(crate) fn active(&self) -> Option<&T> {
         self.by_recency.last()
     }
 
     /// All connections, the most recent first.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.by_recency.iter().rev()
     }
 
     /// How many connections the key has.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_recency.len()
     }
 
     /// Whether the key has no connection.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_recency.is_empty()
     }
 }

@@ -70,7 +70,7 @@ impl Traffic {
 
     /// The approximate number of distinct keys that have sent packets to the client.
     #[must_use]
-    pub fn unique_senders(&self) -> u64 {
+    pub(crate) fn unique_senders(&self) -> u64 {
         self.senders.get().map_or(0, |senders| senders.estimate())
     }
 

@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 use super::connection::ClientConnection;
 
 /// The most clients of other nodes that are announced. Further ones are only counted.
-pub const ELSEWHERE_MAX: usize = 131_072;
+pub(super) const ELSEWHERE_MAX: usize = 131_072;
 
 /// The most frames queued for a watcher: the initial list of all clients, and half as many changes. A watcher that lags further
 /// is disconnected, and gets the full list again when it reconnects.
 const WATCHER_BACKLOG_MAX: usize = 2 * ELSEWHERE_MAX;
 
 /// The most watchers per node.
-pub const WATCHERS_MAX: usize = 64;
+pub(super) const WATCHERS_MAX: usize = 64;
 
 /// There are [`WATCHERS_MAX`] watchers already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

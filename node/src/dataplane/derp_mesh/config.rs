@@ -39,7 +39,7 @@ section! {
 
 /// Settings for meshing with upstream derpers on the DERP port, in both directions.
 #[derive(Debug, Clone)]
-pub struct DerpMesh {
+pub(crate) struct DerpMesh {
     /// The DERP mesh key; never the fleet's mesh key.
     pub key: MeshKey,
     /// The source networks from which the key is accepted.
@@ -56,7 +56,7 @@ pub struct DerpMesh {
 
 /// An upstream derper to mesh with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Derper {
+pub(crate) struct Derper {
     /// The name in its certificate, and its port.
     pub endpoint: Endpoint,
     /// The host to connect to, if it differs from that name.

@@ -55,8 +55,8 @@ impl DerpMeshMetrics {
     }
 
     /// How many links ended for `reason`.
-    #[must_use]
-    pub fn ended_for(&self, reason: &'static str) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()
     }
 }

@@ -8,7 +8,7 @@
 pub(crate) mod config;
 mod connection;
 mod link;
-pub mod metrics;
+pub(crate) mod metrics;
 mod supervisor;
 mod table;
 
@@ -29,7 +29,7 @@ pub(crate) use table::ExternalLink;
 
 /// The dependencies of the links.
 #[derive(Clone)]
-pub struct DerpMeshParts {
+pub(crate) struct DerpMeshParts {
     /// The node's server key, with which it logs in.
     pub server_key: NodePrivate,
     /// The DERP mesh key.
@@ -55,7 +55,7 @@ impl std::fmt::Debug for DerpMeshParts {
 }
 
 /// Maintains a link to each derper in `with` until cancelled.
-pub fn start(parts: &DerpMeshParts, with: &[Derper]) {
+pub(crate) fn start(parts: &DerpMeshParts, with: &[Derper]) {
     for derper in with {
         parts.spawner.spawn(supervisor::keep(parts.clone(), derper.clone()));
     }

@@ -62,7 +62,7 @@ impl Derpers {
 
     /// Whether a derper that holds `key` can be sent packets now.
     #[must_use]
-    pub fn can_reach(&self, key: &NodePublic) -> bool {
+    pub(crate) fn can_reach(&self, key: &NodePublic) -> bool {
         self.link_to(key).is_some()
     }
 

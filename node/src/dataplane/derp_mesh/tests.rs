@@ -16,7 +16,7 @@ use causeway_proto::derp::upgrade::switching_protocols;
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::{ClientPacket, Payload};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;

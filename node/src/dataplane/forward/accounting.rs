@@ -13,7 +13,7 @@ use super::spans::{Outcome, PacketSpans};
 
 /// The kinds of packet that dashboards for Tailscale's `derper` distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum PacketKind {
+pub(crate) enum PacketKind {
     /// Disco, Tailscale's protocol for path discovery.
     Disco,
     /// Everything else.
@@ -22,17 +22,17 @@ pub enum PacketKind {
 
 impl PacketKind {
     /// Every kind, in the order of their metric labels.
-    pub const ALL: [Self; 2] = [Self::Disco, Self::Other];
+    pub(crate) const ALL: [Self; 2] = [Self::Disco, Self::Other];
 
     /// The kind of a payload.
     #[must_use]
-    pub const fn of(payload: &Payload) -> Self {
+    pub(crate) const fn of(payload: &Payload) -> Self {
         if payload.is_disco() { Self::Disco } else { Self::Other }
     }
 
     /// The metric label.
     #[must_use]
-    pub const fn label(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Disco => "disco",
             Self::Other => "other",
@@ -141,7 +141,7 @@ const SHARDS: usize = 16;
 const QUEUE_WEIGHT: f64 = 0.1;
 
 /// Upper bounds of [`PacketTotals::writes`], in frames.
-pub const WRITE_BOUNDS: [u64; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 25, 50, 100];
+pub(crate) const WRITE_BOUNDS: [u64; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 25, 50, 100];
 
 #[derive(Debug, Default)]
 struct DroppedCounts {
@@ -211,13 +211,13 @@ impl PacketTotals {
 
     /// Packets dropped for `reason`.
     #[cfg(test)]
-    pub const fn dropped_for(&self, reason: DropReason) -> u64 {
+    pub(crate) const fn dropped_for(&self, reason: DropReason) -> u64 {
         self.dropped[reason as usize].packets()
     }
 
     /// Packets and payload bytes of one kind dropped for `reason`.
     #[cfg(test)]
-    pub const fn dropped_of(&self, reason: DropReason, kind: PacketKind) -> (u64, u64) {
+    pub(crate) const fn dropped_of(&self, reason: DropReason, kind: PacketKind) -> (u64, u64) {
         self.dropped[reason as usize].of_kind(kind)
     }
 

@@ -3,18 +3,19 @@
 //! A local client's queue, a mesh link and [`chain::ForwarderChain`] implement [`PacketForwarder`]. A link takes packets with a
 //! route header; a client's queue takes them without.
 
-pub mod accounting;
+pub(crate) mod accounting;
 pub(crate) mod burst_tail;
-pub mod chain;
+pub(crate) mod chain;
 mod drop_counts;
-pub mod drop_reason;
-pub mod links;
+pub(crate) mod drop_reason;
+pub(crate) mod links;
 pub(crate) mod spans;
 
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
-pub use accounting::{Accounting, Neighbour};
+pub(crate) use accounting::Accounting;
+pub use accounting::Neighbour;
 pub(crate) use burst_tail::BurstTail;
 pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;

@@ -8,13 +8,13 @@ use crate::base::config::{Check, Section, section};
 
 /// Default of `limits.client_queue_bytes`. It holds 32 packets of the maximum size, because Tailscale's prober keeps 30 in flight
 /// and treats any loss as a failure (`stock-clients.md` section 4).
-pub const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
+pub(crate) const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
 
 /// Default of `limits.queue_bytes_total`.
-pub const MEMORY_BUDGET_BYTES: usize = 256 << 20;
+pub(crate) const MEMORY_BUDGET_BYTES: usize = 256 << 20;
 
 /// Default of `limits.connections_per_key`.
-pub const CONNECTIONS_PER_KEY: usize = 16;
+pub(crate) const CONNECTIONS_PER_KEY: usize = 16;
 
 /// The minimum size of a queue or a burst, which must fit the largest packet.
 const PACKET_ROOM: u64 = 128 * 1024;

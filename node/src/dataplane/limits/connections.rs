@@ -19,7 +19,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-pub use self::rules::{ConnectionLimits, Refusal};
+pub(crate) use self::rules::{ConnectionLimits, Refusal};
 use self::sources::{Counts, Source, sources_of};
 use super::bucket::TokenBucket;
 use super::queue::Position;
@@ -44,7 +44,7 @@ enum Attempt {
 }
 
 /// Enforces the connection limits of one protocol, across all of its listeners.
-pub struct ConnectionGate {
+pub(crate) struct ConnectionGate {
     limits: ArcSwap<ConnectionLimits>,
     counts: Mutex<Counts>,
 }
@@ -58,18 +58,18 @@ impl std::fmt::Debug for ConnectionGate {
 impl ConnectionGate {
     /// A gate without connections.
     #[must_use]
-    pub fn new(limits: ConnectionLimits) -> Arc<Self> {
+    pub(crate) fn new(limits: ConnectionLimits) -> Arc<Self> {
         Arc::new(Self { limits: ArcSwap::from_pointee(limits), counts: Mutex::default() })
     }
 
     /// Replaces the limits. Existing connections stay; the rates apply from the next connection.
-    pub fn set_limits(&self, limits: ConnectionLimits) {
+    pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
         self.limits.store(Arc::new(limits));
     }
 
     /// The number of connections, and the limit.
     #[must_use]
-    pub fn occupancy(&self) -> (usize, usize) {
+    pub(crate) fn occupancy(&self) -> (usize, usize) {
         (self.counts.lock().total, self.limits.load().total)
     }
 
@@ -77,7 +77,7 @@ impl ConnectionGate {
     ///
     /// # Errors
     /// [`Refusal`]. Per-source limits are checked first.
-    pub fn admit(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Permit, Refusal> {
+    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Permit, Refusal> {
         self.decide(address, now, Attempt::Direct)
     }
 
@@ -85,7 +85,7 @@ impl ConnectionGate {
     ///
     /// # Errors
     /// A refusal that is not [transient](Refusal::passes), or [`Refusal::Rate`] if the queue is full.
-    pub fn wait(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Waiting, Refusal> {
+    pub(crate) fn wait(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Waiting, Refusal> {
         let limits = **self.limits.load();
         let mut counts = self.counts.lock();
         counts.forget_idle(now);
@@ -165,7 +165,7 @@ impl ConnectionGate {
 }
 
 /// A connection in the login queue.
-pub struct Waiting {
+pub(crate) struct Waiting {
     gate: Arc<ConnectionGate>,
     address: IpAddr,
     position: Position,
@@ -179,19 +179,19 @@ impl std::fmt::Debug for Waiting {
 
 impl Waiting {
     /// Joins the queue, and waits until it is near the head.
-    pub async fn called(&self) {
+    pub(crate) async fn called(&self) {
         let called = self.gate.counts.lock().queue.join(self.position);
         called.notified().await;
     }
 
     /// Steps out of the queue, so that the connections behind it can proceed, until [`Self::called`] is called again.
-    pub fn step_aside(&self) {
+    pub(crate) fn step_aside(&self) {
         self.gate.counts.lock().queue.leave(self.position);
     }
 
     /// Moves this connection behind those of other sources if its own source has many logins in progress. Those logins may be
     /// stalled, and must not block the queue.
-    pub fn demote_if_busy(&mut self) {
+    pub(crate) fn demote_if_busy(&mut self) {
         let mut counts = self.gate.counts.lock();
         if !self.position.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {
             counts.queue.leave(self.position);
@@ -203,7 +203,7 @@ impl Waiting {
     ///
     /// # Errors
     /// As [`ConnectionGate::admit`].
-    pub fn admit(&self, now: Instant) -> Result<Permit, Refusal> {
+    pub(crate) fn admit(&self, now: Instant) -> Result<Permit, Refusal> {
         self.gate.decide(self.address, now, Attempt::Queued)
     }
 }
@@ -217,7 +217,7 @@ impl Drop for Waiting {
 }
 
 /// A connection's slot within the limits. Dropping it frees the slot.
-pub struct Permit {
+pub(crate) struct Permit {
     gate: Arc<ConnectionGate>,
     id: u64,
     sources: [Option<(Source, usize)>; 2],
@@ -252,13 +252,13 @@ impl Permit {
 
     /// The deadline for the login: 10 s after admission, or 2 s under load.
     #[must_use]
-    pub const fn login_deadline(&self) -> Instant {
+    pub(crate) const fn login_deadline(&self) -> Instant {
         self.login_deadline
     }
 
     /// Cancelled if the connection is evicted to make room for others, which only happens before login.
     #[must_use]
-    pub fn evicted(&self) -> CancellationToken {
+    pub(crate) fn evicted(&self) -> CancellationToken {
         self.evicted.clone().unwrap_or_default()
     }
 
@@ -266,7 +266,7 @@ impl Permit {
     ///
     /// # Errors
     /// [`Refusal::SourceAuthenticated`] if its source has too many logged-in connections.
-    pub fn authenticate(&mut self) -> Result<(), Refusal> {
+    pub(crate) fn authenticate(&mut self) -> Result<(), Refusal> {
         if self.is_authenticated() {
             return Ok(());
         }

@@ -2,10 +2,10 @@
 
 pub(crate) mod buckets;
 pub(crate) mod config;
-pub mod connections;
+pub(crate) mod connections;
 mod queue;
 pub(crate) mod shared_rate;
 pub(crate) mod slots;
 pub(crate) mod turn;
 
-pub use causeway_proto::token_bucket as bucket;
+pub(crate) use causeway_proto::token_bucket as bucket;

@@ -25,7 +25,7 @@ pub(crate) fn network_of(address: IpAddr) -> IpAddr {
 
 /// The number of slots in use per key. Keys without any use no memory. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct Slots<K>(Arc<Mutex<HashMap<K, usize>>>);
+pub(crate) struct Slots<K>(Arc<Mutex<HashMap<K, usize>>>);
 
 impl<K> Default for Slots<K> {
     fn default() -> Self {
@@ -36,7 +36,7 @@ impl<K> Default for Slots<K> {
 impl<K: Copy + Eq + Hash> Slots<K> {
     /// Takes a slot, unless `key` already has `max`.
     #[must_use]
-    pub fn enter(&self, key: K, max: usize) -> Option<Slot<K>> {
+    pub(crate) fn enter(&self, key: K, max: usize) -> Option<Slot<K>> {
         let mut slots = self.0.lock();
         let inside = slots.get(&key).copied().unwrap_or_default();
         if inside >= max {
@@ -49,7 +49,7 @@ impl<K: Copy + Eq + Hash> Slots<K> {
 
 /// A slot in use. Dropping it frees the slot.
 #[derive(Debug)]
-pub struct Slot<K: Copy + Eq + Hash> {
+pub(crate) struct Slot<K: Copy + Eq + Hash> {
     slots: Slots<K>,
     key: K,
 }

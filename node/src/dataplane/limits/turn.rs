@@ -24,14 +24,14 @@ const SOURCE_RETRY: Duration = Duration::from_millis(100);
 
 /// A connection that is waiting for its permit.
 #[derive(Debug)]
-pub struct Turn(Waiting);
+pub(crate) struct Turn(Waiting);
 
 impl Turn {
     /// Queues a new connection from `address`.
     ///
     /// # Errors
     /// A refusal that is not transient, or the queue is full.
-    pub fn of(gate: &Arc<ConnectionGate>, address: IpAddr) -> Result<Self, Refusal> {
+    pub(crate) fn of(gate: &Arc<ConnectionGate>, address: IpAddr) -> Result<Self, Refusal> {
         gate.wait(address, Instant::now().into_std()).map(Self)
     }
 
@@ -39,7 +39,7 @@ impl Turn {
     ///
     /// # Errors
     /// The refusal that still applied at the deadline.
-    pub async fn taken(self) -> Result<Permit, Refusal> {
+    pub(crate) async fn taken(self) -> Result<Permit, Refusal> {
         let Self(mut waiting) = self;
         let by = Instant::now() + WAIT_MAX;
         loop {

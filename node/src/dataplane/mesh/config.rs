@@ -18,7 +18,7 @@ section! {
 
 /// The mesh port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mesh {
+pub(crate) struct Mesh {
     /// TCP address: `None` only in a standalone node.
     pub listen: Option<SocketAddr>,
     /// TCP connections per packet link.

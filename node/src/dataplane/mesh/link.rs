@@ -68,7 +68,7 @@ impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
 
 /// The link from this node to another.
 #[derive(Debug)]
-pub struct MeshLink {
+pub(crate) struct MeshLink {
     node: NodeId,
     pub(super) stripes: Vec<StripeSlot>,
     /// Notified when the node may be back, to redial immediately.
@@ -88,7 +88,7 @@ impl MeshLink {
 
     /// Whether any connection accepts packets now.
     #[must_use]
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.stripes.iter().any(|slot| slot.0.load().as_ref().is_some_and(|stripe| stripe.is_up()))
     }
 

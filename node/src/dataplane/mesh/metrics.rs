@@ -77,8 +77,8 @@ impl MeshMetrics {
     }
 
     /// How many links ended for `reason`.
-    #[must_use]
-    pub fn ended_for(&self, reason: &'static str) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()
     }
 }

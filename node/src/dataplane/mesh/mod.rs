@@ -12,7 +12,7 @@ mod dial;
 pub(crate) mod large_reads;
 mod link;
 mod liveness;
-pub mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod protocols;
 pub(crate) mod streams;
 mod supervisor;
@@ -38,7 +38,7 @@ use crate::dataplane::forward::{BurstTail, PacketTaker, Verdict};
 use crate::dataplane::limits::slots::Slots;
 use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::PumpShared;
-pub use link::MeshLink;
+pub(crate) use link::MeshLink;
 use metrics::MeshMetrics;
 
 /// The dependencies of a [`Mesh`].
@@ -67,7 +67,7 @@ impl std::fmt::Debug for MeshParts {
 }
 
 /// The most parallel connections to one node.
-pub const STRIPES_MAX: u8 = 16;
+pub(crate) const STRIPES_MAX: u8 = 16;
 
 /// The most incoming connections from one node: its parallel connections, and a replacement for each.
 const INCOMING_PER_NODE_MAX: usize = 2 * STRIPES_MAX as usize;

@@ -23,7 +23,7 @@ impl std::fmt::Debug for Protocols {
 
 /// A protocol cannot be added. Names are constants, so this is a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ProtocolError {
+pub(crate) enum ProtocolError {
     /// It already has a handler.
     #[error("mesh protocol {0} is registered twice")]
     Taken(Alpn),
@@ -44,7 +44,7 @@ impl Protocols {
     ///
     /// # Errors
     /// [`ProtocolError`].
-    pub fn add_streams(
+    pub(crate) fn add_streams(
         &mut self,
         alpn: Alpn,
         take: impl Fn(PeerStream, PeerIdentity) + Send + Sync + 'static,
@@ -61,7 +61,7 @@ impl Protocols {
     ///
     /// # Errors
     /// [`ProtocolError`].
-    pub fn add_connections(
+    pub(crate) fn add_connections(
         &mut self,
         alpn: Alpn,
         take: impl Fn(MeshStream, PeerIdentity) + Send + Sync + 'static,

@@ -20,7 +20,7 @@ use crate::dataplane::transport::tolerate_outages;
 use metrics::StreamMetrics;
 
 /// The most streams per protocol and peer node, in both directions together.
-pub const STREAMS_PER_NODE_MAX: usize = 4096;
+pub(crate) const STREAMS_PER_NODE_MAX: usize = 4096;
 
 /// The dependencies of [`Streams`].
 #[derive(Clone, Debug)]

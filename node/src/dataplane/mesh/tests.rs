@@ -10,7 +10,7 @@ use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::link::frame::{self, Hello, LinkDecoder, LinkFrame};
 use causeway_proto::packet::{ClientPacket, Path, Payload, Route};
 use causeway_proto::presence::{ClaimKey, PresenceKey, Rank};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -9,12 +9,12 @@ mod cancelled;
 pub(crate) mod copy;
 pub(crate) mod distance;
 mod pacer;
-pub mod queues;
-pub mod reader;
+pub(crate) mod queues;
+pub(crate) mod reader;
 pub(crate) mod tcp_info;
 pub(crate) mod wake;
 pub(crate) mod wireguard;
-pub mod writer;
+pub(crate) mod writer;
 
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;

@@ -23,12 +23,12 @@ use tokio::sync::Notify;
 use super::{buffers, wake};
 use crate::dataplane::forward::accounting::{Accounting, Leaving, Neighbour};
 use crate::dataplane::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
-pub use crate::dataplane::limits::config::CLIENT_QUEUE_BYTES;
+pub(crate) use crate::dataplane::limits::config::CLIENT_QUEUE_BYTES;
 use crate::dataplane::limits::config::Limits;
-pub use budget::MemoryBudget;
+pub(crate) use budget::MemoryBudget;
 use flows::Flows;
 use state::Queues;
-pub use waiting::Parcel;
+pub(crate) use waiting::Parcel;
 use waiting::Waiting;
 
 /// The limits of one connection's queues.
@@ -53,10 +53,10 @@ const _: () = assert!(32 * (PACKET_LEN_MAX + size_of::<Waiting<RoutedPacket>>())
 
 impl QueueLimits {
     /// A client. Its control frames are answers and notices, which have their own rate limits.
-    pub const CLIENT: Self =
+    pub(crate) const CLIENT: Self =
         Self { control: 256, liveness: 256, data: 4_096, turn: 24, bytes: CLIENT_QUEUE_BYTES, shrinks: true };
     /// A link to an upstream derper: 2,048 packets, 4 MiB. Its control frames are one request and pongs.
-    pub const DERPER: Self =
+    pub(crate) const DERPER: Self =
         Self { control: 16, liveness: 512, data: 1_536, turn: 1_152, bytes: 4 * 1024 * 1024, shrinks: false };
     /// A link to another node: 4,096 packets, 8 MiB.
     pub const LINK: Self =
@@ -211,7 +211,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     }
 
     /// Queues the answer to a ping. Returns false if one is already queued, or the connection is closed.
-    pub fn push_pong(&self, data: [u8; 8]) -> bool {
+    pub(crate) fn push_pong(&self, data: [u8; 8]) -> bool {
         let mut queues = self.queues.lock();
         if queues.closed || queues.pong.is_some() {
             return false;
@@ -222,7 +222,7 @@ impl<C, P: Parcel> Outbox<C, P> {
     }
 
     /// Raises the limit of the control queue, because a watcher gets one frame per client.
-    pub fn raise_control_limit(&self, control: usize) {
+    pub(crate) fn raise_control_limit(&self, control: usize) {
         let mut queues = self.queues.lock();
         queues.control_max = queues.control_max.max(control);
     }
@@ -247,7 +247,7 @@ impl<C, P: Parcel> Outbox<C, P> {
 
     /// Whether a write has made no progress for too long.
     #[must_use]
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
 

@@ -15,7 +15,7 @@ use super::{buffers, wake};
 use crate::base::lifecycle::clock::now;
 
 /// Decodes and handles the frames of one connection. It is synchronous, so it can only queue its output.
-pub trait FrameHandler: Send {
+pub(crate) trait FrameHandler: Send {
     /// Why the connection must close.
     type Refusal: Send;
 
@@ -41,7 +41,7 @@ pub trait FrameHandler: Send {
 
 /// How reading ended.
 #[derive(Debug)]
-pub enum ReaderEnd<R> {
+pub(crate) enum ReaderEnd<R> {
     /// The peer closed the connection.
     Eof {
         /// It closed at a frame boundary.
@@ -66,7 +66,12 @@ pub(crate) const CLIENT_TURN_BYTES: usize = 32 * 1024;
 const FRAME_COST: usize = 1024;
 
 /// Reads until the connection closes. `pending` holds the bytes that were already read.
-pub async fn run<R, H>(mut io: R, mut pending: BytesMut, handler: &mut H, cancel: &CancellationToken) -> ReaderEnd<H::Refusal>
+pub(crate) async fn run<R, H>(
+    mut io: R,
+    mut pending: BytesMut,
+    handler: &mut H,
+    cancel: &CancellationToken,
+) -> ReaderEnd<H::Refusal>
 where
     R: AsyncRead + Unpin,
     H: FrameHandler,

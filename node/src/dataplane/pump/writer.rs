@@ -18,7 +18,7 @@ use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::Leaving;
 
 /// Encodes the frames of one connection, and holds the writer's protocol state.
-pub trait Encode: Send {
+pub(crate) trait Encode: Send {
     /// The type of control frames.
     type Control: Send;
     /// The type of queued packets.
@@ -45,7 +45,7 @@ pub trait Encode: Send {
 
 /// The timeouts and the batch size of a writer.
 #[derive(Clone, Copy, Debug)]
-pub struct WriterLimits {
+pub(crate) struct WriterLimits {
     /// A write without progress for this long marks the connection stalled.
     pub stalled_after: Duration,
     /// A write without progress for this long closes the connection. At least `stalled_after`.
@@ -65,7 +65,7 @@ const NODE_BATCH_BYTES: usize = 64 * 1024;
 impl WriterLimits {
     /// For a client: closed after 2 s without progress (`derp.md` section 6.3).
     #[must_use]
-    pub const fn client(keep_alive: Duration) -> Self {
+    pub(crate) const fn client(keep_alive: Duration) -> Self {
         Self {
             stalled_after: Duration::from_secs(2),
             closed_after: Duration::from_secs(2),
@@ -76,13 +76,13 @@ impl WriterLimits {
 
     /// For a client in a tunnel session, which may stall until its carrier reconnects.
     #[must_use]
-    pub const fn tunnelled(keep_alive: Duration) -> Self {
+    pub(crate) const fn tunnelled(keep_alive: Duration) -> Self {
         Self { closed_after: Duration::from_secs(60), ..Self::client(keep_alive) }
     }
 
     /// For an upstream derper that dialled this node: closed after 30 s.
     #[must_use]
-    pub const fn derper_client(keep_alive: Duration) -> Self {
+    pub(crate) const fn derper_client(keep_alive: Duration) -> Self {
         Self {
             stalled_after: Duration::from_secs(30),
             closed_after: Duration::from_secs(30),
@@ -92,7 +92,7 @@ impl WriterLimits {
     }
 
     /// For a link that this node dialled to an upstream derper: closed after 5 s (`derp.md` section 8). A tick sends nothing.
-    pub const DERPER: Self = Self {
+    pub(crate) const DERPER: Self = Self {
         stalled_after: Duration::from_secs(5),
         closed_after: Duration::from_secs(5),
         tick: Duration::from_secs(60),
@@ -100,7 +100,7 @@ impl WriterLimits {
     };
 
     /// For a link to another node: routed around after 2 s, closed after 5 s. A tick sends nothing.
-    pub const LINK: Self = Self {
+    pub(crate) const LINK: Self = Self {
         stalled_after: Duration::from_secs(2),
         closed_after: Duration::from_secs(5),
         tick: Duration::from_secs(60),
@@ -113,7 +113,7 @@ const PACE: Duration = Duration::from_micros(100);
 
 /// How writing ended.
 #[derive(Debug)]
-pub enum WriterEnd {
+pub(crate) enum WriterEnd {
     /// The queues were closed, by their owner or because the control queue was full.
     Closed,
     /// The connection was cancelled.

@@ -11,10 +11,10 @@ use causeway_control::{ChannelUse, PeerChannels};
 use causeway_proto::id::NodeId;
 use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};
 use causeway_rpc::convert::{MalformedMessage, node_public};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::explain_step::Step;
-use causeway_rpc::wire::v1::routing_client::RoutingClient;
-use causeway_rpc::wire::v1::routing_server::{Routing, RoutingServer};
+use causeway_rpc::v1;
+use causeway_rpc::v1::explain_step::Step;
+use causeway_rpc::v1::routing_client::RoutingClient;
+use causeway_rpc::v1::routing_server::{Routing, RoutingServer};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status};
@@ -43,7 +43,7 @@ pub(crate) struct Explanation {
 
 /// Reports this node's hop, and relays the request to the next node.
 #[derive(Debug, Clone)]
-pub struct RoutingService {
+pub(crate) struct RoutingService {
     router: Arc<Router>,
     peers: PeerChannels,
 }
@@ -51,7 +51,7 @@ pub struct RoutingService {
 impl RoutingService {
     /// Uses `router` for decisions, and `peers` to reach other nodes.
     #[must_use]
-    pub const fn new(router: Arc<Router>, peers: PeerChannels) -> Self {
+    pub(crate) const fn new(router: Arc<Router>, peers: PeerChannels) -> Self {
         Self { router, peers }
     }
 

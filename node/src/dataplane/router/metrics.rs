@@ -64,7 +64,7 @@ impl RouterMetrics {
 
 /// Exports the packet accounting as `causeway_packets_*`.
 #[derive(Debug)]
-pub struct PacketCollector(pub Arc<Accounting>);
+pub(crate) struct PacketCollector(pub Arc<Accounting>);
 
 impl Collector for PacketCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {

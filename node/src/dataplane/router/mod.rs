@@ -3,9 +3,9 @@
 //! [`mod@decide`] makes the decision, and this module executes it. Nothing here blocks, and local delivery takes only the
 //! destination's lock.
 
-pub mod decide;
-pub mod explain;
-pub mod metrics;
+pub(crate) mod decide;
+pub(crate) mod explain;
+pub(crate) mod metrics;
 pub(crate) mod probes;
 mod trace;
 
@@ -30,7 +30,7 @@ use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Network;
 use decide::{Action, Arrival, Claimed, Decision, Local, Role, RouteQuery, Tables, decide};
 use metrics::RouterMetrics;
-pub use trace::Sampler;
+pub(crate) use trace::Sampler;
 
 /// The dependencies of a [`Router`].
 #[derive(Clone)]
@@ -154,7 +154,7 @@ impl Router {
 
     /// What [`Self::route`] would do if the sender were in the destination's network.
     #[must_use]
-    pub fn explain(&self, query: &RouteQuery<'_>) -> Decision {
+    pub(crate) fn explain(&self, query: &RouteQuery<'_>) -> Decision {
         self.parts.registry.look_up(query.dst, |connection| self.decide(query, NetworkId::DEFAULT, connection))
     }
 

@@ -8,7 +8,7 @@ use crate::dataplane::forward::BurstTail;
 use crate::dataplane::forward::spans::Step;
 
 /// Decides whether a trace starts with this packet.
-pub type Sampler = fn() -> bool;
+pub(crate) type Sampler = fn() -> bool;
 
 /// Whether a trace starts with the first packet of a burst.
 ///

@@ -4,7 +4,7 @@
 
 mod congestion;
 mod tls;
-pub mod websocket;
+pub(crate) mod websocket;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -21,12 +21,12 @@ use tokio::runtime::Handle;
 use crate::base::lifecycle::runtimes::move_to;
 use crate::dataplane::pump::distance::NEAR;
 use congestion::Distant;
-pub use tls::TlsSocket;
+pub(crate) use tls::TlsSocket;
 use websocket::WebSocketStream;
 
 /// The byte stream of a client.
 #[derive(Debug)]
-pub enum Transport {
+pub(crate) enum Transport {
     /// TLS.
     Tls(Box<TlsSocket>),
     /// Plain TCP.
@@ -40,7 +40,7 @@ pub enum Transport {
 }
 
 /// Any byte stream. The mutex is never locked: it only makes [`Transport`] `Sync`.
-pub struct ExternalStream(Mutex<Box<dyn Stream + Send>>);
+pub(crate) struct ExternalStream(Mutex<Box<dyn Stream + Send>>);
 
 impl std::fmt::Debug for ExternalStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -49,10 +49,10 @@ impl std::fmt::Debug for ExternalStream {
 }
 
 /// The read half of a transport.
-pub type Reading = Box<dyn AsyncRead + Unpin + Send>;
+pub(crate) type Reading = Box<dyn AsyncRead + Unpin + Send>;
 
 /// The write half of a transport.
-pub type Writing = Box<dyn AsyncWrite + Unpin + Send>;
+pub(crate) type Writing = Box<dyn AsyncWrite + Unpin + Send>;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream for Io {}
@@ -64,7 +64,7 @@ impl Transport {
 
     /// The underlying socket, if the node owns one.
     #[must_use]
-    pub fn socket(&self) -> Option<&TcpStream> {
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Tls(io) => Some(io.socket()),
             Self::Plain(socket) => Some(socket),
@@ -91,7 +91,7 @@ impl Transport {
 
     /// Splits it for two tasks. The halves of a plain socket share no lock.
     #[must_use]
-    pub fn into_halves(self) -> (Reading, Writing) {
+    pub(crate) fn into_halves(self) -> (Reading, Writing) {
         match self {
             Self::Tls(io) => shared(*io),
             Self::Plain(socket) => {

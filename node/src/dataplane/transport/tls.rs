@@ -33,7 +33,7 @@ thread_local! {
 }
 
 /// A TLS connection whose handshake is complete.
-pub struct TlsSocket {
+pub(crate) struct TlsSocket {
     pub(super) socket: TcpStream,
     session: Session,
     /// The received part of a record or handshake message that is not complete yet.
@@ -62,7 +62,7 @@ impl TlsSocket {
     ///
     /// # Errors
     /// The socket's error, or [`io::ErrorKind::InvalidData`] with a [`rustls::Error`].
-    pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Box<Self>> {
+    pub(crate) async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Box<Self>> {
         let tls = UnbufferedServerConnection::new(config).map_err(invalid)?;
         let session = Session {
             tls,
@@ -77,12 +77,12 @@ impl TlsSocket {
         Ok(this)
     }
 
-    pub const fn socket(&self) -> &TcpStream {
+    pub(crate) const fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
     /// What the handshake has negotiated.
-    pub fn state(&self) -> &CommonState {
+    pub(crate) fn state(&self) -> &CommonState {
         &self.session.tls
     }
 

@@ -17,7 +17,7 @@ const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
 /// The response to a client's handshake.
 #[must_use]
-pub fn switching_protocols(handshake: &Handshake, now: SystemTime) -> String {
+pub(crate) fn switching_protocols(handshake: &Handshake, now: SystemTime) -> String {
     switching_protocols_with(handshake, now, "")
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn switching_protocols_with(handshake: &Handshake, now: SystemTime, h
 ///
 /// # Errors
 /// The transport failed.
-pub async fn refuse<Io: AsyncWrite + Unpin>(io: &mut Io) -> io::Result<()> {
+pub(crate) async fn refuse<Io: AsyncWrite + Unpin>(io: &mut Io) -> io::Result<()> {
     io.write_all(&close(CloseCode::POLICY)).await?;
     io.shutdown().await
 }
@@ -45,7 +45,7 @@ pub async fn refuse<Io: AsyncWrite + Unpin>(io: &mut Io) -> io::Result<()> {
 /// The byte stream inside a WebSocket. Each write becomes one binary message, or several if it is long. Received messages are
 /// concatenated.
 #[derive(Debug)]
-pub struct WebSocketStream<Io> {
+pub(crate) struct WebSocketStream<Io> {
     pub(super) io: Io,
     decoder: Decoder,
     /// Payload that arrived with the handshake. It is returned before anything is read from `io`.
@@ -67,7 +67,7 @@ impl<Io> WebSocketStream<Io> {
     ///
     /// # Errors
     /// `buffered` violates the protocol.
-    pub fn new(io: Io, mut buffered: BytesMut) -> Result<Self, FrameError> {
+    pub(crate) fn new(io: Io, mut buffered: BytesMut) -> Result<Self, FrameError> {
         let mut decoder = Decoder::default();
         let len = decoder.decode(&mut buffered)?;
         buffered.truncate(len);
@@ -96,7 +96,7 @@ impl<Io> WebSocketStream<Io> {
     }
 
     /// The underlying transport.
-    pub const fn get_ref(&self) -> &Io {
+    pub(crate) const fn get_ref(&self) -> &Io {
         &self.io
     }
 }

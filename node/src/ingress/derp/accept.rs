@@ -110,7 +110,7 @@ const IDEAL_NODE_LEN_MAX: usize = 128;
 impl DerpServer {
     /// Logs the client in within its deadline and hands the connection to the packet runtime. Returns when that is done; failures
     /// are counted and close the connection.
-    pub async fn serve(self: &Arc<Self>, stream: UpgradedStream) {
+    pub(crate) async fn serve(self: &Arc<Self>, stream: UpgradedStream) {
         self.serve_behind(None, stream).await;
     }
 

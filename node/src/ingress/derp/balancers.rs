@@ -18,7 +18,7 @@ section! {
 /// For each listener, the networks of the load balancers. Their connections must start with a PROXY
 /// header.
 #[derive(Clone, Debug, Default)]
-pub struct Balancers {
+pub(crate) struct Balancers {
     /// The load balancers in front of the TLS listener.
     pub derp: Vec<Cidr>,
     /// The load balancers in front of the plain HTTP listener.
@@ -28,7 +28,7 @@ pub struct Balancers {
 impl Balancers {
     /// Returns the load balancers in front of `port`.
     #[must_use]
-    pub fn of(&self, port: Port) -> &[Cidr] {
+    pub(crate) fn of(&self, port: Port) -> &[Cidr] {
         match port {
             Port::Derp => &self.derp,
             Port::Plain => &self.plain_http,

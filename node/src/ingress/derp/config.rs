@@ -28,7 +28,7 @@ section! {
 
 /// The validated settings of the DERP listeners.
 #[derive(Debug, Clone)]
-pub struct Derp {
+pub(crate) struct Derp {
     /// The address of the TLS listener.
     pub listen: SocketAddr,
     /// The address of the plain HTTP listener, if enabled.

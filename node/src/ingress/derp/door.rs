@@ -28,7 +28,7 @@ const LATE_AT_THE_END: Duration = Duration::from_secs(1);
 
 /// The configuration that the DERP listeners need.
 #[derive(Debug)]
-pub struct DerpSettings {
+pub(crate) struct DerpSettings {
     /// `derp.listen`.
     pub listen: SocketAddr,
     /// `derp.plain_http_listen`.
@@ -51,7 +51,7 @@ pub struct DerpSettings {
 
 /// The DERP listeners, bound but not yet serving.
 #[derive(Debug)]
-pub struct DerpDoor {
+pub(crate) struct DerpDoor {
     /// `None` if the embedding program owns the listener.
     tls: Option<Listener>,
     plain_http: Option<Listener>,
@@ -60,7 +60,7 @@ pub struct DerpDoor {
 
 /// The running DERP listeners.
 #[derive(Debug)]
-pub struct OpenDerpDoor {
+pub(crate) struct OpenDerpDoor {
     front: Arc<Frontend>,
     clients: Arc<Registry>,
 }

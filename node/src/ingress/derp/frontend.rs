@@ -48,7 +48,7 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The settings and node services that a [`Frontend`] needs.
 #[derive(Clone)]
-pub struct FrontendParts {
+pub(crate) struct FrontendParts {
     /// Accepts TLS connections with the node's current certificate.
     pub tls: TlsAcceptor,
     /// The certificate that `tls` serves.
@@ -84,7 +84,7 @@ impl std::fmt::Debug for FrontendParts {
 }
 
 /// Accepts clients on the TLS port and the plain HTTP port.
-pub struct Frontend {
+pub(crate) struct Frontend {
     parts: FrontendParts,
     /// The handshake slots. Replaced when the limit changes, while running handshakes keep their permits from the old
     /// semaphore.
@@ -105,7 +105,7 @@ impl std::fmt::Debug for Frontend {
 impl Frontend {
     /// Creates a frontend that is ready to accept sockets.
     #[must_use]
-    pub fn new(parts: FrontendParts) -> Arc<Self> {
+    pub(crate) fn new(parts: FrontendParts) -> Arc<Self> {
         let handshakes = ArcSwap::from_pointee(Semaphore::new(parts.handshakes));
         let proxied = Arc::new(Semaphore::new(parts.proxied));
         let [tls_acceptor, plain_acceptor] = [Port::Derp, Port::Plain].map(|port| {
@@ -128,14 +128,14 @@ impl Frontend {
     }
 
     /// Applies new limits without disturbing running handshakes.
-    pub fn set_limits(&self, connections: ConnectionLimits, handshakes: usize) {
+    pub(crate) fn set_limits(&self, connections: ConnectionLimits, handshakes: usize) {
         self.parts.gate.set_limits(connections);
         self.handshakes.store(Arc::new(Semaphore::new(handshakes)));
     }
 
     /// The number of further connections allowed, or 0 while clients cannot use the node.
     #[must_use]
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         if self.parts.site.health.lets_clients_in() { self.free_slots() } else { 0 }
     }
 
@@ -152,7 +152,7 @@ impl Frontend {
     }
 
     /// Serves a socket that was accepted on `port`.
-    pub fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
+    pub(crate) fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
         let (front, metrics) = (Arc::clone(self), self.parts.metrics.clone());
         let serve = move |socket, remote, admitted| async move {
             match port {
@@ -171,7 +171,7 @@ impl Frontend {
     }
 
     /// Serves a client whose stream arrives through a tunnel protocol, which has already handled TLS.
-    pub async fn serve_tunnelled(&self, io: Transport, remote: SocketAddr) {
+    pub(crate) async fn serve_tunnelled(&self, io: Transport, remote: SocketAddr) {
         let served = async {
             let permit = Turn::of(&self.parts.gate, remote.ip())?.taken().await?;
             let evicted = permit.evicted();

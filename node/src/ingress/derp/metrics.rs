@@ -11,7 +11,7 @@ use crate::base::telemetry::labels::Reason;
 
 /// The counters of the DERP server.
 #[derive(Debug, Default)]
-pub struct DerpMetrics {
+pub(crate) struct DerpMetrics {
     accepts: Counter,
     fast_starts: Counter,
     websockets: Counter,
@@ -48,7 +48,7 @@ impl Default for MeshUpdateMetrics {
 
 impl DerpMetrics {
     /// Registers the `causeway_derp_*` metrics.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         counter("causeway_derp_accepts", "Upgraded connections", &self.accepts);
         counter("causeway_derp_fast_starts", "Upgraded connections without an HTTP response", &self.fast_starts);
@@ -114,13 +114,13 @@ impl DerpMetrics {
 
     /// How many connections were closed before login for `reason`.
     #[cfg(test)]
-    pub fn refused_for(&self, reason: &'static str) -> u64 {
+    pub(crate) fn refused_for(&self, reason: &'static str) -> u64 {
         self.refused.get_or_create(&Reason { reason }).get()
     }
 
     /// How many connections ended after login for `reason`.
     #[cfg(test)]
-    pub fn ended_for(&self, reason: &'static str) -> u64 {
+    pub(crate) fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()
     }
 }

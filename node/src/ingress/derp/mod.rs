@@ -26,12 +26,12 @@ use causeway_proto::derp::handshake::server::ServerIdentity;
 use causeway_proto::key::NodePublic;
 use tokio_util::sync::CancellationToken;
 
-pub use door::{DerpDoor, DerpSettings};
-pub use metrics::DerpMetrics;
+pub(crate) use door::{DerpDoor, DerpSettings};
+pub(crate) use metrics::DerpMetrics;
 use outside_logins::OutsideLogins;
 use probed_ports::ProbedPorts;
 use prober_keys::ProberKeys;
-pub use upgraded::{Opening, UpgradedStream};
+pub(crate) use upgraded::{Opening, UpgradedStream};
 
 use crate::base::config::Cidr;
 use crate::dataplane::clients::Registry;
@@ -44,7 +44,7 @@ use replay::ReplayCache;
 
 /// What the DERP door needs of the node around it.
 #[derive(Clone)]
-pub struct DerpParts {
+pub(crate) struct DerpParts {
     /// The server's key, and the mesh keys it takes.
     pub identity: Arc<ServerIdentity>,
     /// Where stock derpers may mesh from; empty: nowhere.
@@ -72,13 +72,13 @@ impl std::fmt::Debug for DerpParts {
 }
 
 /// Default of [`DerpParts::keep_alive`] (`derp.md` section 5.2).
-pub const KEEP_ALIVE: Duration = Duration::from_secs(60);
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(60);
 /// Proxies close idle connections: nginx and AWS after 60 s, and Debian's HAProxy after 50 s.
 const KEEP_ALIVE_PROXIED: Duration = Duration::from_secs(40);
 
 /// The DERP door of a node.
 #[derive(Debug)]
-pub struct DerpServer {
+pub(crate) struct DerpServer {
     parts: DerpParts,
     /// `None`: no login is a prober's.
     probers: Option<ProberKeys>,
@@ -106,13 +106,13 @@ impl DerpServer {
 
     /// The server's public key, as in the MetaCert and the upgrade response.
     #[must_use]
-    pub fn public_key(&self) -> NodePublic {
+    pub(crate) fn public_key(&self) -> NodePublic {
         self.parts.identity.public()
     }
 
     /// This area's metrics.
     #[must_use]
-    pub const fn metrics(&self) -> &DerpMetrics {
+    pub(crate) const fn metrics(&self) -> &DerpMetrics {
         &self.metrics
     }
 }

@@ -12,7 +12,7 @@ use super::config::Derp;
 /// The server key cannot be written to its file.
 #[derive(Debug, thiserror::Error)]
 #[error("derp.server_key_file: {}: failed to write a new key: {source}", path.display())]
-pub struct ServerKeyError {
+pub(crate) struct ServerKeyError {
     path: PathBuf,
     source: io::Error,
 }
@@ -22,7 +22,7 @@ pub struct ServerKeyError {
 ///
 /// # Errors
 /// Returns a [`ServerKeyError`] if the file cannot be created.
-pub fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
+pub(crate) fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
     if let Some(kept) = &derp.server_key {
         return Ok(kept.clone());
     }

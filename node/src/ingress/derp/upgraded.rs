@@ -9,7 +9,7 @@ use crate::dataplane::transport::Transport;
 
 /// How DERP begins on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Opening {
+pub(crate) enum Opening {
     /// With a 101 response, which the DERP server sends in one flush with its first frame.
     Upgrade,
     /// Without an HTTP response: the client sent `Derp-Fast-Start: 1`, or the embedding program has already responded.
@@ -22,7 +22,7 @@ pub enum Opening {
 ///
 /// After the login, the socket below `io` moves to the reactor of the packet runtime.
 #[derive(Debug)]
-pub struct UpgradedStream {
+pub(crate) struct UpgradedStream {
     /// The byte stream, with `TCP_NODELAY` set.
     pub io: Transport,
     /// Bytes read beyond the blank line that ends the request's head.

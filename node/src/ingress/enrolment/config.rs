@@ -23,7 +23,7 @@ section! {
 
 /// The settings of a machine that gets, or got, its mesh key through enrolment.
 #[derive(Debug, Clone)]
-pub struct Enrolment {
+pub(crate) struct Enrolment {
     /// The nonce file, which is removed after enrolment.
     pub nonce_file: PathBuf,
     /// The nonce, or `None` once the machine has the mesh key.

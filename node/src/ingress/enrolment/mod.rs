@@ -1,9 +1,9 @@
 //! Enrolment delivers the mesh key to a new machine over the mesh port (`enrolment.md`). [`waiting`] runs on a machine
 //! that has no key yet, and [`responder`] on a node that has one.
 
-pub mod config;
-pub mod responder;
-pub mod waiting;
+pub(crate) mod config;
+pub(crate) mod responder;
+pub(crate) mod waiting;
 
 use std::io;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use crate::server::listener::refusal::RefusalReason;
 
 /// Answers enrolment status requests.
 #[derive(Debug)]
-pub struct EnrolmentResponder {
+pub(crate) struct EnrolmentResponder {
     /// The node's name.
     name: String,
     /// Identifies the nonce with which the node was enrolled. Zero if there was none.
@@ -32,7 +32,7 @@ impl EnrolmentResponder {
     ///
     /// # Errors
     /// Fails if the ephemeral certificate cannot be generated.
-    pub fn new(name: &str, incarnation: Incarnation, keys: MeshKeys) -> std::io::Result<Self> {
+    pub(crate) fn new(name: &str, incarnation: Incarnation, keys: MeshKeys) -> std::io::Result<Self> {
         let slots = Semaphore::new(EXCHANGES_MAX);
         Ok(Self { name: name.to_owned(), incarnation, keys, tls: server_config()?, slots })
     }
@@ -41,7 +41,7 @@ impl EnrolmentResponder {
     ///
     /// # Errors
     /// Returns the reason why the exchange failed.
-    pub async fn serve(&self, begun: StartHandshake<TcpStream>, remote: SocketAddr) -> Result<(), RefusalReason> {
+    pub(crate) async fn serve(&self, begun: StartHandshake<TcpStream>, remote: SocketAddr) -> Result<(), RefusalReason> {
         let Ok(_slot) = self.slots.try_acquire() else { return Err(RefusalReason::HandshakeQueue) };
         let exchange = async {
             let mut channel = Channel::new(begun.into_stream(Arc::clone(&self.tls)).await?)?;

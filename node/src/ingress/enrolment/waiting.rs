@@ -25,7 +25,7 @@ use crate::server::listener::tcp::Listener;
 
 /// A machine that waits for enrolment. Its mesh port serves nothing else meanwhile.
 #[derive(Debug)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     name: String,
     nonce: Nonce,
     tls: Arc<ServerConfig>,
@@ -41,7 +41,7 @@ impl Waiting {
     ///
     /// # Errors
     /// Fails if the ephemeral certificate cannot be generated.
-    pub fn new(name: &str, nonce: Nonce, newcomer: Newcomer, metrics: IngressMetrics) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn new(name: &str, nonce: Nonce, newcomer: Newcomer, metrics: IngressMetrics) -> std::io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             name: name.to_owned(),
             nonce,
@@ -54,7 +54,7 @@ impl Waiting {
     }
 
     /// Returns once the mesh key is on this machine's disk.
-    pub async fn until_enrolled(self: &Arc<Self>, listener: Listener, runtime: &Handle, tasks: &Tasks) {
+    pub(crate) async fn until_enrolled(self: &Arc<Self>, listener: Listener, runtime: &Handle, tasks: &Tasks) {
         let take = |socket, remote| self.take(socket, remote, runtime, tasks);
         listener.run(self.enrolled.clone(), self.metrics.accept(MESH), take).await;
     }

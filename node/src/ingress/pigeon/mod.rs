@@ -30,7 +30,7 @@ const DATAGRAM_LEN_MAX: usize = 1500;
 
 /// The listener, bound but not yet serving.
 #[derive(Debug)]
-pub struct PigeonLoft(UdpSocket);
+pub(crate) struct PigeonLoft(UdpSocket);
 
 impl Door for PigeonLoft {
     type Settings = SocketAddr;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use causeway_proto::quicpipe::RegistrationId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::fleet::Fleet;
 
 /// A handle to the running relay. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct QuicpipeAdmin(pub(super) Arc<Fleet>);
+pub(crate) struct QuicpipeAdmin(pub(super) Arc<Fleet>);
 
 impl QuicpipeAdmin {
     /// The relay's counters, and the details of `registration` if it is on this node.
     #[must_use]
-    pub fn status(&self, registration: Option<&RegistrationId>) -> v1::QuicpipeStatus {
+    pub(crate) fn status(&self, registration: Option<&RegistrationId>) -> v1::QuicpipeStatus {
         let fleet = &self.0;
         fleet.count_kernel();
         v1::QuicpipeStatus {

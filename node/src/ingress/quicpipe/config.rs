@@ -50,7 +50,7 @@ section! {
 
 /// The validated settings of the quicpipe relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quicpipe {
+pub(crate) struct Quicpipe {
     /// UDP address.
     pub listen: SocketAddr,
     pub(super) token_keys: Vec<[u8; TOKEN_KEY_LEN]>,

@@ -40,7 +40,7 @@ const FOLLOW_PERIODS: u32 = 5;
 
 /// The configuration that the quicpipe listener needs.
 #[derive(Debug)]
-pub struct QuicpipeSettings {
+pub(crate) struct QuicpipeSettings {
     /// `[quicpipe]`.
     pub section: Quicpipe,
     /// `[limits]`, which applies to registration connections.
@@ -49,7 +49,7 @@ pub struct QuicpipeSettings {
 
 /// The quicpipe listener, bound but not yet serving.
 #[derive(Debug)]
-pub struct QuicpipeDoor {
+pub(crate) struct QuicpipeDoor {
     /// One socket for each core.
     sockets: Vec<UdpSocket>,
     local_addr: SocketAddr,
@@ -58,7 +58,7 @@ pub struct QuicpipeDoor {
 
 /// The running quicpipe listener.
 #[derive(Debug)]
-pub struct OpenQuicpipeDoor {
+pub(crate) struct OpenQuicpipeDoor {
     fleet: Arc<Fleet>,
     gate: Arc<ConnectionGate>,
 }

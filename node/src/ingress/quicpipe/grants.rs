@@ -64,7 +64,7 @@ pub(super) struct Credentials<'a> {
 
 /// Checks tokens.
 #[derive(Clone, Debug)]
-pub struct TokenKeys {
+pub(crate) struct TokenKeys {
     keys: Vec<UnparsedPublicKey<[u8; 32]>>,
     allow_anonymous: bool,
 }
@@ -77,7 +77,7 @@ impl TokenKeys {
     /// Returns the remaining lifetime of `token`. A token with rate limits counts as invalid, because only quicpipe
     /// enforces them.
     #[must_use]
-    pub fn life_without_limits(&self, token: &str, date: SystemTime) -> Option<Duration> {
+    pub(crate) fn life_without_limits(&self, token: &str, date: SystemTime) -> Option<Duration> {
         let claims = self.signed(token).ok()?;
         let rates = [claims.max_pps.map(u64::from), claims.max_bps, claims.tenant_pps, claims.tenant_bps];
         life(&claims, date).ok().filter(|_| rates.iter().all(Option::is_none))

@@ -19,7 +19,7 @@ mod admin;
 mod budget;
 mod certificate;
 mod claims;
-pub mod config;
+pub(crate) mod config;
 mod door;
 mod fleet;
 mod forwarder;
@@ -36,9 +36,9 @@ mod verdict;
 mod ways;
 mod xdp;
 
-pub use admin::QuicpipeAdmin;
-pub use door::{QuicpipeDoor, QuicpipeSettings};
-pub use grants::TokenKeys;
+pub(crate) use admin::QuicpipeAdmin;
+pub(crate) use door::{QuicpipeDoor, QuicpipeSettings};
+pub(crate) use grants::TokenKeys;
 
 /// The listener's name.
-pub const NAME: &str = "quicpipe";
+pub(crate) const NAME: &str = "quicpipe";

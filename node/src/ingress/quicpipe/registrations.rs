@@ -12,7 +12,7 @@ use causeway_proto::quicpipe::mesh::{NameId, Party, Record};
 use causeway_proto::quicpipe::registration::Registration;
 use causeway_proto::quicpipe::{ConnectionId, PeerKey, RegistrationId};
 use causeway_proto::time::whole_ms;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use parking_lot::{Mutex, RwLock};
 
 use super::NAME;

@@ -17,7 +17,7 @@ section! {
 
 /// The validated settings of the STUN listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stun {
+pub(crate) struct Stun {
     /// UDP address.
     pub listen: SocketAddr,
     /// Answer only requests that carry Tailscale's SOFTWARE attribute.

@@ -32,7 +32,7 @@ use metrics::StunMetrics;
 use sources::Sources;
 
 /// The listener's name.
-pub const NAME: &str = "stun";
+pub(crate) const NAME: &str = "stun";
 
 /// Maximum reads before yielding to other tasks.
 const BATCH: usize = 64;
@@ -51,7 +51,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A bound STUN socket.
 #[derive(Debug)]
-pub struct StunServer {
+pub(crate) struct StunServer {
     socket: UdpSocket,
     /// Reports the local address of each request, from which the response must be sent (RFC 8489 section 6.3.1.2).
     state: UdpSocketState,
@@ -66,7 +66,7 @@ pub struct StunServer {
 
 /// The configuration that the STUN listener needs.
 #[derive(Debug, Clone, Copy)]
-pub struct StunSettings {
+pub(crate) struct StunSettings {
     /// `[stun]`.
     pub section: Stun,
     /// `limits.stun_answers_per_second`.

@@ -79,7 +79,7 @@ pub enum Dialect {
 
 /// The validated settings of the Turbo Tunnel listener.
 #[derive(Debug, Clone)]
-pub struct Turbo {
+pub(crate) struct Turbo {
     /// TCP address.
     pub listen: SocketAddr,
     /// The load balancers in front of it.
@@ -94,7 +94,7 @@ pub struct Turbo {
 
 /// The settings that a reload can change.
 #[derive(Debug, Clone)]
-pub struct Live {
+pub(crate) struct Live {
     /// The `HOST:PORT` of each service, by name.
     pub(super) services: Arc<BTreeMap<String, String>>,
     /// The clients that may use the services. `None` admits all.

@@ -22,7 +22,7 @@ use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// The configuration that the Turbo Tunnel listener needs.
 #[derive(Debug)]
-pub struct TurboSettings {
+pub(crate) struct TurboSettings {
     /// `[turbo]`.
     pub section: Turbo,
     /// Whether `turbo.listen` is set.
@@ -33,14 +33,14 @@ pub struct TurboSettings {
 
 /// The Turbo Tunnel listener, bound but not yet serving.
 #[derive(Debug)]
-pub struct TurboDoor {
+pub(crate) struct TurboDoor {
     /// `None` if Turbo Tunnel is served on the DERP port only.
     listener: Option<Listener>,
     settings: TurboSettings,
 }
 
 /// The running Turbo Tunnel listener.
-pub struct OpenTurboDoor {
+pub(crate) struct OpenTurboDoor {
     arrival: Arc<Arrival>,
     /// Whether the listener accepts connections.
     listening: Arc<Gate>,

@@ -13,7 +13,7 @@
 //! | `metrics` | Prometheus metrics |
 
 mod arrival;
-pub mod config;
+pub(crate) mod config;
 mod door;
 mod elsewhere;
 mod metrics;
@@ -24,7 +24,7 @@ mod sessions;
 mod tests;
 mod websocket;
 
-pub use door::{TurboDoor, TurboSettings};
+pub(crate) use door::{TurboDoor, TurboSettings};
 
 /// The listener's name.
-pub const NAME: &str = "turbotunnel";
+pub(crate) const NAME: &str = "turbotunnel";

@@ -32,7 +32,7 @@ pub(super) enum Port {
 
 /// What the configuration decides about access, apart from `tx3.allow`.
 #[derive(Clone, Debug, Default)]
-pub struct AccessSettings {
+pub(crate) struct AccessSettings {
     /// Whether `tx3.listen` is set.
     pub has_listener: bool,
     /// `tx3.on_derp_port`.

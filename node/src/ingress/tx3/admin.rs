@@ -9,12 +9,12 @@ use super::relay::Relay;
 
 /// A handle to the running relay. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Tx3Admin(pub(super) Arc<Relay>);
+pub(crate) struct Tx3Admin(pub(super) Arc<Relay>);
 
 impl Tx3Admin {
     /// Returns the digest of the certificate that invitations pin, once the relay has it.
     #[must_use]
-    pub fn pinned_digest(&self) -> Option<CertDigest> {
+    pub(crate) fn pinned_digest(&self) -> Option<CertDigest> {
         *self.0.pinned.lock()
     }
 
@@ -24,7 +24,7 @@ impl Tx3Admin {
 
     /// Closes a target's registration and streams on this node. Returns whether it was registered.
     #[must_use]
-    pub fn kick(&self, target: &CertDigest) -> bool {
+    pub(crate) fn kick(&self, target: &CertDigest) -> bool {
         self.0.kick(target)
     }
 }

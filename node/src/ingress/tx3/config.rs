@@ -85,7 +85,7 @@ pub enum StockDialect {
 
 /// The validated settings of the tx3 relay.
 #[derive(Debug, Clone)]
-pub struct Tx3 {
+pub(crate) struct Tx3 {
     /// TCP address.
     pub listen: SocketAddr,
     /// The load balancers in front of it.
@@ -106,7 +106,7 @@ pub struct Tx3 {
 
 /// The settings that a reload can change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Live {
+pub(crate) struct Live {
     /// The targets that may register without an invitation.
     pub(super) allow: Allow,
     /// Maximum connections in total.

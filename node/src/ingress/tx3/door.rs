@@ -36,7 +36,7 @@ const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The configuration that the tx3 listener needs.
 #[derive(Debug)]
-pub struct Tx3Settings {
+pub(crate) struct Tx3Settings {
     /// `[tx3]`.
     pub section: Tx3,
     /// Access settings, including those from outside `[tx3]`.
@@ -49,7 +49,7 @@ pub struct Tx3Settings {
 
 /// The tx3 listener, bound but not yet serving.
 #[derive(Debug)]
-pub struct Tx3Door {
+pub(crate) struct Tx3Door {
     /// `None`: the relay is served on the DERP port only.
     listener: Option<Listener>,
     /// This node's own certificate.
@@ -59,7 +59,7 @@ pub struct Tx3Door {
 
 /// The running tx3 listener.
 #[derive(Debug)]
-pub struct OpenTx3Door(Arc<Relay>);
+pub(crate) struct OpenTx3Door(Arc<Relay>);
 
 impl Door for Tx3Door {
     type Settings = Tx3Settings;

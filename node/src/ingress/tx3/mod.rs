@@ -17,7 +17,7 @@
 
 mod access;
 mod admin;
-pub mod config;
+pub(crate) mod config;
 mod control;
 mod door;
 mod fleet;
@@ -33,9 +33,9 @@ mod splice;
 #[cfg(test)]
 mod tests;
 
-pub use access::AccessSettings;
-pub use admin::Tx3Admin;
-pub use door::{Tx3Door, Tx3Settings};
+pub(crate) use access::AccessSettings;
+pub(crate) use admin::Tx3Admin;
+pub(crate) use door::{Tx3Door, Tx3Settings};
 
 /// The listener's name.
-pub const NAME: &str = "tx3";
+pub(crate) const NAME: &str = "tx3";

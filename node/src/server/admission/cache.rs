@@ -18,7 +18,7 @@ use super::approvals::SourceAnswers;
 use super::availability::Availability;
 use super::generations::{CACHED_MAX, Generations};
 use super::metrics::{AdmissionMetrics, Came};
-pub use super::source::{Failure, Source};
+pub(crate) use super::source::{Failure, Source};
 use super::withdrawal::Withdrawal;
 use super::{Applicant, Decision, Denial, Verdict};
 use crate::base::lifecycle::clock::now;
@@ -31,7 +31,7 @@ const IDLE_BEFORE_PROBE: Duration = Duration::from_secs(10);
 
 /// How long decisions are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lifetimes {
+pub(crate) struct Lifetimes {
     /// How long an approval is cached.
     pub allow: Duration,
     /// How long a denial is cached.
@@ -43,7 +43,7 @@ pub struct Lifetimes {
 type Question = Shared<BoxFuture<'static, Verdict>>;
 
 /// An admission source with a cache in front of it.
-pub struct Cached<S> {
+pub(crate) struct Cached<S> {
     shared: Arc<Inner<S>>,
 }
 
@@ -139,7 +139,7 @@ impl<S: Source> Cached<S> {
     ///
     /// # Errors
     /// The source failed to decide.
-    pub async fn ask(&self, applicant: Applicant) -> Result<Decision, Failure> {
+    pub(crate) async fn ask(&self, applicant: Applicant) -> Result<Decision, Failure> {
         self.shared.answer(applicant).await
     }
 
@@ -233,7 +233,7 @@ impl<S: Source> Cached<S> {
     }
 
     /// The name of the source's field in the configuration.
-    pub fn label(&self) -> &'static str {
+    pub(crate) fn label(&self) -> &'static str {
         self.shared.source.label()
     }
 }

@@ -105,7 +105,7 @@ pub enum SourceName {
 
 /// The validated admission settings.
 #[derive(Debug, Clone)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// The sources, queried in this order. All must admit a client. If there are none, any client may log in, unless `networks`
     /// closes the default network.
     pub sources: Vec<AdmissionSource>,
@@ -139,7 +139,7 @@ impl Admission {
 
 /// A source of admission decisions.
 #[derive(Debug, Clone)]
-pub enum AdmissionSource {
+pub(crate) enum AdmissionSource {
     /// Admits only the listed keys.
     AllowFile(Arc<KeyList>),
     /// Refuses the listed keys.

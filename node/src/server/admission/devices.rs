@@ -54,7 +54,7 @@ const TOKEN_MARGIN: Duration = Duration::from_secs(120);
 
 /// The address of Tailscale's API, and the OAuth client's credentials.
 #[derive(Debug, Clone)]
-pub struct DeviceApi {
+pub(crate) struct DeviceApi {
     /// The API's URL, without a trailing slash.
     pub(super) base_url: String,
     pub(super) client_id: String,

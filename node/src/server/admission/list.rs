@@ -26,7 +26,7 @@ use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 use bad_lines::BadLines;
 
 /// The most keys in a list.
-pub const LIST_KEYS_MAX: usize = 1 << 20;
+pub(crate) const LIST_KEYS_MAX: usize = 1 << 20;
 
 /// The largest file that is read: the maximum number of keys, and as many bytes again in comments.
 pub(super) const FILE_LEN_MAX: usize = 160 << 20;
@@ -36,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A list is wholly or partly unusable. The message never quotes a line, which may hold a misplaced private key.
 #[derive(Debug, thiserror::Error)]
-pub enum ListError {
+pub(crate) enum ListError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     Read {
@@ -94,7 +94,7 @@ fn hint(why: TypedKeyError, more: usize) -> String {
 
 /// What being on a list means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListKind {
+pub(crate) enum ListKind {
     /// Listed keys are admitted.
     Allow,
     /// Listed keys are refused.
@@ -102,7 +102,7 @@ pub enum ListKind {
 }
 
 /// A list of keys, and the file that it was read from.
-pub struct KeyList {
+pub(crate) struct KeyList {
     path: PathBuf,
     kind: ListKind,
     keys: ArcSwap<HashSet<NodePublic>>,
@@ -135,7 +135,8 @@ impl KeyList {
     ///
     /// # Errors
     /// [`ListError`].
-    pub fn load(path: &Path) -> Result<Self, ListError> {
+    #[cfg(test)]
+    pub(crate) fn load(path: &Path) -> Result<Self, ListError> {
         Self::load_as(path, ListKind::Deny)
     }
 
@@ -145,7 +146,7 @@ impl KeyList {
     ///
     /// # Errors
     /// [`ListError`].
-    pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
+    pub(crate) fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
         // Take the stamp before reading, so that a file that changes meanwhile is read again.
         let seen = FileStamp::of(path);
         Self::of(path, kind, read(path, kind)?, Some(seen))
@@ -196,7 +197,7 @@ impl KeyList {
 
     /// Whether the key is in the list.
     #[must_use]
-    pub fn contains(&self, key: &NodePublic) -> bool {
+    pub(crate) fn contains(&self, key: &NodePublic) -> bool {
         self.keys.load().contains(key)
     }
 
@@ -207,19 +208,19 @@ impl KeyList {
 
     /// The number of keys.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.keys.load().len()
     }
 
     /// Whether the list has no keys.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The file.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 

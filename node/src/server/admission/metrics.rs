@@ -44,7 +44,7 @@ pub enum Came {
 
 /// Counters of admission. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct AdmissionMetrics {
+pub(crate) struct AdmissionMetrics {
     refused: Family<Reason, Counter>,
     questions: Family<Asked, Counter>,
     reloads: Family<Outcome, Counter>,
@@ -72,7 +72,7 @@ impl Default for AdmissionMetrics {
 
 impl AdmissionMetrics {
     /// Registers the metrics under `causeway_admission_`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("causeway_admission_refused", "Logins denied by admission control", self.refused.clone());
         registry.register(
             "causeway_admission_questions",
@@ -111,25 +111,25 @@ impl AdmissionMetrics {
 
     /// How many logins were refused for `denial`.
     #[cfg(test)]
-    pub fn refused_for(&self, denial: Denial) -> u64 {
+    pub(crate) fn refused_for(&self, denial: Denial) -> u64 {
         self.refused.get_or_create(&Reason { reason: denial.label() }).get()
     }
 
     /// The number of list reloads that succeeded (`good`) or failed.
     #[cfg(test)]
-    pub fn reloads_that_were(&self, good: bool) -> u64 {
+    pub(crate) fn reloads_that_were(&self, good: bool) -> u64 {
         self.reloads.get_or_create(&Outcome { outcome: reload(good) }).get()
     }
 
     /// The number of rechecks of connected clients.
     #[cfg(test)]
-    pub fn rechecks(&self) -> u64 {
+    pub(crate) fn rechecks(&self) -> u64 {
         self.rechecked.get()
     }
 
     /// The number of decisions of `source` with the outcome `came`.
     #[cfg(test)]
-    pub fn questions_to(&self, source: &'static str, came: Came) -> u64 {
+    pub(crate) fn questions_to(&self, source: &'static str, came: Came) -> u64 {
         self.questions.get_or_create(&Asked { source, outcome: came.into() }).get()
     }
 }

@@ -7,27 +7,27 @@
 
 pub(crate) mod approvals;
 mod availability;
-pub mod cache;
+pub(crate) mod cache;
 pub(crate) mod config;
 mod deny_files;
 mod devices;
 mod generations;
 mod headscale;
-pub mod list;
-pub mod metrics;
+pub(crate) mod list;
+pub(crate) mod metrics;
 mod placement;
-pub mod policy;
+pub(crate) mod policy;
 mod preview;
 mod retry_after;
 mod rules;
 mod source;
-pub mod tailscaled;
+pub(crate) mod tailscaled;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-pub mod verify_url;
-pub mod watch;
+pub(crate) mod verify_url;
+pub(crate) mod watch;
 mod withdrawal;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,11 +38,11 @@ use causeway_proto::network::NetworkId;
 use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
 
-pub use policy::Policy;
+pub(crate) use policy::Policy;
 
 /// A client to decide on, at login or at a recheck.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Applicant {
+pub(crate) struct Applicant {
     /// The key that the client authenticated with.
     pub key: NodePublic,
     /// The client's address. An IPv4-mapped address is converted to IPv4.
@@ -61,7 +61,7 @@ impl Applicant {
 
 /// An admission decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// The client is admitted.
     Allow,
     /// The connection is closed without an explanation.
@@ -151,7 +151,7 @@ impl Denial {
 
     /// Whether the source failed to give an answer. Only an explicit denial disconnects a connected client; an outage does not.
     #[must_use]
-    pub const fn is_outage(self) -> bool {
+    pub(crate) const fn is_outage(self) -> bool {
         !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown | Self::Expired)
     }
 }
@@ -168,7 +168,7 @@ static STRANGER: LazyLock<Applicant> =
 
 /// A denial, and where it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Denied {
+pub(crate) struct Denied {
     pub(crate) denial: Denial,
     /// The network that refused the client. `None` if several did, or a rule that applies to all networks did.
     pub(crate) network: Option<NetworkId>,
@@ -181,7 +181,7 @@ impl From<Denial> for Denied {
 }
 
 /// Decides on logins. Tailscale's derper servers that present the DERP mesh key are not checked.
-pub trait Admission: Send + Sync {
+pub(crate) trait Admission: Send + Sync {
     /// Returns the network that admits the client. A decision that misses the login deadline counts as a denial.
     fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>>;
 

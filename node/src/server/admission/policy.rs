@@ -24,7 +24,7 @@ use super::list::KeyList;
 use super::metrics::AdmissionMetrics;
 use super::placement::place;
 use super::rules::{NetworkRules, RuleParts};
-use super::{Admission, Applicant, Decision, Denial, Denied};
+use super::{Admission, Applicant, Denial, Denied};
 use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
@@ -35,7 +35,7 @@ const REFUSAL_LINES: Rate = Rate { per_second: 1, burst: 10 };
 
 /// The current admission rules of all networks.
 #[derive(Debug)]
-pub struct Policy {
+pub(crate) struct Policy {
     rules: watch::Sender<Arc<Rules>>,
     networks: Arc<Networks>,
     /// The network that each client was last assigned to. Unused while there is only one.
@@ -85,7 +85,7 @@ impl Policy {
     }
 
     /// Applies another configuration. A network whose sources have changed forgets their decisions.
-    pub fn set(&self, config: &config::Admission) {
+    pub(crate) fn set(&self, config: &config::Admission) {
         self.configure(config);
         self.changed();
     }
@@ -140,13 +140,13 @@ impl Policy {
 
     /// Whether some network admits every client.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.rules().networks.iter().any(|network| !network.has_sources())
     }
 
     /// The admission metrics.
     #[must_use]
-    pub const fn metrics(&self) -> &AdmissionMetrics {
+    pub(crate) const fn metrics(&self) -> &AdmissionMetrics {
         &self.metrics
     }
 

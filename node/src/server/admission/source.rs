@@ -8,7 +8,7 @@ use super::{Applicant, Decision, Denial};
 
 /// A source failed to decide. A stale approval may still be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The decision if there is no stale approval.
     pub otherwise: Decision,
     /// The cause, for the log.
@@ -24,7 +24,7 @@ impl Failure {
 }
 
 /// An admission service that is queried over a connection.
-pub trait Source: Send + Sync + 'static {
+pub(crate) trait Source: Send + Sync + 'static {
     /// Queries the service. At most `QUERIES_MAX` calls are in progress at a time.
     fn ask(&self, applicant: Applicant) -> BoxFuture<'_, Result<Decision, Failure>>;
 

@@ -21,7 +21,7 @@ use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 
 /// The time limit for a query to the daemon.
-pub const TAILSCALED_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const TAILSCALED_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Size limit of a status response that omits the peers.
 const STATUS_LEN_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ const NAMES_PAUSE: Duration = Duration::from_secs(1);
 
 /// Asks the daemon behind a Unix socket.
 #[derive(Debug)]
-pub struct Tailscaled {
+pub(crate) struct Tailscaled {
     pub(super) socket: PathBuf,
     client: HttpClient,
     /// The machine names of the daemon's own device and of its peers.
@@ -47,7 +47,7 @@ pub struct Tailscaled {
 impl Tailscaled {
     /// Creates a client for the daemon that listens on `socket`.
     #[must_use]
-    pub fn new(socket: PathBuf, runtime: Handle, tasks: Tasks) -> Self {
+    pub(crate) fn new(socket: PathBuf, runtime: Handle, tasks: Tasks) -> Self {
         let client = HttpClient::new(Transport::Unix(socket.clone()), runtime, tasks);
         Self { socket, client, roster: SharedRoster::default(), name_missing: Notify::new() }
     }

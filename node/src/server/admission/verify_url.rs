@@ -21,13 +21,13 @@ use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body
 use crate::base::lifecycle::tasks::Tasks;
 
 /// The time limit for a query, including connection setup.
-pub const VERIFY_URL_DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const VERIFY_URL_DEADLINE: Duration = Duration::from_secs(5);
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// An admission source that queries a URL.
 #[derive(Debug)]
-pub struct VerifyUrl {
+pub(crate) struct VerifyUrl {
     url: Uri,
     fail_open: bool,
     client: HttpClient,
@@ -41,7 +41,7 @@ pub struct VerifyUrl {
 impl VerifyUrl {
     /// `tls` is used for `https`. With `fail_open`, clients are admitted while the URL is unreachable.
     #[must_use]
-    pub fn new(url: Uri, fail_open: bool, tls: Arc<ClientConfig>, runtime: Handle, tasks: Tasks) -> Self {
+    pub(crate) fn new(url: Uri, fail_open: bool, tls: Arc<ClientConfig>, runtime: Handle, tasks: Tasks) -> Self {
         Self {
             url,
             fail_open,

@@ -29,7 +29,7 @@ pub(super) const RECHECKS_MAX: usize = 32;
 const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reloads list files when they change, until cancelled. An invalid file is reported, and only its valid lines apply.
-pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
+pub(crate) async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
     let mut ticks = interval(POLL_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The lists that had changed at the last poll.
@@ -102,7 +102,7 @@ async fn with_each_configuration<F: Future<Output = ()>>(policy: &Policy, work: 
 }
 
 /// Rechecks every connected client, periodically and after each change, until cancelled.
-pub async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: CancellationToken) {
+pub(crate) async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: CancellationToken) {
     let (mut changes, mut has_changed) = (policy.changes(), false);
     loop {
         let rules = policy.rules();

@@ -9,14 +9,14 @@ use rustls::sign::CertifiedKey;
 use crate::server::listener::gate::Gate;
 
 /// The protocol of a TLS-ALPN-01 challenge (RFC 8737).
-pub const ACME_TLS: &[u8] = b"acme-tls/1";
+pub(crate) const ACME_TLS: &[u8] = b"acme-tls/1";
 
 /// The path prefix of HTTP-01 challenges (RFC 8555 section 8.3).
-pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 /// The challenges of the order under way: at most one per domain.
 #[derive(Debug, Default)]
-pub struct Challenges {
+pub(crate) struct Challenges {
     /// HTTP-01: token to key authorization.
     tokens: RwLock<BTreeMap<String, String>>,
     /// TLS-ALPN-01: domain to certificate.
@@ -28,7 +28,7 @@ pub struct Challenges {
 impl Challenges {
     /// The answer to an HTTP-01 challenge.
     #[must_use]
-    pub fn answer(&self, token: &str) -> Option<String> {
+    pub(crate) fn answer(&self, token: &str) -> Option<String> {
         self.tokens.read().get(token).cloned()
     }
 
@@ -50,7 +50,7 @@ impl Challenges {
 
     /// The gate that opens and closes the DERP listener.
     #[must_use]
-    pub fn gate(&self) -> Arc<Gate> {
+    pub(crate) fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate)
     }
 

@@ -53,7 +53,7 @@ enum Front {
 
 /// What clients expect of the certificate.
 #[derive(Debug)]
-pub struct Expected {
+pub(crate) struct Expected {
     region: RegionId,
     /// The check that follows from the node's configuration.
     own: Check,
@@ -92,7 +92,7 @@ impl Expected {
     /// Derives the expectations from what the node in `region` advertises, its bound DERP port, and the published maps. `proxied`
     /// is true if a proxy that terminates TLS is configured.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         region: RegionId,
         advertise: &Advertise,
         derp_port: u16,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-pub use super::acme::config::{Acme, AcmeChallenge, AcmeSection};
+pub(crate) use super::acme::config::{Acme, AcmeChallenge, AcmeSection};
 use crate::base::config::{Check, Section, section};
 
 section! {
@@ -23,7 +23,7 @@ section! {
 
 /// Where the DERP certificate comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tls {
+pub(crate) enum Tls {
     /// PEM files, reloaded when they change.
     Files {
         /// Certificate chain, leaf first.

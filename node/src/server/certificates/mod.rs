@@ -9,7 +9,7 @@
 //! before it expires.
 
 pub(crate) mod acme;
-pub mod challenges;
+pub(crate) mod challenges;
 mod client_checks;
 pub(crate) mod config;
 mod expiry;
@@ -49,7 +49,7 @@ use crate::server::listener::metrics::IngressMetrics;
 use acme::records::Records;
 use acme::{AcmeClient, AcmeError};
 use challenges::{ACME_TLS, Challenges};
-pub use client_checks::Expected;
+pub(crate) use client_checks::Expected;
 use client_checks::{PIN_PREFIX, Trial};
 use config::Tls;
 use expiry::ExpiryAlarm;
@@ -57,10 +57,10 @@ use files::Files;
 use leaf::{Issuer, Leaf};
 use renewal::Renewal;
 use selection::Selection;
-pub use status::{CertificateStatus, Fault};
+pub(crate) use status::{CertificateStatus, Fault};
 
 /// ALPN name of HTTP/2.
-pub const HTTP2: &[u8] = b"h2";
+pub(crate) const HTTP2: &[u8] = b"h2";
 
 /// How often the files and the validity dates are checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ const CHECKS_WITHOUT_MAP: u32 = 5;
 
 /// The certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum CertificateError {
+pub(crate) enum CertificateError {
     /// A file cannot be read.
     #[error("{field}: {}: {source}", path.display())]
     Read {
@@ -153,7 +153,7 @@ enum Source {
 
 /// The DERP listener's certificate. The current chain is replaced atomically.
 #[derive(Debug)]
-pub struct ServerCertificate {
+pub(crate) struct ServerCertificate {
     current: ArcSwap<CertifiedKey>,
     meta: CertificateDer<'static>,
     source: Source,
@@ -211,7 +211,12 @@ impl ServerCertificate {
     ///
     /// # Errors
     /// [`CertificateError`].
-    pub fn load(tls: &Tls, names: &[String], server_key: &NodePublic, now: SystemTime) -> Result<Arc<Self>, CertificateError> {
+    pub(crate) fn load(
+        tls: &Tls,
+        names: &[String],
+        server_key: &NodePublic,
+        now: SystemTime,
+    ) -> Result<Arc<Self>, CertificateError> {
         let meta = generate::meta_cert(server_key, now)?;
         let mut placeholder = false;
         let (pair, source) = match tls {
@@ -256,7 +261,7 @@ impl ServerCertificate {
     }
 
     /// Sets what clients expect of the certificate, beyond valid dates.
-    pub fn expect(&self, expected: Expected, now: SystemTime) {
+    pub(crate) fn expect(&self, expected: Expected, now: SystemTime) {
         *self.expected.lock() = expected;
         *self.shown.lock() = Reception::new(now);
         self.look(now);
@@ -268,13 +273,13 @@ impl ServerCertificate {
     }
 
     /// Records that a client speaks DERP over TLS to this node, and so has accepted the certificate.
-    pub fn note_taken(&self) {
+    pub(crate) fn note_taken(&self) {
         let mut shown = self.shown.lock();
         (shown.taken, shown.response) = (true, ClientResponse::Taken);
     }
 
     /// Records a failed handshake. It counts as a rejection if the client's alert blames the certificate.
-    pub fn note_failed(&self, error: &io::Error) {
+    pub(crate) fn note_failed(&self, error: &io::Error) {
         let mut shown = self.shown.lock();
         if is_about_certificate(error) && shown.response == ClientResponse::Nothing {
             shown.response = ClientResponse::Refused;
@@ -297,7 +302,7 @@ impl ServerCertificate {
     /// Warns if clients reject a certificate that appears valid, since only they know which CAs they trust. Anyone can send such
     /// an alert, so it causes only a warning, which ends once a client accepts the certificate.
     #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let is_refused =
             self.shown.lock().response == ClientResponse::Refused && *self.standing.borrow() == CertificateStatus::Usable;
         let Some(leaf) = self.leaf().filter(|_| is_refused) else { return Vec::new() };
@@ -314,7 +319,7 @@ impl ServerCertificate {
 
     /// Watches the certificate's status, which changes with the files, the date, ACME orders and the name in the DERP map.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<CertificateStatus> {
+    pub(crate) fn standing(&self) -> watch::Receiver<CertificateStatus> {
         self.standing.subscribe()
     }
 
@@ -322,7 +327,7 @@ impl ServerCertificate {
     ///
     /// # Errors
     /// The crypto provider lacks a TLS version. This does not happen with the built-in provider.
-    pub fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
+    pub(crate) fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
             .with_no_client_auth()
@@ -343,13 +348,13 @@ impl ServerCertificate {
 
     /// The responses to pending ACME challenges, for the listeners.
     #[must_use]
-    pub fn challenges(&self) -> Arc<Challenges> {
+    pub(crate) fn challenges(&self) -> Arc<Challenges> {
         Arc::clone(&self.challenges)
     }
 
     /// The DERP map's `CertName` for a self-signed certificate: clients then accept only this certificate (`derp.md` section 11).
     #[must_use]
-    pub fn pin(&self) -> Option<String> {
+    pub(crate) fn pin(&self) -> Option<String> {
         let current = self.current.load();
         let leaf = Leaf::of(&current.cert).filter(|_| matches!(self.source, Source::SelfSigned(_)))?;
         Some(format!("{PIN_PREFIX}{}", leaf.digest))
@@ -370,7 +375,7 @@ impl ServerCertificate {
 
     /// Why clients cannot verify this node now; empty if they can.
     #[must_use]
-    pub fn not_ready_because(&self, now: SystemTime) -> Vec<String> {
+    pub(crate) fn not_ready_because(&self, now: SystemTime) -> Vec<String> {
         self.look(now);
         self.standing.borrow().fault().map(|(fault, _)| fault.to_string()).into_iter().collect()
     }
@@ -422,7 +427,7 @@ impl ServerCertificate {
 
     /// Keeps the certificate up to date until `tasks` are cancelled. If a new one is unusable, the node reports it and keeps the
     /// current one.
-    pub async fn keep(self: Arc<Self>, tasks: Tasks, metrics: IngressMetrics, clock: fn() -> SystemTime) {
+    pub(crate) async fn keep(self: Arc<Self>, tasks: Tasks, metrics: IngressMetrics, clock: fn() -> SystemTime) {
         let work = async {
             // These run concurrently, because the certificate may expire during an order, which can take minutes.
             tokio::join!(self.watch(&metrics, clock), self.bring_up_to_date(&tasks, &metrics, clock));

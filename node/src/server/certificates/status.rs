@@ -7,7 +7,7 @@ use httpdate::fmt_http_date;
 
 /// Whether clients can use the current certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum CertificateStatus {
+pub(crate) enum CertificateStatus {
     /// Clients can verify this node, as far as it can tell.
     #[default]
     Usable,
@@ -31,7 +31,7 @@ pub enum CertificateStatus {
 impl CertificateStatus {
     /// What is wrong and since when, if anything is.
     #[must_use]
-    pub const fn fault(&self) -> Option<(&Fault, SystemTime)> {
+    pub(crate) const fn fault(&self) -> Option<(&Fault, SystemTime)> {
         match self {
             Self::Usable => None,
             Self::Doubtful { fault, since } | Self::Unusable { fault, since } => Some((fault, *since)),
@@ -41,7 +41,7 @@ impl CertificateStatus {
     /// Whether clients must be sent to other nodes. The node then refuses connections, stops answering STUN and leaves the DERP
     /// map.
     #[must_use]
-    pub const fn must_step_aside(&self) -> bool {
+    pub(crate) const fn must_step_aside(&self) -> bool {
         matches!(self, Self::Unusable { .. })
     }
 }

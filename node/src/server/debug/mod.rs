@@ -2,10 +2,10 @@
 //! `http` module handles routing and access control.
 
 pub(crate) mod clients;
-pub mod derper_metrics;
+pub(crate) mod derper_metrics;
 mod render;
 mod samples;
-pub mod traffic;
+pub(crate) mod traffic;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -20,18 +20,18 @@ use samples::Samples;
 use traffic::TrafficPage;
 
 /// `Content-Type` of [`DebugPages::varz`].
-pub const VARZ_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const VARZ_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// `Content-Type` of [`DebugPages::vars`].
-pub const VARS_CONTENT_TYPE: &str = "application/json; charset=utf-8";
+pub(crate) const VARS_CONTENT_TYPE: &str = "application/json; charset=utf-8";
 
 /// What [`DebugPages::check`] returns on success. Monitoring that was set up for derper looks for this text
 /// (`docs/operations/metrics.md`).
-pub const CHECK_OKAY: &str = "derp.Server ConsistencyCheck okay";
+pub(crate) const CHECK_OKAY: &str = "derp.Server ConsistencyCheck okay";
 
 /// The data sources of the debug pages.
 #[derive(Clone)]
-pub struct DebugParts {
+pub(crate) struct DebugParts {
     /// Every counter of the node.
     pub exporter: Exporter,
     /// The clients connected to this node.
@@ -56,14 +56,14 @@ impl std::fmt::Debug for DebugParts {
 
 /// The debug pages of a node. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct DebugPages {
+pub(crate) struct DebugPages {
     parts: Arc<DebugParts>,
 }
 
 impl DebugPages {
     /// Creates the pages from `parts`.
     #[must_use]
-    pub fn new(parts: DebugParts) -> Self {
+    pub(crate) fn new(parts: DebugParts) -> Self {
         Self { parts: Arc::new(parts) }
     }
 
@@ -71,7 +71,7 @@ impl DebugPages {
     ///
     /// # Errors
     /// The metrics cannot be encoded.
-    pub fn varz(&self) -> Result<String, std::fmt::Error> {
+    pub(crate) fn varz(&self) -> Result<String, std::fmt::Error> {
         Ok(render::varz(&derper_metrics::collect(&self.parts, &self.samples()?)))
     }
 
@@ -79,7 +79,7 @@ impl DebugPages {
     ///
     /// # Errors
     /// The metrics cannot be encoded.
-    pub fn vars(&self) -> Result<String, std::fmt::Error> {
+    pub(crate) fn vars(&self) -> Result<String, std::fmt::Error> {
         Ok(render::vars(&derper_metrics::collect(&self.parts, &self.samples()?)))
     }
 
@@ -87,7 +87,7 @@ impl DebugPages {
     ///
     /// # Errors
     /// The inconsistencies in the registry and the failing admission sources, separated by commas.
-    pub async fn check(&self) -> Result<&'static str, String> {
+    pub(crate) async fn check(&self) -> Result<&'static str, String> {
         let mut found = self.parts.registry.contradictions();
         found.extend(self.parts.admission.faults(self.parts.server_key).await);
         if found.is_empty() { Ok(CHECK_OKAY) } else { Err(found.join(", ")) }
@@ -95,7 +95,7 @@ impl DebugPages {
 
     /// `/debug/traffic`: see [`TrafficPage`].
     #[must_use]
-    pub fn traffic(&self) -> TrafficPage {
+    pub(crate) fn traffic(&self) -> TrafficPage {
         TrafficPage::new(Arc::clone(&self.parts.registry))
     }
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::dataplane::clients::Registry;
 
 /// Time between two rounds.
-pub const TRAFFIC_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const TRAFFIC_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A page that streams forever. Each round is a line of JSON for each connection with traffic since the last round, and then an
 /// empty line.
@@ -18,7 +18,7 @@ pub const TRAFFIC_INTERVAL: Duration = Duration::from_secs(2);
 /// `Sent` and `Recv` are the total bytes of DERP frames since the client connected, from the node's point of view. Rates are the
 /// differences between rounds.
 #[derive(Debug)]
-pub struct TrafficPage {
+pub(crate) struct TrafficPage {
     registry: Arc<Registry>,
     last: HashMap<u64, (u64, u64)>,
 }
@@ -45,7 +45,7 @@ impl TrafficPage {
 
     /// Renders the next round. Call this once per [`TRAFFIC_INTERVAL`].
     #[must_use]
-    pub fn round(&mut self) -> String {
+    pub(crate) fn round(&mut self) -> String {
         let mut now = HashMap::new();
         let mut text = String::new();
         for connection in self.registry.connections() {

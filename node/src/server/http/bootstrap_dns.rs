@@ -46,7 +46,7 @@ const QUERIED_LEN_MAX: usize = 255;
 const ADDRESSES_MAX: usize = 64;
 
 /// A DNS resolver.
-pub trait Resolve: Send + Sync {
+pub(crate) trait Resolve: Send + Sync {
     /// All addresses of a name, of both families.
     fn addresses<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, String>>;
 
@@ -65,7 +65,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Queries the configured DNS servers, or the system's.
 #[derive(Debug)]
-pub struct SystemResolver {
+pub(crate) struct SystemResolver {
     servers: Vec<SocketAddr>,
     system: PathBuf,
 }
@@ -73,7 +73,7 @@ pub struct SystemResolver {
 impl SystemResolver {
     /// A resolver that queries `servers` or, if that is empty, the system's current servers.
     #[must_use]
-    pub fn new(servers: &[SocketAddr]) -> Self {
+    pub(crate) fn new(servers: &[SocketAddr]) -> Self {
         Self { servers: servers.to_vec(), system: SYSTEM_CONFIGURATION.into() }
     }
 
@@ -152,7 +152,7 @@ struct Answers {
 
 /// The state behind `/bootstrap-dns`.
 #[derive(Debug)]
-pub struct BootstrapDns {
+pub(crate) struct BootstrapDns {
     answers: ArcSwap<Answers>,
     queried: Mutex<HashSet<String>>,
     metrics: BootstrapDnsMetrics,
@@ -162,7 +162,7 @@ pub struct BootstrapDns {
 impl BootstrapDns {
     /// Creates an instance with no names resolved yet.
     #[must_use]
-    pub fn new(metrics: BootstrapDnsMetrics) -> Arc<Self> {
+    pub(crate) fn new(metrics: BootstrapDnsMetrics) -> Arc<Self> {
         let answers = Answers { published: Addresses::new(), document: Bytes::new(), unpublished: BTreeMap::new() };
         let refreshing =
             Job::remote(Code::JobFailing, "resolve the names in [bootstrap_dns], and keeps their previous addresses");
@@ -172,7 +172,7 @@ impl BootstrapDns {
     /// The JSON response to `query`: only that name if it is unpublished and rolled out to this client, and otherwise all
     /// published names. Empty if there are none.
     #[must_use]
-    pub fn answer(&self, query: Option<&str>, client: IpAddr) -> Bytes {
+    pub(crate) fn answer(&self, query: Option<&str>, client: IpAddr) -> Bytes {
         self.metrics.requests.inc();
         let answers = self.answers.load();
         if let Some(query) = query {
@@ -213,7 +213,12 @@ impl BootstrapDns {
     }
 
     /// Refreshes the addresses at once, every ten minutes and whenever the DNS servers change, until cancelled.
-    pub async fn keep_fresh(self: Arc<Self>, names: config::BootstrapDns, resolver: impl Resolve, cancel: CancellationToken) {
+    pub(crate) async fn keep_fresh(
+        self: Arc<Self>,
+        names: config::BootstrapDns,
+        resolver: impl Resolve,
+        cancel: CancellationToken,
+    ) {
         let work = async {
             loop {
                 // Subscribe first, so that a change during the refresh is noticed.

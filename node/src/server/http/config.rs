@@ -24,7 +24,7 @@ section! {
 
 /// The HTTP endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Http {
+pub(crate) struct Http {
     /// The root page.
     pub home: Home,
     /// Proxies whose `X-Forwarded-For` is trusted.
@@ -37,7 +37,7 @@ pub struct Http {
 
 /// What `/` answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Home {
+pub(crate) enum Home {
     /// A page that names the service.
     Page,
     /// An empty page.
@@ -48,12 +48,12 @@ pub enum Home {
 
 /// The secret in the `debugkey` query parameter.
 #[derive(Clone, PartialEq, Eq)]
-pub struct DebugKey(String);
+pub(crate) struct DebugKey(String);
 
 impl DebugKey {
     /// Whether `text` is the key. Comparing digests keeps the timing from revealing a matching prefix.
     #[must_use]
-    pub fn is(&self, text: &str) -> bool {
+    pub(crate) fn is(&self, text: &str) -> bool {
         Sha256::digest(text.as_bytes()) == Sha256::digest(self.0.as_bytes())
     }
 }

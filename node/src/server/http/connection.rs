@@ -18,7 +18,7 @@ use crate::server::debug::traffic::{TRAFFIC_INTERVAL, TrafficPage};
 use crate::server::listener::refusal::RefusalReason;
 
 /// A request's head must be complete this long after its first byte or, for the first request, after the connection opened.
-pub const HEAD_DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const HEAD_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The most body bytes that are read and discarded. No endpoint accepts a body.
 const BODY_LEN_MAX: u64 = 64 * 1024;
@@ -28,7 +28,7 @@ const READ_LEN: usize = 2048;
 
 /// How a connection ended.
 #[derive(Debug)]
-pub enum Ended<Io> {
+pub(crate) enum Ended<Io> {
     /// The connection is closed. `None` means that it closed normally.
     Closed(Option<RefusalReason>),
     /// The connection is upgrading to DERP or a tunnel. No response has been sent yet.
@@ -57,7 +57,7 @@ struct Upgrading {
 const ROUND_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Serves requests until `deadline` at the latest. A streaming response continues for as long as the client reads it.
-pub async fn serve<Io>(io: Io, port: Port, site: &Site, remote: SocketAddr, deadline: Instant) -> Ended<Io>
+pub(crate) async fn serve<Io>(io: Io, port: Port, site: &Site, remote: SocketAddr, deadline: Instant) -> Ended<Io>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
 {

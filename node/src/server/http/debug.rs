@@ -17,7 +17,7 @@ use crate::server::debug::{DebugPages, VARS_CONTENT_TYPE, VARZ_CONTENT_TYPE};
 
 /// The settings and contents of the debug pages.
 #[derive(Debug)]
-pub struct DebugEndpoint {
+pub(crate) struct DebugEndpoint {
     /// The networks that may access the pages on any listener.
     pub networks: Vec<Cidr>,
     /// The key that grants access from any address.
@@ -37,7 +37,7 @@ impl DebugEndpoint {
     ///
     /// Unlike derper, this node does not trust loopback and Tailscale addresses, which any local user or machine of a tailnet has.
     #[must_use]
-    pub fn allows(&self, head: &RequestHead, visitor: &Visitor) -> bool {
+    pub(crate) fn allows(&self, head: &RequestHead, visitor: &Visitor) -> bool {
         let key = head.query_value("debugkey").filter(|_| head.method == "GET");
         if self.key.as_ref().is_some_and(|ours| key.is_some_and(|key| ours.is(&key))) {
             return true;
@@ -51,13 +51,13 @@ impl DebugEndpoint {
 
     /// Whether this request to the metrics listener may read more than the results of the health checks.
     #[must_use]
-    pub fn allows_metrics(&self, head: &RequestHead, visitor: &Visitor) -> bool {
+    pub(crate) fn allows_metrics(&self, head: &RequestHead, visitor: &Visitor) -> bool {
         self.metrics_networks.iter().any(|network| network.contains(visitor.client.ip())) || self.allows(head, visitor)
     }
 
     /// Answers a request whose path begins with `/debug/`.
     #[must_use]
-    pub fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
+    pub(crate) fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
         const NAME: &str = "debug";
         let respond = |response| Reply::Respond(NAME, response);
         let is_metrics = port == Port::Metrics && matches!(path, "/debug/varz" | "/debug/vars");

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 /// The encoded DERP map and its HTTP entity tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Document {
+pub(crate) struct Document {
     /// JSON.
     pub body: Bytes,
     /// Strong entity tag, quotes included.
@@ -22,7 +22,7 @@ pub struct Document {
 }
 
 /// The connection strings that nodes publish for their listeners, by node name.
-pub type Doors = BTreeMap<String, Published>;
+pub(crate) type Doors = BTreeMap<String, Published>;
 
 /// The DERP map with the addresses of the other protocols. DERP clients ignore the additional
 /// field.
@@ -38,7 +38,7 @@ struct WithDoors<'a> {
 type CachedDocument = (Arc<DerpMap>, Doors, Document);
 
 /// The newest map's document.
-pub struct DerpMapDocument {
+pub(crate) struct DerpMapDocument {
     maps: watch::Receiver<Option<Arc<DerpMap>>>,
     doors: Box<dyn Fn() -> Doors + Send + Sync>,
     cached: Mutex<Option<CachedDocument>>,
@@ -54,7 +54,7 @@ impl DerpMapDocument {
     /// Creates the document for the latest of `maps`. `doors` returns the addresses of the other
     /// protocols.
     #[must_use]
-    pub fn new(maps: watch::Receiver<Option<Arc<DerpMap>>>, doors: impl Fn() -> Doors + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(maps: watch::Receiver<Option<Arc<DerpMap>>>, doors: impl Fn() -> Doors + Send + Sync + 'static) -> Self {
         Self { maps, doors: Box::new(doors), cached: Mutex::new(None) }
     }
 
@@ -62,7 +62,7 @@ impl DerpMapDocument {
     ///
     /// # Errors
     /// The map contains a number that JSON cannot represent.
-    pub fn current(&self) -> Result<Option<Document>, serde_json::Error> {
+    pub(crate) fn current(&self) -> Result<Option<Document>, serde_json::Error> {
         let Some(map) = self.maps.borrow().clone() else { return Ok(None) };
         let doors = (self.doors)();
         let mut cached = self.cached.lock();
@@ -80,7 +80,7 @@ impl DerpMapDocument {
     ///
     /// # Errors
     /// As [`Self::current`].
-    pub fn map_alone(&self) -> Result<Option<Document>, serde_json::Error> {
+    pub(crate) fn map_alone(&self) -> Result<Option<Document>, serde_json::Error> {
         let map = self.maps.borrow().clone();
         map.map(|map| Document::of(&*map)).transpose()
     }

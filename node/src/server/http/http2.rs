@@ -37,7 +37,7 @@ const WINDOW_LEN: u32 = 64 * 1024;
 const SEND_BUFFER_LEN: usize = 64 * 1024;
 
 /// Serves requests until `deadline` at the latest.
-pub async fn serve<Io>(
+pub(crate) async fn serve<Io>(
     io: Io,
     port: Port,
     site: &Arc<Site>,

@@ -16,7 +16,7 @@ use crate::dataplane::limits::connections::Refusal;
 use crate::server::listener::refusal::RefusalReason;
 
 /// The port's name.
-pub const METRICS: &str = Port::Metrics.label();
+pub(crate) const METRICS: &str = Port::Metrics.label();
 
 /// The most concurrent connections, and how long each may last.
 const CONNECTIONS_MAX: usize = 32;
@@ -24,7 +24,7 @@ const CONNECTION_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Serves the connections of the metrics port.
 #[derive(Debug)]
-pub struct MetricsPort {
+pub(crate) struct MetricsPort {
     site: Arc<Site>,
     runtime: Handle,
     tasks: Tasks,
@@ -34,12 +34,12 @@ pub struct MetricsPort {
 impl MetricsPort {
     /// Answers from `site`, on `runtime`.
     #[must_use]
-    pub fn new(site: Arc<Site>, runtime: Handle, tasks: Tasks) -> Self {
+    pub(crate) fn new(site: Arc<Site>, runtime: Handle, tasks: Tasks) -> Self {
         Self { site, runtime, tasks, connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }
 
     /// Serves an accepted socket in a new task.
-    pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
+    pub(crate) fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
         let site = Arc::clone(&self.site);
         let refused = move |reason| site.metrics.refused(METRICS, reason);
         let Ok(place) = Arc::clone(&self.connections).try_acquire_owned() else {

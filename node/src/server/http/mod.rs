@@ -3,18 +3,18 @@
 //! `request` validates each request; [`routes`] maps it to a [`response::Response`] or to an upgrade; [`connection`] reads heads
 //! and writes responses as HTTP/1.1, [`http2`] for clients that speak nothing else.
 
-pub mod bootstrap_dns;
+pub(crate) mod bootstrap_dns;
 pub(crate) mod config;
-pub mod connection;
-pub mod debug;
-pub mod derp_map;
-pub mod http2;
+pub(crate) mod connection;
+pub(crate) mod debug;
+pub(crate) mod derp_map;
+pub(crate) mod http2;
 pub(crate) mod metrics_port;
 mod proxy_check;
-pub mod reply;
+pub(crate) mod reply;
 pub(crate) mod request;
-pub mod response;
-pub mod routes;
+pub(crate) mod response;
+pub(crate) mod routes;
 #[cfg(test)]
 pub(crate) mod testing;
 
@@ -30,15 +30,15 @@ use crate::base::telemetry::exporter::Exporter;
 use crate::server::certificates::challenges::Challenges;
 use crate::server::listener::metrics::IngressMetrics;
 
-pub use bootstrap_dns::BootstrapDns;
+pub(crate) use bootstrap_dns::BootstrapDns;
 use config::Home;
-pub use connection::{Ended, serve};
-pub use debug::DebugEndpoint;
-pub use derp_map::DerpMapDocument;
+pub(crate) use connection::{Ended, serve};
+pub(crate) use debug::DebugEndpoint;
+pub(crate) use derp_map::DerpMapDocument;
 
 /// The listener that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
+pub(crate) enum Port {
     /// DERP over TLS.
     Derp,
     /// Plain HTTP.
@@ -50,7 +50,7 @@ pub enum Port {
 impl Port {
     /// The metric label.
     #[must_use]
-    pub const fn label(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Derp => "derp",
             Self::Plain => "plain_http",
@@ -61,7 +61,7 @@ impl Port {
 
 /// The addresses from which a request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Visitor {
+pub(crate) struct Visitor {
     /// The peer address of the connection.
     pub connection: SocketAddr,
     /// The client's address. If a trusted proxy forwarded the request, this is the forwarded address with port 0.
@@ -71,14 +71,14 @@ pub struct Visitor {
 impl Visitor {
     /// Whether a trusted proxy forwards the request.
     #[must_use]
-    pub fn is_forwarded(&self) -> bool {
+    pub(crate) fn is_forwarded(&self) -> bool {
         self.connection != self.client
     }
 }
 
 /// The settings and state that the endpoints use.
 #[derive(Debug)]
-pub struct Site {
+pub(crate) struct Site {
     /// The node's name, for display.
     pub node_name: String,
     /// The host that plain HTTP requests are redirected to if they name no valid one.
@@ -112,13 +112,13 @@ pub struct Site {
 impl Site {
     /// Whether the peer at `connection` is a trusted proxy.
     #[must_use]
-    pub fn trusts(&self, connection: &SocketAddr) -> bool {
+    pub(crate) fn trusts(&self, connection: &SocketAddr) -> bool {
         self.trusted_proxies.iter().any(|network| network.contains(connection.ip()))
     }
 
     /// Determines the client behind a request from the peer at `connection`.
     #[must_use]
-    pub fn visitor(&self, connection: SocketAddr, head: &RequestHead) -> Visitor {
+    pub(crate) fn visitor(&self, connection: SocketAddr, head: &RequestHead) -> Visitor {
         let is_trusted = |address| self.trusted_proxies.iter().any(|network| network.contains(address));
         let forwarded = if is_trusted(connection.ip()) { head.forwarded_for(is_trusted) } else { None };
         Visitor { connection, client: forwarded.map_or(connection, |address| SocketAddr::new(address, 0)) }

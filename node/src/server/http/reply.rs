@@ -8,7 +8,7 @@ use super::response::{HTML, Response, reason_phrase};
 use crate::server::debug::traffic::TrafficPage;
 
 /// How the connection should handle a request.
-pub enum Reply {
+pub(crate) enum Reply {
     /// Send this response, and possibly serve further requests. The string is the metric label.
     Respond(&'static str, Response),
     /// Like `Respond`, but the response is computed asynchronously.

@@ -6,14 +6,14 @@ use std::time::SystemTime;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// `Content-Type` of plain text.
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// `Content-Type` of a page.
-pub const HTML: &str = "text/html; charset=utf-8";
+pub(crate) const HTML: &str = "text/html; charset=utf-8";
 
 /// A complete response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Response {
+pub(crate) struct Response {
     /// Status code.
     pub status: u16,
     /// The headers, in the order in which they are sent. No value contains a line break.
@@ -27,25 +27,25 @@ pub struct Response {
 impl Response {
     /// A response without body.
     #[must_use]
-    pub const fn empty(status: u16) -> Self {
+    pub(crate) const fn empty(status: u16) -> Self {
         Self { status, headers: Vec::new(), body: Bytes::new(), closes: false }
     }
 
     /// A response with a body of this type.
     #[must_use]
-    pub fn new(status: u16, content_type: impl Into<Cow<'static, str>>, body: impl Into<Bytes>) -> Self {
+    pub(crate) fn new(status: u16, content_type: impl Into<Cow<'static, str>>, body: impl Into<Bytes>) -> Self {
         Self { status, headers: vec![("Content-Type", content_type.into())], body: body.into(), closes: false }
     }
 
     /// A plain-text error, in derper's format.
     #[must_use]
-    pub fn error(status: u16, message: &str) -> Self {
+    pub(crate) fn error(status: u16, message: &str) -> Self {
         Self::new(status, TEXT, format!("{message}\n")).with("X-Content-Type-Options", "nosniff")
     }
 
     /// Adds a header.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn with(mut self, name: &'static str, value: impl Into<Cow<'static, str>>) -> Self {
         let value = value.into();
         debug_assert!(!value.contains(['\r', '\n']), "a header value is one line");
         self.headers.push((name, value));
@@ -54,21 +54,21 @@ impl Response {
 
     /// Closes the connection after this response.
     #[must_use]
-    pub const fn closing(mut self) -> Self {
+    pub(crate) const fn closing(mut self) -> Self {
         self.closes = true;
         self
     }
 
     /// The `Content-Length` to send. It is omitted for 204 and 304 and, as in derper, for a HEAD response with an empty body.
     #[must_use]
-    pub fn content_length(&self, head_only: bool) -> Option<usize> {
+    pub(crate) fn content_length(&self, head_only: bool) -> Option<usize> {
         let is_omitted = matches!(self.status, 204 | 304) || head_only && self.body.is_empty();
         (!is_omitted).then_some(self.body.len())
     }
 
     /// Encodes the response, or only its head for a HEAD request. `connection` is the value of the `Connection` header.
     #[must_use]
-    pub fn encode(&self, head_only: bool, connection: Option<&str>, now: SystemTime) -> Bytes {
+    pub(crate) fn encode(&self, head_only: bool, connection: Option<&str>, now: SystemTime) -> Bytes {
         let mut out = BytesMut::with_capacity(256 + self.body.len());
         out.put_slice(format!("HTTP/1.1 {} {}\r\n", self.status, reason_phrase(self.status)).as_bytes());
         for (name, value) in &self.headers {
@@ -93,7 +93,7 @@ impl Response {
 
 /// The head of a streaming response, which ends when the connection closes.
 #[must_use]
-pub fn stream_head(content_type: &str, now: SystemTime) -> Bytes {
+pub(crate) fn stream_head(content_type: &str, now: SystemTime) -> Bytes {
     Bytes::from(format!(
         "HTTP/1.1 200 {}\r\nContent-Type: {content_type}\r\nX-Content-Type-Options: nosniff\r\nDate: {}\r\nConnection: close\r\n\r\n",
         reason_phrase(200),

@@ -25,7 +25,7 @@ const NEVER_CACHE: &str = "no-cache, no-store, must-revalidate, no-transform, ma
 
 /// Routes one request.
 #[must_use]
-pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Reply {
+pub(crate) fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Reply {
     let path = match path_of(head) {
         Ok(path) => path,
         Err(response) => return Reply::Respond("unfit", response),

@@ -29,7 +29,7 @@ const PROXY_CONNECTION_DEADLINE: Duration = Duration::from_secs(60);
 const PROXIED_MAX: usize = 1024;
 
 /// Admits the connections of one listener.
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     /// The listener's name in metrics.
     pub name: &'static str,
     /// The connection limits.
@@ -70,7 +70,7 @@ enum Queued {
 
 /// A connection's slot within the limits.
 #[derive(Debug)]
-pub enum Admitted {
+pub(crate) enum Admitted {
     /// A direct client's permit.
     Client(Permit),
     /// A connection from an HTTP proxy. If one of its requests is upgraded, the client of that request needs a permit of its own.
@@ -86,7 +86,7 @@ pub enum Admitted {
 
 impl Admitted {
     /// When the connection must be authenticated or upgraded.
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         match self {
             Self::Client(permit) => permit.login_deadline().into(),
             Self::Proxy { .. } => Instant::now() + PROXY_CONNECTION_DEADLINE,
@@ -97,7 +97,7 @@ impl Admitted {
     ///
     /// # Errors
     /// A connection limit.
-    pub async fn into_permit(self, client: SocketAddr) -> Result<Permit, RefusalReason> {
+    pub(crate) async fn into_permit(self, client: SocketAddr) -> Result<Permit, RefusalReason> {
         match self {
             Self::Client(permit) => Ok(permit),
             Self::Proxy { slot: _slot, gate, descriptor } => Ok(Turn::of(&gate, client.ip())?.taken().await?.holding(descriptor)),
@@ -106,7 +106,7 @@ impl Admitted {
 
     /// Releases this listener's connection slot but keeps the descriptor reservation, so that another protocol can admit the
     /// connection under its own limits.
-    pub fn into_descriptor(self) -> Option<Descriptor> {
+    pub(crate) fn into_descriptor(self) -> Option<Descriptor> {
         match self {
             Self::Client(permit) => permit.into_descriptor(),
             Self::Proxy { descriptor, .. } => descriptor,
@@ -123,7 +123,7 @@ impl Admitted {
 
 impl Acceptor {
     /// An acceptor for direct connections, on a listener that does not serve the node's certificate.
-    pub fn new(
+    pub(crate) fn new(
         name: &'static str,
         gate: Arc<ConnectionGate>,
         runtimes: [&Handle; 2],
@@ -148,7 +148,7 @@ impl Acceptor {
 
     /// Admits a socket, and runs `serve` with it and the client's address in a new task. If either step fails, `refused` is
     /// called with the reason.
-    pub fn accept<E, F>(
+    pub(crate) fn accept<E, F>(
         self: &Arc<Self>,
         socket: std::net::TcpStream,
         remote: SocketAddr,
@@ -178,7 +178,7 @@ impl Acceptor {
     }
 
     /// As [`Self::accept`], for a connection that another listener has accepted.
-    pub fn take_over<E, F>(
+    pub(crate) fn take_over<E, F>(
         &self,
         client: SocketAddr,
         descriptor: Option<Descriptor>,

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use causeway_control::Published;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::sync::watch;
 
 /// The host that clients dial for a listener. A listener on loopback is not reachable under the node's host name.
-pub fn host_of(bound: SocketAddr, host_name: &str) -> String {
+pub(crate) fn host_of(bound: SocketAddr, host_name: &str) -> String {
     if bound.ip().is_loopback() { bound.ip().to_string() } else { host_name.to_owned() }
 }
 
 /// HOST:PORT of a listener, as clients dial it.
-pub fn reached_at(bound: SocketAddr, host_name: &str) -> String {
+pub(crate) fn reached_at(bound: SocketAddr, host_name: &str) -> String {
     let host = host_of(bound, host_name);
     match host.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, bound.port()).to_string(),
@@ -24,7 +24,7 @@ pub fn reached_at(bound: SocketAddr, host_name: &str) -> String {
 
 /// The bound addresses, overridden by those that the protocols have published. Reading is cheap and always current.
 #[derive(Clone, Debug)]
-pub struct Listing {
+pub(crate) struct Listing {
     bound: BTreeMap<String, String>,
     published: watch::Receiver<Published>,
 }
@@ -32,19 +32,19 @@ pub struct Listing {
 impl Listing {
     /// Creates a listing of the `bound` and `published` addresses.
     #[must_use]
-    pub const fn new(bound: BTreeMap<String, String>, published: watch::Receiver<Published>) -> Self {
+    pub(crate) const fn new(bound: BTreeMap<String, String>, published: watch::Receiver<Published>) -> Self {
         Self { bound, published }
     }
 
     /// The current addresses of all listeners.
     #[must_use]
-    pub fn now(&self) -> v1::Listeners {
+    pub(crate) fn now(&self) -> v1::Listeners {
         let published = self.published.borrow().clone();
         v1::Listeners::new(self.bound.clone().into_iter().chain(published).collect())
     }
 
     /// Waits until a protocol publishes a different address. Cancel safe.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.published.changed().await.is_err() {
             // The sender has been dropped, so nothing will change again.
             std::future::pending::<()>().await;

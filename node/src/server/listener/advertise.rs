@@ -35,7 +35,7 @@ section! {
 
 /// The advertised address of this node. Unset ports mean the bound ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Advertise {
+pub(crate) struct Advertise {
     /// DNS name or address that clients dial and verify.
     pub host_name: String,
     /// Fixed IPv4 address, `none`, or empty for DNS.

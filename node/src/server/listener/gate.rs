@@ -19,7 +19,7 @@ struct Wanted {
 
 /// Tells a listener whether to accept connections.
 #[derive(Debug)]
-pub struct Gate {
+pub(crate) struct Gate {
     wanted: watch::Sender<Wanted>,
     /// Whether the listener is actually accepting connections.
     listens: watch::Sender<bool>,
@@ -40,12 +40,12 @@ impl Wanted {
 
 impl Gate {
     /// Opens or closes the gate for clients.
-    pub fn set_for_clients(&self, open: bool) {
+    pub(crate) fn set_for_clients(&self, open: bool) {
         self.set(|wanted| wanted.by_clients = open);
     }
 
     /// Opens or closes the gate for an ACME server.
-    pub fn set_for_directory(&self, open: bool) {
+    pub(crate) fn set_for_directory(&self, open: bool) {
         self.set(|wanted| wanted.by_directory = open);
     }
 
@@ -58,7 +58,7 @@ impl Gate {
     }
 
     /// Waits until the listener has reached the requested state, for a few seconds at most.
-    pub async fn settled(&self) {
+    pub(crate) async fn settled(&self) {
         let open = self.wanted.borrow().is_open();
         // The wait fails only if the listener is gone, which leaves nothing to wait for.
         drop(tokio::time::timeout(OPENING_TIME_MAX, self.listens.subscribe().wait_for(|listens| *listens == open)).await);
@@ -72,13 +72,13 @@ impl Gate {
 
     /// Whether clients can use this node.
     #[must_use]
-    pub fn is_for_clients(&self) -> bool {
+    pub(crate) fn is_for_clients(&self) -> bool {
         self.wanted.borrow().by_clients
     }
 
     /// Whether the listener is accepting connections, for clients or for an ACME server.
     #[must_use]
-    pub fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         *self.listens.borrow()
     }
 

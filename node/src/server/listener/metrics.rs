@@ -40,7 +40,7 @@ struct Proxied {
 
 /// The metrics of all listeners. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct IngressMetrics {
+pub(crate) struct IngressMetrics {
     proxied: Family<Proxied, Counter>,
     bootstrap_dns: BootstrapDnsMetrics,
     accepted: Family<Door, Counter>,
@@ -60,7 +60,7 @@ pub struct IngressMetrics {
 
 impl IngressMetrics {
     /// Registers the metrics.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let ingress = registry.sub_registry_with_prefix("causeway_ingress");
         ingress.register("accepted_connections", "Connections accepted", self.accepted.clone());
         ingress.register("accept_errors", "Failures to accept a connection", self.accept_errors.clone());
@@ -102,28 +102,28 @@ impl IngressMetrics {
 
     /// The counters of one listener's accept loop.
     #[must_use]
-    pub fn accept(&self, door: &'static str) -> AcceptMetrics {
+    pub(crate) fn accept(&self, door: &'static str) -> AcceptMetrics {
         let of = |family: &Family<Door, Counter>| family.get_or_create(&Door { door }).clone();
         AcceptMetrics { accepted: of(&self.accepted), failed: of(&self.accept_errors), shed: of(&self.shed) }
     }
 
     /// Counts a connection that was closed on arrival or before it was upgraded.
-    pub fn refused(&self, door: &'static str, reason: RefusalReason) {
+    pub(crate) fn refused(&self, door: &'static str, reason: RefusalReason) {
         self.refused.get_or_create(&Refused { door, reason: reason.label() }).inc();
     }
 
     /// Counts a TLS handshake with a client.
-    pub fn tls_handshake(&self, outcome: &'static str) {
+    pub(crate) fn tls_handshake(&self, outcome: &'static str) {
         self.tls_handshakes.get_or_create(&Outcome { outcome }).inc();
     }
 
     /// Notes when the DERP certificate expires, in seconds since the Unix epoch.
-    pub fn certificate_expires(&self, at: i64) {
+    pub(crate) fn certificate_expires(&self, at: i64) {
         self.certificate_expiry.set(at);
     }
 
     /// Counts an attempt to load a changed certificate.
-    pub fn certificate_reloaded(&self, outcome: &'static str) {
+    pub(crate) fn certificate_reloaded(&self, outcome: &'static str) {
         self.certificate_reloads.get_or_create(&Outcome { outcome }).inc();
     }
 
@@ -134,49 +134,49 @@ impl IngressMetrics {
     }
 
     /// Counts an ACME order.
-    pub fn certificate_renewed(&self, outcome: &'static str) {
+    pub(crate) fn certificate_renewed(&self, outcome: &'static str) {
         self.certificate_renewals.get_or_create(&Outcome { outcome }).inc();
     }
 
     /// Counts an answered HTTP request.
-    pub fn request(&self, route: &'static str, status: u16) {
+    pub(crate) fn request(&self, route: &'static str, status: u16) {
         self.requests.get_or_create(&Request { route, status: status.into() }).inc();
     }
 
     /// Counts a connection over TLS of this version, which is active until the guard is dropped.
     #[must_use]
-    pub fn tls_connection(&self, version: &'static str) -> Counted {
+    pub(crate) fn tls_connection(&self, version: &'static str) -> Counted {
         self.tls_connections.get_or_create(&TlsVersion { version }).inc();
         Counted::new(&self.tls_active.get_or_create(&TlsVersion { version }))
     }
 
     /// Counts a connection that is queued for login, until the guard is dropped.
     #[must_use]
-    pub fn waiting(&self, door: &'static str) -> Counted {
+    pub(crate) fn waiting(&self, door: &'static str) -> Counted {
         Counted::new(&self.waiting.get_or_create(&Door { door }))
     }
 
     /// Counts a connection whose client a trusted proxy named, by PROXY protocol or in a header.
-    pub fn proxied(&self, door: &'static str, by: &'static str) {
+    pub(crate) fn proxied(&self, door: &'static str, by: &'static str) {
         self.proxied.get_or_create(&Proxied { door, by }).inc();
     }
 
     /// The metrics of the clients' round-trip times.
     #[must_use]
-    pub const fn round_trips(&self) -> &RoundTripMetrics {
+    pub(crate) const fn round_trips(&self) -> &RoundTripMetrics {
         &self.round_trips
     }
 
     /// The metrics of bootstrap DNS.
     #[must_use]
-    pub const fn bootstrap_dns(&self) -> &BootstrapDnsMetrics {
+    pub(crate) const fn bootstrap_dns(&self) -> &BootstrapDnsMetrics {
         &self.bootstrap_dns
     }
 }
 
 /// Increments a gauge until it is dropped.
 #[derive(Debug)]
-pub struct Counted(Gauge);
+pub(crate) struct Counted(Gauge);
 
 impl Counted {
     fn new(gauge: &Gauge) -> Self {
@@ -193,7 +193,7 @@ impl Drop for Counted {
 
 /// `causeway_bootstrap_dns_*`, with the same meanings as in derper.
 #[derive(Clone, Debug, Default)]
-pub struct BootstrapDnsMetrics {
+pub(crate) struct BootstrapDnsMetrics {
     /// Requests.
     pub requests: Counter,
     /// A published name was asked for and has addresses.
@@ -231,7 +231,7 @@ impl BootstrapDnsMetrics {
 
 /// Counters of one accept loop.
 #[derive(Clone, Debug)]
-pub struct AcceptMetrics {
+pub(crate) struct AcceptMetrics {
     accepted: Counter,
     failed: Counter,
     shed: Counter,

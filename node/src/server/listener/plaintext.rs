@@ -15,14 +15,14 @@ const ANSWER: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP requ
 const REQUEST_LEN_MAX: u64 = 64 * 1024;
 
 /// Whether the client is sending plain HTTP. Waits for the first bytes, without consuming them.
-pub async fn is_spoken(socket: &TcpStream) -> io::Result<bool> {
+pub(crate) async fn is_spoken(socket: &TcpStream) -> io::Result<bool> {
     let mut beginning = [0; 5];
     let length = socket.peek(&mut beginning).await?;
     Ok(REQUEST_PREFIXES.contains(&&beginning) && length == beginning.len())
 }
 
 /// Sends the explanation, and waits for the client to close the connection.
-pub async fn refuse(mut socket: TcpStream) -> io::Result<()> {
+pub(crate) async fn refuse(mut socket: TcpStream) -> io::Result<()> {
     socket.write_all(ANSWER).await?;
     socket.shutdown().await?;
     tokio::io::copy(&mut socket.take(REQUEST_LEN_MAX), &mut tokio::io::sink()).await.map(drop)

@@ -23,7 +23,7 @@ const SIGNATURE_LEN: usize = 6;
 
 /// Why a load balancer's connection is unusable.
 #[derive(Debug, thiserror::Error)]
-pub enum ProxiedError {
+pub(crate) enum ProxiedError {
     #[error(transparent)]
     Header(#[from] ProxyError),
     #[error("timed out waiting for the PROXY header")]
@@ -33,7 +33,7 @@ pub enum ProxiedError {
 }
 
 impl ProxiedError {
-    pub const fn reason(&self) -> RefusalReason {
+    pub(crate) const fn reason(&self) -> RefusalReason {
         match self {
             Self::Header(error) => RefusalReason::ProxyHeader(*error),
             Self::Timeout => RefusalReason::ProxyHeaderTimeout,
@@ -43,7 +43,7 @@ impl ProxiedError {
 }
 
 /// Consumes the header and returns the client's address, or `None` for the load balancer's own connection.
-pub async fn client_of(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxiedError> {
+pub(crate) async fn client_of(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxiedError> {
     let header = timeout(HEADER_DEADLINE, read_header(socket)).await.map_err(|_| ProxiedError::Timeout)??;
     Ok(match header {
         ProxyHeader::Proxied { source, .. } => Some(SocketAddr::new(source.ip().to_canonical(), source.port())),
@@ -72,7 +72,7 @@ async fn read_header(socket: &mut TcpStream) -> Result<ProxyHeader, ProxiedError
 
 /// Whether the client begins with a PROXY header, without consuming it. An I/O error surfaces again when the socket is
 /// read.
-pub async fn sends_header(socket: &TcpStream) -> bool {
+pub(crate) async fn sends_header(socket: &TcpStream) -> bool {
     let mut look = [0; SIGNATURE_LEN];
     matches!(socket.peek(&mut look).await, Ok(SIGNATURE_LEN) if ProxyHeader::may_begin(&look))
 }

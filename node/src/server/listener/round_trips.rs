@@ -26,13 +26,13 @@ const BOUNDS: [f64; 7] = [0.01, 0.02, 0.05, 0.1, 0.15, 0.25, 0.5];
 
 /// The socket's cookie, the kernel's unique identifier for it. `None` if it is unavailable.
 #[must_use]
-pub fn cookie_of(socket: &TcpStream) -> Option<u64> {
+pub(crate) fn cookie_of(socket: &TcpStream) -> Option<u64> {
     rustix::net::sockopt::socket_cookie(socket).ok()
 }
 
 /// The round-trip metrics. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RoundTripMetrics {
+pub(crate) struct RoundTripMetrics {
     seconds: Histogram,
     unread: Counter,
 }
@@ -52,7 +52,7 @@ impl RoundTripMetrics {
 }
 
 /// Reads the round trip times of the clients that connected through `listeners`, until cancelled.
-pub async fn keep_reading(
+pub(crate) async fn keep_reading(
     registry: Arc<Registry>,
     listeners: Vec<SocketAddr>,
     metrics: RoundTripMetrics,

@@ -33,7 +33,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("{field}: cannot listen on {address}: {source}{hint}")]
-pub struct BindError {
+pub(crate) struct BindError {
     field: &'static str,
     address: SocketAddr,
     source: io::Error,
@@ -42,7 +42,7 @@ pub struct BindError {
 
 impl BindError {
     /// Creates the error for the configuration field `field`, with a hint at the remedy.
-    pub fn new(field: &'static str, address: SocketAddr, source: io::Error) -> Self {
+    pub(crate) fn new(field: &'static str, address: SocketAddr, source: io::Error) -> Self {
         let hint = match source.kind() {
             io::ErrorKind::AddrInUse => " (stop the program that uses it, or choose another port)",
             io::ErrorKind::PermissionDenied if std::path::Path::new("/.dockerenv").exists() => {
@@ -57,14 +57,14 @@ impl BindError {
 
     /// Whether the address is already in use.
     #[must_use]
-    pub fn is_taken(&self) -> bool {
+    pub(crate) fn is_taken(&self) -> bool {
         self.source.kind() == io::ErrorKind::AddrInUse
     }
 }
 
 /// A bound TCP listener with a descriptor in reserve.
 #[derive(Debug)]
-pub struct Listener {
+pub(crate) struct Listener {
     socket: AsyncFd<TcpListener>,
     local_addr: SocketAddr,
     /// A spare descriptor. When none are left, it is released briefly to accept and close one connection.
@@ -76,7 +76,7 @@ impl Listener {
     ///
     /// # Errors
     /// [`BindError`].
-    pub fn bind(field: &'static str, address: SocketAddr) -> Result<Self, BindError> {
+    pub(crate) fn bind(field: &'static str, address: SocketAddr) -> Result<Self, BindError> {
         let bind = || {
             let mut socket = bound(address)?;
             let local_addr = socket.local_addr()?;
@@ -92,7 +92,7 @@ impl Listener {
 
     /// The address as bound.
     #[must_use]
-    pub const fn local_addr(&self) -> SocketAddr {
+    pub(crate) const fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
@@ -100,19 +100,24 @@ impl Listener {
     ///
     /// # Errors
     /// The system has no descriptor left.
-    pub fn another(&self) -> io::Result<Self> {
+    pub(crate) fn another(&self) -> io::Result<Self> {
         let socket = register(self.socket.get_ref().try_clone()?)?;
         Ok(Self { socket, local_addr: self.local_addr, reserve: reserve() })
     }
 
     /// Hands every accepted socket (non-blocking, TCP_NODELAY) to `accepted` until cancelled.
-    pub async fn run(self, cancel: CancellationToken, metrics: AcceptMetrics, accepted: impl FnMut(TcpStream, SocketAddr)) {
+    pub(crate) async fn run(
+        self,
+        cancel: CancellationToken,
+        metrics: AcceptMetrics,
+        accepted: impl FnMut(TcpStream, SocketAddr),
+    ) {
         self.run_behind(&Gate::default(), cancel, metrics, accepted).await;
     }
 
     /// As [`Self::run`], but refuses new connections while `gate` is closed. Accepted connections stay open, and the port stays
     /// bound.
-    pub async fn run_behind(
+    pub(crate) async fn run_behind(
         mut self,
         gate: &Gate,
         cancel: CancellationToken,

@@ -11,7 +11,7 @@ use crate::dataplane::mesh::streams::Streams;
 
 /// Claims keys, finds the node that holds a key, and opens streams to other nodes. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Fleet {
+pub(crate) struct Fleet {
     /// This node's claims.
     pub claims: OwnerLog,
     /// The claims of all nodes.
@@ -22,7 +22,7 @@ pub struct Fleet {
 
 impl Fleet {
     /// Claims a key for this node. `None` if the node cannot make claims yet.
-    pub fn claim(&self, key: ClaimKey) -> Option<Rank> {
+    pub(crate) fn claim(&self, key: ClaimKey) -> Option<Rank> {
         let claimed = self.claims.claim(key, false, wall_clock_us());
         claimed
             .inspect_err(|why| tracing::debug!(?key, %why, "failed to claim a key; it is reachable through this node only"))
@@ -30,18 +30,18 @@ impl Fleet {
     }
 
     /// Releases this claim. A newer claim on the same key is unaffected.
-    pub fn release(&self, key: ClaimKey, rank: Rank) {
+    pub(crate) fn release(&self, key: ClaimKey, rank: Rank) {
         self.claims.release(key, rank, false);
     }
 
     /// Returns the winning claim on `key` if another node holds it: see [`elsewhere`].
-    pub fn elsewhere(&self, key: &ClaimKey) -> Option<Rank> {
+    pub(crate) fn elsewhere(&self, key: &ClaimKey) -> Option<Rank> {
         elsewhere(key, &self.view)
     }
 
     /// The other reachable nodes: those of this region, and then the rest.
     #[must_use]
-    pub fn others(&self) -> [Vec<NodeId>; 2] {
+    pub(crate) fn others(&self) -> [Vec<NodeId>; 2] {
         let (owners, own) = (self.view.owners(), self.view.own());
         let region = owners.iter().find(|owner| owner.node == own).and_then(|owner| owner.region);
         let heard = owners.iter().filter(|owner| owner.node != own && owner.validity.is_heard());
@@ -54,7 +54,7 @@ impl Fleet {
 ///
 /// The newest claim wins, as it does within a node. However, the claim of a node whose heartbeat is overdue wins only if there is
 /// no other.
-pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
+pub(crate) fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
     let claims = view.claims(key);
     let newest =
         claims.iter().filter(|claim| claim.is_usable()).max_by_key(|claim| (claim.validity != Validity::Late, claim.rank));
@@ -64,7 +64,7 @@ pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
 #[cfg(test)]
 impl Fleet {
     /// A fleet that consists of a single node.
-    pub fn alone(tasks: &crate::base::lifecycle::tasks::Tasks) -> Self {
+    pub(crate) fn alone(tasks: &crate::base::lifecycle::tasks::Tasks) -> Self {
         use causeway_control::identity::{FleetTrust, NodeKey};
         use causeway_control::{MeshTls, NodeSet};
         use causeway_proto::key::MeshKey;

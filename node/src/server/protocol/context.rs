@@ -32,7 +32,7 @@ use crate::server::listener::gate::Gate;
 use crate::server::listener::metrics::IngressMetrics;
 
 /// Passed to each protocol when it starts.
-pub struct NodeContext {
+pub(crate) struct NodeContext {
     /// The runtime on which handshakes and requests run.
     pub control: Handle,
     /// The runtime that forwards packets, and whose reactor owns their sockets.
@@ -99,21 +99,21 @@ pub struct NodeContext {
 impl NodeContext {
     /// An acceptor for the listener called `name`, behind these load balancers.
     #[must_use]
-    pub fn acceptor(&self, name: &'static str, limits: ConnectionLimits, balancers: Vec<Cidr>) -> Acceptor {
+    pub(crate) fn acceptor(&self, name: &'static str, limits: ConnectionLimits, balancers: Vec<Cidr>) -> Acceptor {
         let gate = ConnectionGate::new(limits);
         Acceptor { balancers, ..Acceptor::new(name, gate, [&self.control, &self.packet], &self.tasks, &self.ports) }
     }
 
     /// Returns a check of whether clients can verify the node's certificate.
     #[must_use]
-    pub fn certificate_check(&self) -> Box<dyn Fn() -> bool + Send + Sync> {
+    pub(crate) fn certificate_check(&self) -> Box<dyn Fn() -> bool + Send + Sync> {
         let standing = self.certificate.standing();
         Box::new(move || !standing.borrow().must_step_aside())
     }
 
     /// A handle for claims and for streams to other nodes.
     #[must_use]
-    pub fn fleet(&self) -> Fleet {
+    pub(crate) fn fleet(&self) -> Fleet {
         Fleet { claims: self.claims.clone(), view: Arc::clone(&self.view), streams: Arc::clone(&self.streams) }
     }
 }

@@ -10,7 +10,7 @@ use super::context::NodeContext;
 use crate::server::listener::tcp::BindError;
 
 /// A protocol whose addresses are bound, but which does not serve yet. The kernel queues incoming connections meanwhile.
-pub trait Door: Sized + Send + 'static {
+pub(crate) trait Door: Sized + Send + 'static {
     /// The protocol's part of the configuration.
     type Settings;
 
@@ -35,7 +35,7 @@ pub trait Door: Sized + Send + 'static {
 
 /// The pace of a drain. The default is that of a shutdown: as fast as the configuration allows.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct DrainPlan {
+pub(crate) struct DrainPlan {
     /// Clients are disconnected evenly within this time.
     pub over: Duration,
     /// The minimum time that open streams get to finish.
@@ -45,13 +45,13 @@ pub struct DrainPlan {
 impl DrainPlan {
     /// How long open streams may continue, for a protocol whose own setting is `configured`.
     #[must_use]
-    pub fn time_for_streams(self, configured: Duration) -> Duration {
+    pub(crate) fn time_for_streams(self, configured: Duration) -> Duration {
         self.over.max(self.grace).max(configured)
     }
 }
 
 /// A protocol that is serving. Each method does nothing by default.
-pub trait OpenDoor<Settings>: Send + Sync + 'static {
+pub(crate) trait OpenDoor<Settings>: Send + Sync + 'static {
     /// Applies reloaded settings. Those that need a restart are unchanged.
     fn reload(&self, _settings: Settings) {}
 

@@ -1,7 +1,7 @@
 //! The interface between the node and the client protocols in `ingress`.
 
-pub mod claims;
-pub mod context;
-pub mod contract;
-pub mod handles;
-pub mod websocket;
+pub(crate) mod claims;
+pub(crate) mod context;
+pub(crate) mod contract;
+pub(crate) mod handles;
+pub(crate) mod websocket;

@@ -15,7 +15,7 @@ use crate::dataplane::transport::Transport;
 use crate::dataplane::transport::websocket::{WebSocketStream, switching_protocols_with};
 
 /// A protocol that takes WebSocket connections from the DERP port.
-pub trait WebSocketService: Send + Sync {
+pub(crate) trait WebSocketService: Send + Sync {
     /// Whether the protocol is currently served on the DERP port. If not, requests get status 404.
     fn is_enabled(&self) -> bool;
 
@@ -25,7 +25,7 @@ pub trait WebSocketService: Send + Sync {
 
 /// A WebSocket request that has not been answered yet.
 #[derive(Debug)]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     /// The connection.
     pub io: Transport,
     /// What was read beyond the request.
@@ -41,7 +41,7 @@ impl Upgrade {
     ///
     /// # Errors
     /// The connection has failed, or the client's first frames are invalid.
-    pub async fn accept(mut self, headers: &str) -> io::Result<WebSocketStream<Transport>> {
+    pub(crate) async fn accept(mut self, headers: &str) -> io::Result<WebSocketStream<Transport>> {
         self.io.write_all(switching_protocols_with(&self.handshake, wall_clock(), headers).as_bytes()).await?;
         self.io.flush().await?;
         WebSocketStream::new(self.io, self.buffered).map_err(io::Error::other)

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::{BufMut, Bytes};
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::v1;
+use causeway_rpc::v1::operator_client::OperatorClient;
 use futures::{SinkExt, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::Frame;

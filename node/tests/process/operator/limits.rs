@@ -1,7 +1,7 @@
 //! No caller can use up the limits of another.
 
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::v1;
+use causeway_rpc::v1::operator_client::OperatorClient;
 use futures::future::try_join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

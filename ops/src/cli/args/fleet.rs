@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -116,7 +116,7 @@ impl From<JoinPolicy> for v1::JoinPolicy {
 /// Which changes a fleet accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Changes {
+pub(crate) enum Changes {
     /// Signed changes, and unsigned changes from a voter's operator socket.
     Any,
     /// Only changes that an operator has signed.

@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use causeway_proto::checks::Severity;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
-use causeway_rpc::wire::{monitor, v1};
+use causeway_rpc::v1;
+use causeway_rpc::wire::monitor;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

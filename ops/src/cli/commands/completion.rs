@@ -18,7 +18,7 @@ struct Version {
 ///
 /// # Errors
 /// If the output cannot be written.
-pub fn version(output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn version(output: &mut Output<'_>) -> Result<(), Failure> {
     let (version, commit) =
         crate::VERSION.split_once('+').map_or((crate::VERSION, None), |(version, commit)| (version, Some(commit)));
     Ok(output.one(&Version { version, commit }, || format!("causeway {}", crate::VERSION))?)
@@ -28,7 +28,7 @@ pub fn version(output: &mut Output<'_>) -> Result<(), Failure> {
 ///
 /// # Errors
 /// If the output cannot be written.
-pub fn print(shell: Shell, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn print(shell: Shell, output: &mut Output<'_>) -> Result<(), Failure> {
     let generator = match shell {
         Shell::Bash => clap_complete::Shell::Bash,
         Shell::Zsh => clap_complete::Shell::Zsh,

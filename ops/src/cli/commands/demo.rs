@@ -19,7 +19,7 @@ pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), 
     let shown = stop
         .run_until_cancelled(async {
             let ready = fleet.bring_up().await?;
-            tour::run_with_proxy(&fleet, Some(&proxy), &ready, !args.once, output).await
+            tour::run(&fleet, &proxy, &ready, !args.once, output).await
         })
         .await;
     let down = fleet.down().await;

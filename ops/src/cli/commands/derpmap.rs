@@ -7,7 +7,7 @@ use anyhow::Context;
 use causeway_client::{Trust, load_map_json};
 use causeway_proto::derpmap::lint::{Finding, Level, lint};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use causeway_secret_file::input;
 use serde::Serialize;
 use settings::MapSettings;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use causeway_client::Trust;
 use causeway_client::probe::{self, Check, Status, Step};
-use causeway_rpc::wire::v1::GetDerpMapRequest;
+use causeway_rpc::v1::GetDerpMapRequest;
 use serde::Serialize;
 use tokio::time::Instant;
 

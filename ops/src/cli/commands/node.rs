@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;

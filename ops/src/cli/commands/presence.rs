@@ -5,7 +5,7 @@ mod watch;
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::StreamExt;
 use serde::Serialize;
 

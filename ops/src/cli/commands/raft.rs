@@ -1,6 +1,6 @@
 //! `causeway raft`: shows a node's Raft state, and recovers a fleet that has lost its quorum.
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;

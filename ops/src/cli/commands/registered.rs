@@ -1,7 +1,7 @@
 //! Looks up where tx3 targets, Turbo Tunnel sessions and quicpipe peers are registered, from their presence claims.
 
 use bytes::Bytes;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;

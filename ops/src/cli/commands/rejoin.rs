@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_proto::tunnel::ticket::Kind;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 

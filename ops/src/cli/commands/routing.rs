@@ -1,6 +1,6 @@
 //! `causeway trace` and `causeway ping`: show a packet's route between two clients, and the round-trip time between two nodes.
 
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;

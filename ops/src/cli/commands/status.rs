@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Subject};
 use causeway_proto::text::printable;
+use causeway_rpc::v1::NodeSummary;
 use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
-use causeway_rpc::wire::v1::NodeSummary;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use causeway_proto::turbo::mesh::SessionName;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use super::registered::{Place, all};

@@ -21,28 +21,10 @@ const CONTAINER_SWITCHES: [&str; 9] =
 const EXPANSION_MAX: usize = 1 << 20;
 const NESTING_MAX: usize = 16;
 
-/// The flags and variables found in pasted text.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Pasted {
-    /// The words after the program's name.
-    pub flags: Vec<String>,
-    /// The environment variables that the text sets.
-    pub variables: BTreeMap<String, String>,
-}
-
-impl Pasted {
-    /// Finds the flags, either in words that a shell has split or in a single string.
-    ///
-    /// # Errors
-    /// If the text runs a container whose image sets the flags, so that they cannot be determined.
-    pub fn read(pasted: &[String]) -> Result<Self, String> {
-        Reader::read(pasted, BTreeMap::new()).map(|Reader { flags, variables, .. }| Self { flags, variables })
-    }
-}
-
-/// The parser's result: the fields of [`Pasted`], plus the container settings found in the pasted text.
+/// The flags, variables and container settings found in pasted text.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
+    /// The words after the program's name.
     pub(super) flags: Vec<String>,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) mappings: Mappings,
@@ -51,6 +33,10 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Finds the flags, either in words that a shell has split or in a single string.
+    ///
+    /// # Errors
+    /// If the text runs a container whose image sets the flags, so that they cannot be determined.
     pub(super) fn read(pasted: &[String], variables: BTreeMap<String, String>) -> Result<Self, String> {
         let mut read = Self { variables, ..Self::default() };
         let mut words = match pasted {
@@ -222,7 +208,7 @@ impl Reader {
 
 /// Whether a word names derper, with or without a path.
 #[must_use]
-pub fn is_derper(word: &str) -> bool {
+pub(crate) fn is_derper(word: &str) -> bool {
     let name = base_name(word);
     name == "derper" || word.contains('/') && name.starts_with("derper")
 }
@@ -298,8 +284,12 @@ mod tests {
 
     use super::*;
 
+    fn parse(pasted: &[String]) -> Result<Reader, String> {
+        Reader::read(pasted, BTreeMap::new())
+    }
+
     fn flags(pasted: &[&str]) -> Vec<String> {
-        Pasted::read(&pasted.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>()).expect("flags").flags
+        parse(&pasted.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>()).expect("flags").flags
     }
 
     #[test]
@@ -349,29 +339,29 @@ mod tests {
             "docker run -e TS_DEBUG_KEY_PATH=/x x/derper -a :443",
             "docker run --env=TS_DEBUG_KEY_PATH=/x x/derper derper -a :443",
         ] {
-            let read = Pasted::read(&[pasted.to_owned()]).expect("flags");
+            let read = parse(&[pasted.to_owned()]).expect("flags");
             assert_eq!(
                 (read.flags.join(" "), read.variables["TS_DEBUG_KEY_PATH"].as_str()),
                 ("-a :443".to_owned(), "/x"),
                 "{pasted}"
             );
         }
-        let image = Pasted::read(&["docker run -d -e DOMAIN=relay.test x/derper".to_owned()]).expect_err("no flags");
+        let image = parse(&["docker run -d -e DOMAIN=relay.test x/derper".to_owned()]).expect_err("no flags");
         assert!(image.contains("docker top"), "{image}");
     }
 
     proptest! {
         #[test]
         fn any_text_is_read_without_a_panic(text in "[-a$={}\\[\\]\"'\\\\:>&\n \u{2013}\u{201c}]{0,30}(docker run |derper |ExecStart=|command: )?[-a$= \n']{0,20}") {
-            drop(Pasted::read(std::slice::from_ref(&text)));
-            drop(Pasted::read(&text.split(' ').map(str::to_owned).collect::<Vec<_>>()));
+            drop(parse(std::slice::from_ref(&text)));
+            drop(parse(&text.split(' ').map(str::to_owned).collect::<Vec<_>>()));
         }
 
         #[test]
         fn flags_alone_stay_as_they_are(values in proptest::collection::vec("[a-z0-9./:]{1,12}", 1..6)) {
             let words: Vec<String> = values.iter().flat_map(|value| ["-home".to_owned(), value.clone()]).collect();
-            prop_assert_eq!(&Pasted::read(&words).expect("flags").flags, &words);
-            prop_assert_eq!(&Pasted::read(&[words.join(" ")]).expect("flags").flags, &words);
+            prop_assert_eq!(&parse(&words).expect("flags").flags, &words);
+            prop_assert_eq!(&parse(&[words.join(" ")]).expect("flags").flags, &words);
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::install::config::key::{self, Key};
 
 /// The settings that a derper's flags do not provide.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// The node's name; `None`: the host name.
     pub name: Option<String>,
     /// The region as the DERP map has it.
@@ -35,7 +35,7 @@ pub struct Options {
 
 /// The result of a conversion.
 #[derive(Debug)]
-pub struct Imported {
+pub(crate) struct Imported {
     /// The configuration.
     pub config: String,
     /// Files for the node's owner only.
@@ -45,7 +45,7 @@ pub struct Imported {
 }
 
 /// A secret in a file of its own.
-pub struct Secret {
+pub(crate) struct Secret {
     /// Its name inside [`Options::out`].
     pub file_name: &'static str,
     /// The file's contents.
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Secret {
 /// How a flag or variable was converted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Fate {
+pub(crate) enum Fate {
     /// The configuration has an equivalent setting.
     Kept,
     /// The node behaves differently. The note explains how, and what to do.
@@ -70,7 +70,7 @@ pub enum Fate {
 
 /// One line of the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Note {
+pub(crate) struct Note {
     /// A flag with its dash, or a variable.
     pub subject: String,
     /// How it was converted.
@@ -80,7 +80,7 @@ pub struct Note {
 }
 
 /// Looks up an environment variable.
-pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Maximum size of a file that a flag names.
 const FILE_LEN_MAX: usize = 64 * 1024;
@@ -89,7 +89,7 @@ const FILE_LEN_MAX: usize = 64 * 1024;
 ///
 /// # Errors
 /// If derper would reject the flags, or they are contradictory or unsupported. The message names the flag and the remedy.
-pub fn convert(flags: &Flags, environment: Environment<'_>, options: &Options) -> Result<Imported, String> {
+pub(crate) fn convert(flags: &Flags, environment: Environment<'_>, options: &Options) -> Result<Imported, String> {
     try_convert(flags, environment, options).map_err(|error| error.message)
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::command_line::Reader;
+use super::known::Kind;
 pub(crate) use super::known::known_flags;
-pub use super::known::{FLAGS, Kind, VARIABLES};
 use super::mappings::Mappings;
 
 /// A parsed derper command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Flags {
+pub(crate) struct Flags {
     given: BTreeMap<&'static str, String>,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) mappings: Mappings,
@@ -25,7 +25,7 @@ impl Flags {
     ///
     /// # Errors
     /// A message that names the argument that derper would reject.
-    pub fn parse(arguments: &[String]) -> Result<Self, String> {
+    pub(crate) fn parse(arguments: &[String]) -> Result<Self, String> {
         Self::parse_with(arguments, BTreeMap::new())
     }
 
@@ -71,13 +71,13 @@ impl Flags {
 
     /// An environment variable that accompanies the command line.
     #[must_use]
-    pub fn variable(&self, name: &str) -> Option<&str> {
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         self.variables.get(name).map(String::as_str)
     }
 
     /// The value that was given, if any.
     #[must_use]
-    pub fn given(&self, name: &str) -> Option<&str> {
+    pub(crate) fn given(&self, name: &str) -> Option<&str> {
         self.given.get(name).map(String::as_str)
     }
 
@@ -86,20 +86,15 @@ impl Flags {
     /// # Panics
     /// There is no such flag.
     #[must_use]
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         let default = || known_flags().find(|flag| flag.name == name).expect("a flag of the table").default;
         self.given(name).unwrap_or_else(default)
     }
 
     /// The value of a boolean flag.
     #[must_use]
-    pub fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         parse_bool(self.text(name)).unwrap_or(false)
-    }
-
-    /// The names of the given flags, sorted.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.given.keys().copied()
     }
 }
 
@@ -137,7 +132,7 @@ fn parse_bool(text: &str) -> Option<bool> {
 
 /// Parses an integer as Go's flag package does, with base prefixes such as `0x`, and `_` between digits.
 #[must_use]
-pub fn parse_int(text: &str) -> Option<i64> {
+pub(crate) fn parse_int(text: &str) -> Option<i64> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text.strip_prefix('+').unwrap_or(text)), |digits| ("-", digits));
     let digits = digits.to_ascii_lowercase();
     let radix_of = |prefix: &str| digits.strip_prefix(prefix).map(str::to_owned);
@@ -156,13 +151,13 @@ pub fn parse_int(text: &str) -> Option<i64> {
 
 /// A number, or `Inf` with or without a sign.
 #[must_use]
-pub fn parse_float(text: &str) -> Option<f64> {
+pub(crate) fn parse_float(text: &str) -> Option<f64> {
     text.parse().ok()
 }
 
 /// Parses a Go duration: numbers with units (`1h2m3.5s`), or `0`.
 #[must_use]
-pub fn parse_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('+').unwrap_or(text);
     // Unlike Go, humantime needs a digit before a point, and accepts spaces and further units.
     let duration = humantime::parse_duration(&format!("{}{text}", if text.starts_with('.') { "0" } else { "" })).ok();
@@ -184,7 +179,7 @@ mod tests {
         assert_eq!((flags.text("a"), flags.text("hostname")), (":9443", "relay.test"));
         assert!(!flags.is_on("stun") && flags.is_on("verify-clients") && flags.is_on("derp") && !flags.is_on("dev"));
         assert_eq!((flags.given("http-port"), flags.text("http-port")), (None, "80"));
-        assert_eq!(flags.names().collect::<Vec<_>>(), ["a", "hostname", "stun", "verify-clients"]);
+        assert_eq!(flags.given.keys().copied().collect::<Vec<_>>(), ["a", "hostname", "stun", "verify-clients"]);
     }
 
     #[test]

@@ -75,7 +75,7 @@ pub const FLAGS: [Flag; 34] = [
 ];
 
 /// The environment variables a derper reads.
-pub const VARIABLES: [&str; 9] = [
+pub(crate) const VARIABLES: [&str; 9] = [
     "TAILSCALE_DERPER_MESH_KEY",
     "TS_ALLOW_DEBUG_IP",
     "TS_DEBUG_TRUSTED_CIDRS",

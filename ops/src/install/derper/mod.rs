@@ -3,12 +3,12 @@
 //! [`flags`] parses derper's command line. [`convert`] turns it, with the files and variables that it names, into a
 //! configuration, and reports how each flag was converted. Nothing here writes a file.
 
-pub mod command_line;
-pub mod convert;
-pub mod flags;
+pub(crate) mod command_line;
+pub(crate) mod convert;
+pub(crate) mod flags;
 pub(crate) mod image;
-mod known;
+pub(crate) mod known;
 mod mappings;
 
-pub use convert::{Fate, Imported, Note, Options};
-pub use flags::Flags;
+pub(crate) use convert::{Fate, Imported, Note, Options};
+pub(crate) use flags::Flags;

@@ -20,7 +20,7 @@ const NODES_MAX: usize = 1024;
 
 /// A Terraform plan.
 #[derive(Debug, Deserialize)]
-pub struct Plan {
+pub(crate) struct Plan {
     #[serde(default)]
     pub(super) resource_changes: Vec<ResourceChange>,
     #[serde(default)]
@@ -66,7 +66,7 @@ pub(super) struct Change {
 
 /// Why a file is not a plan.
 #[derive(Debug, thiserror::Error)]
-pub enum NoPlan {
+pub(crate) enum NoPlan {
     /// The file is not valid JSON.
     #[error("invalid JSON: {0}; create a plan with `terraform plan -out=PLAN`, and print it with `terraform show -json PLAN`")]
     Json(serde_json::Error),
@@ -83,7 +83,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`NoPlan`] if the text is not a plan.
-    pub fn read(text: &str) -> Result<Self, NoPlan> {
+    pub(crate) fn read(text: &str) -> Result<Self, NoPlan> {
         let value: Value = serde_json::from_str(text).map_err(NoPlan::Json)?;
         let is_state = value.get("values").is_some() && value.get("planned_values").is_none();
         if is_state {
@@ -149,7 +149,7 @@ impl Plan {
 
     /// The `-parallelism` that Terraform needs: one worker for each node that waits for the lease, plus the default of ten.
     #[must_use]
-    pub fn parallelism(&self) -> usize {
+    pub(crate) fn parallelism(&self) -> usize {
         self.lost().len() + 10
     }
 

@@ -23,9 +23,9 @@ use tokio::io::unix::AsyncFd;
 use crate::base::files::write_atomically;
 
 /// How often another process, or a file that it writes, is checked.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a process may take to exit after SIGTERM before it is killed.
-pub const STOP_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end a killed process.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 
@@ -92,7 +92,7 @@ impl Identity {
 
     /// Whether this exact process is running. A zombie counts as dead.
     #[must_use]
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.state().is_some_and(|state| !matches!(state, 'Z' | 'X'))
     }
 
@@ -189,7 +189,7 @@ pub enum Stopped {
 ///
 /// # Errors
 /// If the log cannot be opened.
-pub fn detached(program: &Path, log: &Path) -> anyhow::Result<Command> {
+pub(crate) fn detached(program: &Path, log: &Path) -> anyhow::Result<Command> {
     let open = || -> io::Result<(File, File)> {
         let out = OpenOptions::new().append(true).create(true).mode(0o600).open(log)?;
         let err = out.try_clone()?;
@@ -205,7 +205,7 @@ pub fn detached(program: &Path, log: &Path) -> anyhow::Result<Command> {
 ///
 /// # Errors
 /// If the program cannot be started, or the file not written.
-pub fn launch(mut command: Command, record: &Path) -> anyhow::Result<Identity> {
+pub(crate) fn launch(mut command: Command, record: &Path) -> anyhow::Result<Identity> {
     let program = command.get_program().to_owned();
     // Use a separate process group, so that Ctrl-C reaches only this program, which then stops the nodes gracefully.
     command.process_group(0);

@@ -11,7 +11,7 @@ pub const CAUSEWAYD_VARIABLE: &str = "CAUSEWAYD";
 ///
 /// # Errors
 /// There is no such program.
-pub fn named_causewayd() -> anyhow::Result<Option<PathBuf>> {
+pub(crate) fn named_causewayd() -> anyhow::Result<Option<PathBuf>> {
     let Some(named) = std::env::var_os(CAUSEWAYD_VARIABLE).filter(|value| !value.is_empty()) else { return Ok(None) };
     let path = std::path::absolute(&named)?;
     if !path.is_file() {
@@ -24,7 +24,7 @@ pub fn named_causewayd() -> anyhow::Result<Option<PathBuf>> {
 ///
 /// # Errors
 /// If the program is not found. The error lists the paths that were tried.
-pub fn causewayd() -> anyhow::Result<PathBuf> {
+pub(crate) fn causewayd() -> anyhow::Result<PathBuf> {
     if let Some(named) = named_causewayd()? {
         return Ok(named);
     }
@@ -45,7 +45,7 @@ pub fn causewayd() -> anyhow::Result<PathBuf> {
 ///
 /// # Errors
 /// If this program's own path is unknown.
-pub fn causeway() -> anyhow::Result<PathBuf> {
+pub(crate) fn causeway() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("failed to find the path of this executable")?;
     if own.file_name().is_some_and(|name| name == "causeway") {
         return Ok(own);

@@ -39,7 +39,7 @@ const LOG_LINES: &str = "12";
 
 /// The service manager that starts and restarts the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Service {
+pub(crate) enum Service {
     /// The unit `causeway.service`.
     Systemd,
     /// `causeway machine here supervise`, which does not survive a reboot.
@@ -76,12 +76,12 @@ fn detached() -> Detached {
 impl Service {
     /// The service manager of this machine.
     #[must_use]
-    pub fn here() -> Self {
+    pub(crate) fn here() -> Self {
         if Path::new("/run/systemd/system").is_dir() { Self::Systemd } else { Self::Supervisor }
     }
 
     /// Whether the node runs, or is about to.
-    pub async fn runs(self) -> bool {
+    pub(crate) async fn runs(self) -> bool {
         match self {
             Self::Systemd => {
                 let state = run("systemctl", &["show", "--property=ActiveState", "--value", NAME]).await;
@@ -95,7 +95,7 @@ impl Service {
     ///
     /// # Errors
     /// If the service cannot be installed or started.
-    pub async fn restart(self) -> anyhow::Result<()> {
+    pub(crate) async fn restart(self) -> anyhow::Result<()> {
         if self == Self::Systemd {
             if !Path::new(PACKAGED_UNIT).exists() {
                 write_atomically(Path::new(OWN_UNIT), UNIT, 0o644)?;
@@ -126,7 +126,7 @@ impl Service {
     ///
     /// # Errors
     /// If the node cannot be stopped.
-    pub async fn stop(self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(self) -> anyhow::Result<()> {
         match self {
             Self::Systemd if self.runs().await => succeed("systemctl", &["stop", NAME]).await,
             Self::Systemd => Ok(()),
@@ -135,7 +135,7 @@ impl Service {
     }
 
     /// The last lines of the node's log.
-    pub async fn last_words(self) -> String {
+    pub(crate) async fn last_words(self) -> String {
         let said = match self {
             Self::Systemd => run("journalctl", &["-u", NAME, "-n", LOG_LINES, "--no-pager", "-o", "cat"]).await,
             Self::Supervisor => run("tail", &["-n", LOG_LINES, LOG]).await,
@@ -147,7 +147,7 @@ impl Service {
     ///
     /// # Errors
     /// If a file cannot be removed. The error names it.
-    pub async fn remove(self) -> anyhow::Result<()> {
+    pub(crate) async fn remove(self) -> anyhow::Result<()> {
         if self == Self::Systemd && Path::new(OWN_UNIT).exists() {
             succeed("systemctl", &["disable", "--quiet", NAME]).await?;
             remove_file(Path::new(OWN_UNIT))?;
@@ -165,7 +165,7 @@ impl Service {
 ///
 /// # Errors
 /// See [`super::supervisor::supervise`].
-pub async fn supervise() -> anyhow::Result<()> {
+pub(crate) async fn supervise() -> anyhow::Result<()> {
     let node = detached();
     node.supervise(None, || launch(node.prepare_start(Path::new(PROGRAM), &node.lock)?, &node.process_file)).await
 }

@@ -19,11 +19,11 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The backoff is reset after a node has run for this long.
 const STEADY_RUN: Duration = Duration::from_secs(60);
 /// How long a supervisor may take to stop: the node's grace period, plus a margin.
-pub const SUPERVISOR_GRACE: Duration = Duration::from_secs(15);
+pub(crate) const SUPERVISOR_GRACE: Duration = Duration::from_secs(15);
 
 /// The node and files of one supervisor.
 #[derive(Debug, Clone, Copy)]
-pub struct Post<'a> {
+pub(crate) struct Post<'a> {
     /// The node's name.
     pub node: &'a str,
     /// The file that the supervisor locks while it runs. The lock ensures one supervisor per node, and the node exits when it is
@@ -40,7 +40,7 @@ pub struct Post<'a> {
 ///
 /// # Errors
 /// If another supervisor runs this node, or the node exited before it ever served.
-pub async fn supervise(
+pub(crate) async fn supervise(
     post: Post<'_>,
     mut start: impl FnMut() -> anyhow::Result<Identity>,
     has_served: impl Fn(&Identity) -> bool,

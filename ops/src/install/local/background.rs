@@ -35,7 +35,7 @@ const START_ATTEMPTS_MAX: u32 = 3;
 
 /// A node as `local list` and `local status` show it.
 #[derive(Debug, Clone, Serialize)]
-pub struct LocalNode {
+pub(crate) struct LocalNode {
     /// Whether its process runs.
     pub running: bool,
     /// Whether its supervisor runs.
@@ -47,7 +47,7 @@ pub struct LocalNode {
 
 /// The fleet's status: the JSON output of `local status`.
 #[derive(Debug, Clone, Serialize)]
-pub struct LocalStatus {
+pub(crate) struct LocalStatus {
     /// Version of this format.
     pub version: u32,
     /// Whether the fleet has no problems.
@@ -77,7 +77,7 @@ pub struct LocalStatus {
 ///
 /// # Errors
 /// If the previous node cannot be stopped, or the release is invalid.
-pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>) -> anyhow::Result<()> {
+pub(crate) async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>) -> anyhow::Result<()> {
     let before = input::read_string(dir.rebirth()).ok().and_then(|text| text.trim().parse().ok());
     if let Some(rebirth) = rebirth.filter(|rebirth| *rebirth != before.unwrap_or(0)) {
         make_private_dir(dir.path())?;
@@ -105,7 +105,7 @@ pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>
 ///
 /// # Errors
 /// If the release is invalid, or the node cannot be stopped.
-pub async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<()> {
+pub(crate) async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<()> {
     release.unpack(&dir.programs()).await?;
     if let Some(process) = node::running(dir) {
         process.stop(STOP_GRACE).await?;
@@ -118,7 +118,7 @@ pub async fn upgrade(dir: &NodeDir, release: &Release) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the rotation has not finished within `wait`. The error names the obstacle.
-pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) -> anyhow::Result<bool> {
+pub(crate) async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) -> anyhow::Result<bool> {
     let (nodes, deadline) = (fleet.nodes()?, Instant::now() + wait);
     let changes = mesh_key::read(&fleet.mesh_key())? != *key;
     if changes {
@@ -139,7 +139,12 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
 ///
 /// # Errors
 /// If the node is misconfigured, or does not serve within `wait` (with the end of its log).
-pub async fn start(fleet: &FleetDir, mut spec: NodeSpec, leash: Option<&Path>, wait: Duration) -> anyhow::Result<LocalNode> {
+pub(crate) async fn start(
+    fleet: &FleetDir,
+    mut spec: NodeSpec,
+    leash: Option<&Path>,
+    wait: Duration,
+) -> anyhow::Result<LocalNode> {
     node::causewayd()?;
     if let Some(leash) = leash.filter(|leash| leash::is_free(leash)) {
         anyhow::bail!("--leash {}: no process holds a lock on this file, so the node would exit immediately", leash.display());
@@ -229,7 +234,7 @@ pub(crate) async fn init(
 ///
 /// # Errors
 /// If the node was never started, or rejects the new configuration.
-pub async fn describe_region(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<()> {
+pub(crate) async fn describe_region(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<()> {
     let dir = fleet.node(&spec.name)?;
     prepare::describe_region(&dir, &spec.region)?;
     reload(&dir).await
@@ -251,7 +256,7 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a process cannot be stopped.
-pub async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
+pub(crate) async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
     node::detached(dir).stop().await
 }
 
@@ -259,7 +264,7 @@ pub async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a process cannot be stopped or a file cannot be removed.
-pub async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow::Result<()> {
+pub(crate) async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow::Result<()> {
     let dir = fleet.node(name)?;
     stop(&dir).await?;
     if !remove {
@@ -272,7 +277,7 @@ pub async fn leave(fleet: &FleetDir, name: &str, remove: bool) -> anyhow::Result
 ///
 /// # Errors
 /// If a process cannot be stopped or a file cannot be removed.
-pub async fn clean(fleet: &FleetDir) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn clean(fleet: &FleetDir) -> anyhow::Result<Vec<String>> {
     let nodes = fleet.nodes()?;
     try_join_all(nodes.iter().map(stop)).await?;
     for node in &nodes {
@@ -288,7 +293,7 @@ pub async fn clean(fleet: &FleetDir) -> anyhow::Result<Vec<String>> {
 ///
 /// # Errors
 /// If its specification cannot be read.
-pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
+pub(crate) fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
     let spec = prepare::read_spec(dir)?;
     let process = node::running(dir);
     let ready = NodeReady::read(&dir.ready())?;
@@ -304,7 +309,7 @@ pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
+pub(crate) fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
     Ok(fleet.nodes()?.iter().map(|node| Asked { name: node.name().to_owned(), socket: node.socket() }).collect())
 }
 
@@ -312,7 +317,7 @@ pub fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
 ///
 /// # Errors
 /// If its files cannot be read.
-pub async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
+pub(crate) async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
     status_of(fleet, &health(fleet).await?)
 }
 
@@ -347,7 +352,7 @@ pub(crate) fn status_of(fleet: &FleetDir, health: &Summary) -> anyhow::Result<Lo
 ///
 /// # Errors
 /// See [`host::supervisor::supervise`].
-pub async fn supervise(fleet: &FleetDir, name: &str, leash: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) async fn supervise(fleet: &FleetDir, name: &str, leash: Option<&Path>) -> anyhow::Result<()> {
     let dir = fleet.node(name)?;
     let detached = node::detached(&dir);
     let own = dir.programs().join("causewayd");

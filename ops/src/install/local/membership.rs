@@ -17,7 +17,7 @@ const VOTERS_MAX: usize = 5;
 
 /// Chooses the voters: the first eligible node of each region, in order, up to an odd number of at most 5.
 #[must_use]
-pub fn default_voters(nodes: &[NodeSpec]) -> Vec<String> {
+pub(crate) fn default_voters(nodes: &[NodeSpec]) -> Vec<String> {
     let mut regions = Vec::new();
     let mut voters = Vec::new();
     for node in nodes.iter().filter(|node| node.voter_eligible) {
@@ -35,7 +35,7 @@ pub fn default_voters(nodes: &[NodeSpec]) -> Vec<String> {
 ///
 /// # Errors
 /// If the node has none or the file cannot be written.
-pub async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Result<()> {
+pub(crate) async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Result<()> {
     let mut operator = open(&Target::Socket(socket), QUESTION_TIMEOUT).await?;
     let pem = fleet_ca_pem(&mut operator).await.context("failed to fetch the fleet CA certificate")?;
     write_atomically(&fleet.fleet_ca(), &pem, 0o644)
@@ -66,7 +66,7 @@ impl crate::operate::members::Members {
     ///
     /// # Errors
     /// If the fleet's files cannot be read.
-    pub fn of(fleet: &FleetDir, voters: &[String]) -> anyhow::Result<Self> {
+    pub(crate) fn of(fleet: &FleetDir, voters: &[String]) -> anyhow::Result<Self> {
         let mut members = Self::default();
         for node in fleet.nodes()? {
             // A node that has never served has no ID yet.

@@ -1,10 +1,10 @@
 //! Nodes as `causewayd` processes on this machine, for `causeway local`, `dev` and `demo`.
 
 #[cfg(target_os = "linux")]
-pub mod background;
+pub(crate) mod background;
 pub(crate) mod membership;
 #[cfg(target_os = "linux")]
-pub mod node;
+pub(crate) mod node;
 #[cfg(target_os = "linux")]
-pub mod prepare;
-pub mod spec;
+pub(crate) mod prepare;
+pub(crate) mod spec;

@@ -9,7 +9,7 @@ use crate::base::files::{remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
 use crate::install::host::detached::Detached;
 use crate::install::host::process::{Identity, STOP_GRACE, Stopped, launch};
-pub use crate::install::host::programs::{CAUSEWAYD_VARIABLE, causeway, causewayd, named_causewayd};
+pub(crate) use crate::install::host::programs::{causeway, causewayd, named_causewayd};
 use crate::install::host::{StartError, wait_ready};
 use crate::install::ready::NodeReady;
 
@@ -33,7 +33,7 @@ pub(crate) fn detached(node: &NodeDir) -> Detached {
 ///
 /// # Errors
 /// If the program cannot be started, or a file not written.
-pub fn spawn(program: &Path, node: &NodeDir, spec: &NodeSpec, leash: &Path) -> anyhow::Result<Identity> {
+pub(crate) fn spawn(program: &Path, node: &NodeDir, spec: &NodeSpec, leash: &Path) -> anyhow::Result<Identity> {
     let mut command = detached(node).prepare_start(program, leash)?;
     remove_file(&node.stopped())?;
     command.envs(prober_defaults(node).filter(|(name, _)| std::env::var_os(name).is_none()));
@@ -59,7 +59,7 @@ fn prober_defaults(node: &NodeDir) -> impl Iterator<Item = (&'static str, OsStri
 ///
 /// # Cancel safety
 /// Safe: nothing is consumed.
-pub async fn await_ready(node: &NodeDir, process: &Identity, wait: Duration) -> anyhow::Result<NodeReady> {
+pub(crate) async fn await_ready(node: &NodeDir, process: &Identity, wait: Duration) -> anyhow::Result<NodeReady> {
     let probe = || async { if process.is_alive() { Ok(detached(node).ready_of(process)?) } else { Err(StartError::Exited) } };
     wait_ready(wait, probe).await.map_err(|error| explain(error, node, wait))
 }
@@ -75,13 +75,13 @@ pub(super) fn explain(error: StartError, node: &NodeDir, wait: Duration) -> anyh
 
 /// An error that names the node, what happened, its log and the end of it.
 #[must_use]
-pub fn failed(node: &NodeDir, what: &str) -> anyhow::Error {
+pub(crate) fn failed(node: &NodeDir, what: &str) -> anyhow::Error {
     anyhow::anyhow!("node {} {what}; last lines of {}:\n{}", node.name(), node.log().display(), node.log_tail(LOG_TAIL_LINES))
 }
 
 /// The node's process, if it is running.
 #[must_use]
-pub fn running(node: &NodeDir) -> Option<Identity> {
+pub(crate) fn running(node: &NodeDir) -> Option<Identity> {
     Identity::read(&node.process()).filter(Identity::is_alive)
 }
 
@@ -89,7 +89,7 @@ pub fn running(node: &NodeDir) -> Option<Identity> {
 ///
 /// # Errors
 /// If the node cannot be stopped, or its marker file cannot be written.
-pub async fn stop(node: &NodeDir) -> anyhow::Result<Stopped> {
+pub(crate) async fn stop(node: &NodeDir) -> anyhow::Result<Stopped> {
     mark_stopped(node)?;
     match Identity::read(&node.process()) {
         Some(process) => process.stop(STOP_GRACE).await,
@@ -101,7 +101,7 @@ pub async fn stop(node: &NodeDir) -> anyhow::Result<Stopped> {
 ///
 /// # Errors
 /// If the node cannot be killed, or its marker file cannot be written.
-pub async fn kill(node: &NodeDir) -> anyhow::Result<bool> {
+pub(crate) async fn kill(node: &NodeDir) -> anyhow::Result<bool> {
     mark_stopped(node)?;
     match Identity::read(&node.process()) {
         Some(process) => process.kill().await,

@@ -24,7 +24,7 @@ const CERTIFICATE_DAYS: u32 = 825;
 ///
 /// # Errors
 /// If a file cannot be written. The error names it.
-pub fn fleet(dir: &FleetDir) -> anyhow::Result<()> {
+pub(crate) fn fleet(dir: &FleetDir) -> anyhow::Result<()> {
     fleet_with_key(dir, &MeshKey::generate())
 }
 
@@ -32,7 +32,7 @@ pub fn fleet(dir: &FleetDir) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a file cannot be written. The error names it.
-pub fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
+pub(crate) fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
     make_private_dir(dir.path())?;
     let _lock = FileLock::wait(&dir.lock())?;
     if !dir.mesh_key().exists() {
@@ -54,7 +54,7 @@ pub fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a file cannot be read or written. The error names it.
-pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
+pub(crate) fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
     let node = fleet.node(&spec.name)?;
     plan_node(fleet, &node, spec)?.apply()?;
     Ok(node)
@@ -81,15 +81,6 @@ pub(super) fn plan_node(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> an
     Ok(plan)
 }
 
-/// Writes a node's specification, and the configuration generated from it.
-///
-/// # Errors
-/// If a file cannot be written. The error names it.
-pub fn save(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<()> {
-    write_atomically(&node.config(), &spec.to_config(fleet, node)?, 0o600)?;
-    write_atomically(&node.spec(), &spec_json(spec)?, 0o600)
-}
-
 fn spec_json(spec: &NodeSpec) -> anyhow::Result<String> {
     Ok(format!("{}\n", serde_json::to_string_pretty(spec)?))
 }
@@ -99,7 +90,7 @@ fn spec_json(spec: &NodeSpec) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// If a file cannot be read or written. The error names it.
-pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()> {
+pub(crate) fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()> {
     let mut spec = read_spec(node)?;
     (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
     let path = node.config();
@@ -114,7 +105,7 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
 ///
 /// # Errors
 /// If the file is unreadable or invalid. The error names it.
-pub fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
+pub(crate) fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
     let path = node.spec();
     let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     NodeSpec::parse_kept(&text).with_context(|| path.display().to_string())
@@ -124,7 +115,7 @@ pub fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
 ///
 /// # Errors
 /// If a file cannot be read or written. The error names it.
-pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Result<()> {
+pub(crate) fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Result<()> {
     let mut spec = read_spec(node)?;
     let before = spec.clone();
     spec.pin_ports(ready)?;
@@ -140,7 +131,7 @@ pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Resul
 ///
 /// # Errors
 /// If a file cannot be removed. The error names it.
-pub fn remove_node(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<()> {
+pub(crate) fn remove_node(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<()> {
     // Hold the lock, so that no other command sees a half-deleted node directory.
     let lock = match FileLock::wait(&fleet.lock()) {
         Err(_) if !fleet.path().exists() => return Ok(()),
@@ -169,7 +160,7 @@ fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a file cannot be removed. The error names it.
-pub fn remove_fleet(dir: &FleetDir) -> anyhow::Result<()> {
+pub(crate) fn remove_fleet(dir: &FleetDir) -> anyhow::Result<()> {
     for file in dir.own_files() {
         remove_file(&file)?;
     }

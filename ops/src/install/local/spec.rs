@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
-use causeway_rpc::wire::v1::Region;
+use causeway_rpc::v1::Region;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -14,7 +14,7 @@ use crate::install::config::{Config, key};
 
 /// A region as a node's configuration names it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RegionSpec {
+pub(crate) struct RegionSpec {
     /// Number in the DERP map.
     pub id: u64,
     /// Short name, such as `fra`.
@@ -40,7 +40,7 @@ impl RegionSpec {
 /// The ports of a node. With 0, the kernel chooses a port at the first start, and later starts reuse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ports {
+pub(crate) struct Ports {
     /// DERP over TLS.
     #[serde(alias = "https")]
     pub derp: u16,
@@ -75,7 +75,7 @@ impl Ports {
 
 /// The full specification of a local node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct NodeSpec {
+pub(crate) struct NodeSpec {
     /// Unique in the fleet; a DNS label.
     pub name: String,
     /// Its region.
@@ -114,7 +114,7 @@ const fn default_true() -> bool {
 }
 
 /// DNS suffix of nodes on this machine: a name that never exists outside tests (RFC 6761).
-pub const TEST_DOMAIN: &str = "causeway.test";
+pub(crate) const TEST_DOMAIN: &str = "causeway.test";
 
 /// The configuration key of a listener's address.
 fn field_of(listener: &str) -> String {
@@ -141,7 +141,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If the specification is invalid. The error names the field and the expected value.
-    pub fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut unknown = None;
         let mut json = serde_json::Deserializer::from_str(text);
         let spec = serde_ignored::deserialize(&mut json, |path| {
@@ -161,7 +161,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If the specification is invalid. The error names the field and the expected value.
-    pub fn parse_kept(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse_kept(text: &str) -> anyhow::Result<Self> {
         let mut spec: Self = serde_json::from_str(text).context("invalid JSON")?;
         spec.complete()?;
         Ok(spec)
@@ -171,7 +171,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If the specification is invalid. The error names the field and the expected value.
-    pub fn complete(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn complete(&mut self) -> anyhow::Result<()> {
         check_node_name(&self.name).context("name")?;
         if self.region.code.is_empty() {
             bail!("region.code: is empty; use a short name such as fra");
@@ -198,7 +198,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If it cannot be rendered.
-    pub fn to_config(&self, fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<String> {
+    pub(crate) fn to_config(&self, fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<String> {
         ensure!(node.path().to_str().is_some(), "failed to encode the configuration: path contains invalid UTF-8 characters");
         let mut config = Config::default();
         config.set(key::NAME, &self.name);
@@ -246,7 +246,7 @@ impl NodeSpec {
     /// The configuration overrides, of which later ones win: the known ports, then `set`, then the ports that the kernel chose at
     /// an earlier start where `set` left them open.
     #[must_use]
-    pub fn overrides(&self) -> Vec<String> {
+    pub(crate) fn overrides(&self) -> Vec<String> {
         let mut ports = self.ports;
         let known = ports.by_listener().filter(|(_, port)| **port != 0);
         let known = known.map(|(name, port)| (field_of(name), SocketAddr::new(self.bind, *port)));
@@ -276,7 +276,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If the node names an address without a port.
-    pub fn pin_ports(&mut self, ready: &crate::install::ready::NodeReady) -> anyhow::Result<()> {
+    pub(crate) fn pin_ports(&mut self, ready: &crate::install::ready::NodeReady) -> anyhow::Result<()> {
         let mut told: BTreeMap<_, _> =
             ready.listeners.by_name.iter().map(|(name, address)| (name.as_str(), host_and_port(address))).collect();
         for (name, port) in self.ports.by_listener() {
@@ -295,7 +295,7 @@ impl NodeSpec {
 mod tests {
     use std::path::Path;
 
-    use causeway_rpc::wire::v1;
+    use causeway_rpc::v1;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::future::{join_all, try_join_all};
 use serde::Serialize;
 use serde_json::Value;
@@ -27,7 +27,7 @@ use crate::publish::headscale::for_headscale;
 
 /// The machines of a fleet, with open SSH tunnels to their nodes.
 #[derive(Debug)]
-pub struct Fleet<'a> {
+pub(crate) struct Fleet<'a> {
     pub(super) machines: &'a [Machine],
     /// The name and forwarded operator socket of each node.
     pub asked: Vec<Asked>,
@@ -36,7 +36,7 @@ pub struct Fleet<'a> {
 
 /// The fleet's status: the JSON output of `machine status`.
 #[derive(Debug, Clone, Serialize)]
-pub struct Status {
+pub(crate) struct Status {
     /// Whether the fleet has no problems.
     pub healthy: bool,
     /// One sentence for each problem.
@@ -58,7 +58,7 @@ impl<'a> Fleet<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`], naming a machine that does not answer.
-    pub async fn reach(machines: &'a [Machine]) -> Result<Self, Failure> {
+    pub(crate) async fn reach(machines: &'a [Machine]) -> Result<Self, Failure> {
         let tunnels = try_join_all(machines.iter().map(async |machine| Ssh::to(machine).await?.operator().await)).await?;
         let asked = machines.iter().zip(&tunnels);
         let asked = asked.map(|(machine, tunnel)| Asked { name: machine.name.clone(), socket: tunnel.socket.clone() }).collect();
@@ -81,7 +81,7 @@ impl<'a> Fleet<'a> {
     ///
     /// # Errors
     /// If a node does not answer.
-    pub async fn members(&self, voters: &[String]) -> Result<Members, Failure> {
+    pub(crate) async fn members(&self, voters: &[String]) -> Result<Members, Failure> {
         let mut members = Members::default();
         for (node, mut operator) in self.asked.iter().zip(self.operators().await?) {
             let status = operator.node_status().await?;
@@ -92,11 +92,6 @@ impl<'a> Fleet<'a> {
             }
         }
         Ok(members)
-    }
-
-    /// The fleet's current status.
-    pub async fn status(&self) -> Status {
-        self.status_of(&Summary::of_all(&self.asked).await).await
     }
 
     pub(crate) async fn status_of(&self, health: &Summary) -> Status {
@@ -123,7 +118,7 @@ impl<'a> Fleet<'a> {
     ///
     /// # Errors
     /// If the rotation has not finished within `wait`. The error names the obstacle.
-    pub async fn change_mesh_key(&self, file: &Path, wait: Duration) -> Result<bool, Failure> {
+    pub(crate) async fn change_mesh_key(&self, file: &Path, wait: Duration) -> Result<bool, Failure> {
         let deadline = Instant::now() + wait;
         let key = mesh_key::read(file)?.expose_hex();
         let tell = async |wanted: &Wanted| {

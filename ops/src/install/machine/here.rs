@@ -16,7 +16,7 @@ use crate::install::host::service::{Service, succeed};
 use crate::install::host::{Host, StartError};
 use crate::install::link::files::has_link;
 use crate::install::paths::{BIRTH, ENROLLED_MESH_KEY};
-pub use crate::install::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
+pub(crate) use crate::install::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
 use crate::install::plan::{Plan, Writing};
 use crate::operate::mesh_key;
 
@@ -32,7 +32,7 @@ fn is_enrolled() -> bool {
 ///
 /// # Errors
 /// If the first boot has not finished.
-pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
+pub(crate) fn vouch(name: &str) -> anyhow::Result<Voucher> {
     ensure!(Path::new(CONFIG).exists(), "the machine has not finished its first boot");
     let born = input::read_string(BIRTH).context(BIRTH)?;
     ensure!(birth_owner(&born) == Some(name), "this machine is {}", born.trim());
@@ -46,7 +46,7 @@ pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
 ///
 /// # Errors
 /// If the configuration is invalid, or the node does not start. The error then has the end of its log.
-pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
+pub(crate) async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
     let key_file = if is_enrolled() { ENROLLED_MESH_KEY } else { MESH_KEY };
@@ -117,7 +117,7 @@ fn has_moved(config: &str) -> bool {
 ///
 /// # Errors
 /// If the node does not serve within `wait`. The error has the end of its log.
-pub async fn restart(wait: Duration) -> anyhow::Result<()> {
+pub(crate) async fn restart(wait: Duration) -> anyhow::Result<()> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
     explain(Host::system(service).restart(wait).await, service, wait).await
@@ -137,7 +137,7 @@ async fn explain(started: Result<(), StartError>, service: Service, wait: Durati
 ///
 /// # Errors
 /// If a file cannot be removed. The error names it.
-pub async fn remove() -> anyhow::Result<()> {
+pub(crate) async fn remove() -> anyhow::Result<()> {
     let _lock = FileLock::wait(Path::new(LOCK))?;
     let service = Service::here();
     service.stop().await?;

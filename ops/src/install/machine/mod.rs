@@ -1,15 +1,15 @@
 //! Nodes on machines that are reached by SSH: `causeway machine`, which Terraform calls. Only `here` runs on the machine itself.
 
 pub(crate) mod apply;
-pub mod fleet;
+pub(crate) mod fleet;
 #[cfg(target_os = "linux")]
-pub mod here;
+pub(crate) mod here;
 pub(crate) mod remote;
 pub(crate) mod removal;
-pub mod spec;
-pub mod ssh;
+pub(crate) mod spec;
+pub(crate) mod ssh;
 pub(crate) mod staging;
-pub mod voucher;
+pub(crate) mod voucher;
 
 /// Whether Terraform has installed or adopted the node on this machine.
 pub(crate) fn is_managed_by_terraform() -> bool {

@@ -19,7 +19,7 @@ const HEADSCALE: &str = "headscale";
 /// A machine and how to reach it. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Machine {
+pub(crate) struct Machine {
     /// The name of its node.
     pub name: String,
     /// How it is reached.
@@ -29,7 +29,7 @@ pub struct Machine {
 /// How a machine is reached by SSH.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Access {
+pub(crate) struct Access {
     /// Name or address.
     pub host: String,
     /// Its SSH port.
@@ -48,7 +48,7 @@ pub struct Access {
 /// How a machine's SSH host key is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "ssh.host_key must be a public key, or have the fields kept_in and mesh_key_file")]
-pub enum HostKey {
+pub(crate) enum HostKey {
     /// The key itself, as in the machine's `/etc/ssh/ssh_host_ed25519_key.pub`.
     Given(String),
     /// A key that the machine generates at its first boot, and proves with its nonce or the mesh key.
@@ -71,7 +71,7 @@ fn default_user() -> String {
 /// The node that a machine should run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NodeWanted {
+pub(crate) struct NodeWanted {
     /// The node's generation. Changing it replaces the node, and deletes the data of the previous one.
     pub generation: u64,
     /// The release to install at first. Defaults to the one that the machine's first boot has installed.
@@ -89,7 +89,7 @@ pub struct NodeWanted {
 
 /// The desired state that is sent to the machine. It contains the mesh key, so it travels over standard input.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     /// The node's name and generation, from which the machine knows whether it already runs that node. If absent, the
     /// current node stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,7 +112,7 @@ pub struct Wanted {
 
 /// The machine's answer once it has reached the desired state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settled {
+pub(crate) struct Settled {
     /// Whether the machine has a next mesh key, because a rotation is in progress.
     pub has_next_mesh_key: bool,
 }
@@ -127,7 +127,7 @@ impl std::fmt::Debug for Wanted {
 ///
 /// # Errors
 /// [`Failure::Usage`], naming flag and field.
-pub fn parse<T: DeserializeOwned>(flag: &str, text: &str) -> Result<T, Failure> {
+pub(crate) fn parse<T: DeserializeOwned>(flag: &str, text: &str) -> Result<T, Failure> {
     serde_json::from_str(text).map_err(|error| Failure::Usage(format!("{flag}: {error}")))
 }
 
@@ -161,7 +161,7 @@ impl Machine {
     ///
     /// # Errors
     /// If a field is invalid. The error names it and the expected value.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         check_node_name(&self.name).context("name")?;
         let HostKey::Given(key) = &self.ssh.host_key else { return Ok(()) };
         let words: Vec<&str> = key.split_whitespace().collect();
@@ -193,7 +193,7 @@ impl NodeWanted {
     ///
     /// # Errors
     /// If the configuration is not a table, or sets these paths itself.
-    pub fn config_toml(&self) -> anyhow::Result<String> {
+    pub(crate) fn config_toml(&self) -> anyhow::Result<String> {
         let Value::Object(sections) = without_null(self.config.clone()) else {
             bail!("config: expected the sections of a configuration file, such as {{ region = {{ id = 901 }} }}");
         };

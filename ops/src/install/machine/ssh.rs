@@ -87,7 +87,7 @@ enum Input<'a> {
 
 /// An SSH connection to one machine.
 #[derive(Debug)]
-pub struct Ssh<'a> {
+pub(crate) struct Ssh<'a> {
     /// `None` for a destination that the user has typed.
     machine: Option<&'a Machine>,
     /// The machine's name in messages.
@@ -103,7 +103,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// If the machine's description is invalid. For a machine that proves its own host key, also as [`Self::to_newborn`].
-    pub async fn to(machine: &'a Machine) -> Result<Self, Failure> {
+    pub(crate) async fn to(machine: &'a Machine) -> Result<Self, Failure> {
         Self::open(machine, None).await
     }
 
@@ -112,7 +112,7 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// [`Failure::Unreachable`] while the machine does not answer or is still booting. [`Failure::Failed`] if another host
     /// answers.
-    pub async fn to_newborn(machine: &'a Machine, nonce: &Nonce) -> Result<Self, Failure> {
+    pub(crate) async fn to_newborn(machine: &'a Machine, nonce: &Nonce) -> Result<Self, Failure> {
         Self::open(machine, Some(nonce)).await
     }
 
@@ -255,7 +255,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer, otherwise the command's error.
-    pub async fn causeway(&self, arguments: &[&str]) -> Result<Option<String>, Failure> {
+    pub(crate) async fn causeway(&self, arguments: &[&str]) -> Result<Option<String>, Failure> {
         self.run(&[&["/usr/bin/causeway"], arguments].concat(), Input::Nothing).await
     }
 
@@ -263,7 +263,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// As [`Self::causeway`].
-    pub async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
+    pub(crate) async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
         let text = serde_json::to_string(wanted).context("failed to encode the machine specification")?;
         let done = self.run(&["/usr/bin/causeway", "machine", "here", "settle"], Input::Text(&text)).await?;
         let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.name);
@@ -294,7 +294,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// As [`Self::causeway`].
-    pub async fn installed(&self) -> Result<String, Failure> {
+    pub(crate) async fn installed(&self) -> Result<String, Failure> {
         let said = self.run(&["/usr/bin/causewayd", "--version"], Input::Nothing).await?.unwrap_or_default();
         Ok(said.trim().trim_start_matches("causewayd ").to_owned())
     }
@@ -303,7 +303,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// As [`Self::causeway`], and if the file is not a release or does not match its digest.
-    pub async fn install(&self, release: &Release) -> Result<(), Failure> {
+    pub(crate) async fn install(&self, release: &Release) -> Result<(), Failure> {
         self.install_into(release, "/usr/bin", None).await
     }
 
@@ -336,7 +336,7 @@ impl<'a> Ssh<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer.
-    pub async fn operator(self) -> Result<Tunnel, Failure> {
+    pub(crate) async fn operator(self) -> Result<Tunnel, Failure> {
         record_forwarding(&self.local_socket(), self.destination());
         let bridge = self.bridge(Some(Path::new(DEFAULT_SOCKET))).await?.map(|bridge| bridge.task);
         let forwarding = if bridge.is_some() { None } else { Some(self.forward(None).await?) };
@@ -422,7 +422,7 @@ impl<'a> Ssh<'a> {
 
 /// An SSH tunnel to the operator socket of another machine.
 #[derive(Debug)]
-pub struct Tunnel {
+pub(crate) struct Tunnel {
     /// The local end of the tunnel.
     pub socket: PathBuf,
     _bridge: Option<AbortOnDropHandle<()>>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A host key with its proof. It contains no secrets.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Voucher {
+pub(crate) struct Voucher {
     host_key: String,
     proof: [u8; 32],
 }
@@ -14,14 +14,14 @@ pub struct Voucher {
 impl Voucher {
     /// Creates the voucher for the key in `public`, the text of a `.pub` file.
     #[must_use]
-    pub fn new(secret: &[u8; 32], name: &str, public: &str) -> Self {
+    pub(crate) fn new(secret: &[u8; 32], name: &str, public: &str) -> Self {
         let host_key = one_line(public);
         Self { proof: Proof::of_host_key(secret, name, &host_key).0, host_key }
     }
 
     /// The host key, if the proof is valid for the machine `name` under one of `secrets`.
     #[must_use]
-    pub fn proven<'a>(&self, name: &str, mut secrets: impl Iterator<Item = &'a [u8; 32]>) -> Option<String> {
+    pub(crate) fn proven<'a>(&self, name: &str, mut secrets: impl Iterator<Item = &'a [u8; 32]>) -> Option<String> {
         let host_key = one_line(&self.host_key);
         secrets.any(|secret| Proof::of_host_key(secret, name, &host_key) == Proof(self.proof)).then_some(host_key)
     }

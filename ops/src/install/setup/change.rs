@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use causeway_client::probe::{PORT_CHANGE_LOCK_FILE, reverse_proxy};
 use causeway_proto::checks::Code;
-use causeway_rpc::wire::v1::NodeStatus;
+use causeway_rpc::v1::NodeStatus;
 use serde::Serialize;
 use similar::TextDiff;
 use tokio_util::sync::CancellationToken;

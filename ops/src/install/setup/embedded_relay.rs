@@ -6,7 +6,7 @@
 use causeway_client::probe::reverse_proxy::{self, Outcome};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::derp::upgrade::DERP_PATH;
-use causeway_rpc::wire::v1::RelayEndpoint;
+use causeway_rpc::v1::RelayEndpoint;
 use futures::future::join_all;
 
 use super::options::{PublicPorts, STUN_PORT};

@@ -12,7 +12,7 @@ use causeway_proto::enrolment::TOKEN_PATH;
 use causeway_proto::text::{abridged, one_line};
 use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
-use causeway_rpc::wire::v1::RelayEndpoint;
+use causeway_rpc::v1::RelayEndpoint;
 use futures::future::join_all;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;

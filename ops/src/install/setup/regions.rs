@@ -1,6 +1,6 @@
 //! Well-known region codes: those of cities, their airports and hosting providers' sites.
 
-use causeway_rpc::wire::v1::Region;
+use causeway_rpc::v1::Region;
 
 use crate::client::person::host_name;
 

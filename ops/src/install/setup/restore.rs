@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use causeway_proto::key::MeshKey;
 use causeway_proto::network::DEFAULT_NETWORK;
-use causeway_rpc::wire::v1::NodeRecord;
+use causeway_rpc::v1::NodeRecord;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 

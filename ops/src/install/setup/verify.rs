@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use causeway_client::probe::{self, Check};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
-use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
+use causeway_rpc::v1::{GetDerpMapRequest, Proof, RelayEndpoint, Verdict};
 use serde::Serialize;
 use tokio::time::Instant;
 

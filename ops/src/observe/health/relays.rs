@@ -2,8 +2,8 @@
 
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
+use causeway_rpc::v1::{Availability, NodeSummary, Proof, Verdict};
 use causeway_rpc::wire::monitor::{Finding, NodeStats};
-use causeway_rpc::wire::v1::{Availability, NodeSummary, Proof, Verdict};
 use serde::Serialize;
 
 use super::causes;
@@ -80,7 +80,7 @@ pub(crate) fn displacement_notes(relays: &[Relay]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::wire::v1::{NodeRecord, Region, RelayEndpoint};
+    use causeway_rpc::v1::{NodeRecord, Region, RelayEndpoint};
 
     use super::*;
 

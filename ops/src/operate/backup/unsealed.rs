@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use causeway_rpc::policy::{CERTIFICATE_ITEM, LINKS_ITEM, POLICY_ITEM, SETUP_ITEM, SETUP_VERSION};
+use causeway_rpc::v1::NodeRecord;
 use causeway_rpc::wire::backup::{Item, Setup};
-use causeway_rpc::wire::v1::NodeRecord;
 use prost::Message;
 use x509_parser::extensions::GeneralName;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::future::join_all;
 use tokio::time::Instant;
 

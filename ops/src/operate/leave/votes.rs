@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use crate::base::failure::Failure;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use causeway_proto::checks::{Code, Severity, Subject};
+use causeway_rpc::v1::{self, Proof, Verdict};
 use causeway_rpc::wire::monitor::Finding;
-use causeway_rpc::wire::v1::{self, Proof, Verdict};
 use semver::Version;
 
 use super::order::{Next, runs};

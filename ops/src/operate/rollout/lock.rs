@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::wire::v1;
-use causeway_rpc::wire::v1::maintenance_options::Action;
+use causeway_rpc::v1;
+use causeway_rpc::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use causeway_rpc::v1::RelayEndpoint;
 use causeway_rpc::wire::tokens::{NetworkClients, RelayFacts};
-use causeway_rpc::wire::v1::RelayEndpoint;
 use proptest::prelude::*;
 
 use super::*;

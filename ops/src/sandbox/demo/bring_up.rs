@@ -37,7 +37,7 @@ pub(crate) fn node_names() -> impl Iterator<Item = String> {
 
 /// The demo's fleet. Stop it with [`DemoFleet::down`].
 #[derive(Debug)]
-pub enum DemoFleet {
+pub(crate) enum DemoFleet {
     /// A fleet started as by `causeway dev`.
     Dev(DevFleet),
     /// A fleet created by Terraform.
@@ -106,7 +106,7 @@ impl DemoFleet {
     ///
     /// # Errors
     /// If a node or the fleet does not start. The error names it.
-    pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
+    pub(crate) async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         match self {
             Self::Dev(fleet) => fleet.bring_up().await,
             Self::Terraform(fleet) => fleet.bring_up().await,
@@ -117,7 +117,7 @@ impl DemoFleet {
     ///
     /// # Errors
     /// If the node cannot be killed.
-    pub async fn crash(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn crash(&self, name: &str) -> anyhow::Result<()> {
         match self {
             Self::Dev(fleet) => node::kill(&fleet.dir().node(name)?).await.map(drop),
             Self::Terraform(fleet) => fleet.crash(&fleet.dir.node(name)?).await,
@@ -139,7 +139,7 @@ impl DemoFleet {
     ///
     /// # Errors
     /// If a process cannot be stopped or a file cannot be removed.
-    pub async fn down(self) -> anyhow::Result<()> {
+    pub(crate) async fn down(self) -> anyhow::Result<()> {
         match self {
             Self::Dev(fleet) => fleet.down().await,
             Self::Terraform(fleet) => fleet.down().await,
@@ -149,7 +149,7 @@ impl DemoFleet {
 
 /// A fleet made by `terraform apply` in a temporary directory.
 #[derive(Debug)]
-pub struct TerraformFleet {
+pub(crate) struct TerraformFleet {
     /// The directory that holds the Terraform working copy, the lock file and the fleet.
     base: PathBuf,
     dir: FleetDir,

@@ -30,7 +30,7 @@ struct Arrival {
 
 /// One client.
 #[derive(Debug)]
-pub struct Guest {
+pub(crate) struct Guest {
     /// Code of its region.
     pub region: String,
     /// Its key.
@@ -51,7 +51,7 @@ struct Place {
 
 /// All clients, one per region. They disconnect when this is dropped.
 #[derive(Debug)]
-pub struct Guests {
+pub(crate) struct Guests {
     /// The clients, one for each region, in the order of the map.
     pub all: Vec<Guest>,
     cancel: CancellationToken,
@@ -67,7 +67,7 @@ impl Drop for Guests {
 ///
 /// # Errors
 /// If the map cannot be fetched, or a region has no node that answers.
-pub async fn arrive(derpmap_url: &str, ca_file: &Path) -> anyhow::Result<(Arc<DerpMap>, Guests)> {
+pub(crate) async fn arrive(derpmap_url: &str, ca_file: &Path) -> anyhow::Result<(Arc<DerpMap>, Guests)> {
     let trust = Trust::ca_file(ca_file)?;
     let map = Arc::new(load_map(derpmap_url, Some(&trust)).await?);
     let guests = connect_to_each_region(&map, &trust).await?;
@@ -107,7 +107,7 @@ impl Guest {
 
     /// DERP key of the node the client is connected to.
     #[must_use]
-    pub fn node(&self) -> Option<NodePublic> {
+    pub(crate) fn node(&self) -> Option<NodePublic> {
         self.place.borrow().node
     }
 
@@ -115,7 +115,7 @@ impl Guest {
     ///
     /// # Errors
     /// If that takes too long.
-    pub async fn connected_elsewhere(&mut self, before: Option<NodePublic>) -> anyhow::Result<NodePublic> {
+    pub(crate) async fn connected_elsewhere(&mut self, before: Option<NodePublic>) -> anyhow::Result<NodePublic> {
         let elsewhere = self.place.wait_for(|place| place.node.is_some() && place.node != before);
         if let Ok(Ok(place)) = timeout(CONNECT_WAIT, elsewhere).await {
             return place.node.context("the client is not connected to a node");
@@ -133,7 +133,7 @@ impl Guest {
     ///
     /// # Errors
     /// If it cannot be sent.
-    pub async fn send(&self, dst: &mut Self, number: u64) -> anyhow::Result<Option<Duration>> {
+    pub(crate) async fn send(&self, dst: &mut Self, number: u64) -> anyhow::Result<Option<Duration>> {
         let sent = Instant::now();
         self.handle.send(&dst.key, &number.to_be_bytes()).await?;
         let arrived = async {

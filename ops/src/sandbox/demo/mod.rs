@@ -1,9 +1,9 @@
 //! The demo. [`bring_up`] starts a fleet with Terraform or as `causeway dev` does, and [`tour`] demonstrates it with the real
 //! DERP clients in [`guests`].
 
-pub mod bring_up;
-pub mod guests;
+pub(crate) mod bring_up;
+pub(crate) mod guests;
 pub(crate) mod mesh_proxy;
-pub mod terraform;
-pub mod tour;
+pub(crate) mod terraform;
+pub(crate) mod tour;
 mod traffic;

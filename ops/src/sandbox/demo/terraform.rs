@@ -21,7 +21,7 @@ const NOT_COPIED: [&str; 3] = [".terraform", ".fleet", "terraform.tfstate"];
 
 /// `terraform` or `tofu`, whichever is on the PATH.
 #[must_use]
-pub fn program() -> Option<PathBuf> {
+pub(crate) fn program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let found = |name: &str| std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file());
     found("terraform").or_else(|| found("tofu"))
@@ -29,7 +29,7 @@ pub fn program() -> Option<PathBuf> {
 
 /// The repository's `terraform` folder: in or above the current directory, or above this program.
 #[must_use]
-pub fn source() -> Option<PathBuf> {
+pub(crate) fn source() -> Option<PathBuf> {
     let starts = [std::env::current_dir().ok(), std::env::current_exe().ok()];
     let above =
         |start: PathBuf| start.ancestors().map(|dir| dir.join("terraform")).find(|dir| dir.join(ROOT).join("main.tf").is_file());
@@ -38,7 +38,7 @@ pub fn source() -> Option<PathBuf> {
 
 /// A working copy of the fleet's code, and what it is applied with.
 #[derive(Debug)]
-pub struct Terraform {
+pub(crate) struct Terraform {
     program: PathBuf,
     root: PathBuf,
     log: PathBuf,
@@ -53,7 +53,7 @@ impl Terraform {
     ///
     /// # Errors
     /// If a file cannot be copied. The error names it.
-    pub fn prepare(
+    pub(crate) fn prepare(
         program: PathBuf,
         source: &Path,
         dir: &Path,
@@ -85,7 +85,7 @@ impl Terraform {
     ///
     /// # Cancel safety
     /// If the future is dropped, Terraform keeps running. [`Terraform::interrupt`] stops it.
-    pub async fn apply(&mut self, progress: Progress) -> anyhow::Result<()> {
+    pub(crate) async fn apply(&mut self, progress: Progress) -> anyhow::Result<()> {
         self.run(&["init"], false).await?;
         progress.say(&format!("{} apply in a copy of terraform/{ROOT}", self.name()));
         self.begun = true;
@@ -96,7 +96,7 @@ impl Terraform {
     ///
     /// # Errors
     /// If Terraform fails. The error has the end of its output.
-    pub async fn destroy(&mut self, progress: Progress) -> anyhow::Result<()> {
+    pub(crate) async fn destroy(&mut self, progress: Progress) -> anyhow::Result<()> {
         if !self.begun {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Terraform {
     ///
     /// # Errors
     /// If the process cannot be stopped.
-    pub async fn interrupt(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn interrupt(&mut self) -> anyhow::Result<()> {
         match self.running.take() {
             Some(process) => process.stop(STOP_GRACE).await.map(drop),
             None => Ok(()),

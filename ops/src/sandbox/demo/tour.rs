@@ -5,7 +5,7 @@ mod detour;
 use std::time::Duration;
 
 use causeway_proto::time::whole_us;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::mesh_proxy::MeshProxy;
@@ -44,17 +44,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the tour. With `hold`, it then serves the console and relays traffic until the future is dropped.
-///
-/// # Errors
-/// If the fleet does not do what the demo shows.
-pub async fn run(fleet: &DemoFleet, ready: &FleetReady, hold: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    run_with_proxy(fleet, None, ready, hold, output).await
-}
-
-/// Like [`run`]. If the nodes connect to each other through `proxy`, the tour also cuts a mesh link.
-pub(crate) async fn run_with_proxy(
+/// The nodes connect to each other through `proxy`, so that the tour can cut a mesh link.
+pub(crate) async fn run(
     fleet: &DemoFleet,
-    proxy: Option<&MeshProxy>,
+    proxy: &MeshProxy,
     ready: &FleetReady,
     hold: bool,
     output: &mut Output<'_>,
@@ -63,9 +56,7 @@ pub(crate) async fn run_with_proxy(
     let mut guests = tour.connect().await?;
     tour.send_across(&mut guests).await?;
     tour.ask_presence(&guests).await?;
-    if let Some(proxy) = proxy {
-        tour.cut_a_link(proxy, &mut guests).await?;
-    }
+    tour.cut_a_link(proxy, &mut guests).await?;
     let victim = tour.lose_a_node(fleet, &mut guests).await?;
     tour.recover(fleet, &victim).await?;
     if hold { tour.serve_console(guests).await } else { Ok(()) }

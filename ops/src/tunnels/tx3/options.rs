@@ -62,7 +62,7 @@ pub(crate) struct ConnectArgs {
 
 /// A TCP service to expose.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Service {
+pub(crate) struct Service {
     /// The service's name, or empty if it has none.
     pub name: String,
     /// `HOST:PORT`.

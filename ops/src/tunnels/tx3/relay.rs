@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use causeway_client::tx3::Address;
-use causeway_rpc::wire::v1::{ListNodesRequest, NodeRecord, NodeSummary};
+use causeway_rpc::v1::{ListNodesRequest, NodeRecord, NodeSummary};
 
 use crate::base::failure::Failure;
 use crate::client::connection::Settings;
@@ -54,7 +54,7 @@ fn with_others<'a>(own: Address, own_region: u64, others: impl Iterator<Item = &
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::wire::v1::Region;
+    use causeway_rpc::v1::Region;
 
     use super::*;
 

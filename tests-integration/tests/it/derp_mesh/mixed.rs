@@ -8,7 +8,7 @@ use causeway_client::{ClientBuilder, Connection, Endpoint, Event};
 use causeway_proto::derp::frame::{PeerGoneReason, PresentFlags};
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::packet::{DISCO_LEN_MIN, DISCO_MAGIC};
-use causeway_rpc::wire::v1::ClaimKind;
+use causeway_rpc::v1::ClaimKind;
 use causeway_test_support::fixture;
 use causeway_tests_integration::client::{TestClient, exchange_in_order};
 use causeway_tests_integration::cluster::{Cluster, wait_for};

@@ -7,7 +7,7 @@ use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::{NodePrivate, NodePublic};
-use causeway_rpc::wire::v1::WatchPresenceRequest;
+use causeway_rpc::v1::WatchPresenceRequest;
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;

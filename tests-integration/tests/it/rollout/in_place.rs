@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use causeway_rpc::wire::v1::GetClusterStatusRequest;
+use causeway_rpc::v1::GetClusterStatusRequest;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use tokio::io::{AsyncBufReadExt as _, BufReader};

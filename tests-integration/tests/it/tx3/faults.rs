@@ -2,7 +2,7 @@
 //! target.
 
 use causeway_client::tx3::{CertDigest, Event, Identity, Peer, Stream};
-use causeway_rpc::wire::v1::GetRaftStatusRequest;
+use causeway_rpc::v1::GetRaftStatusRequest;
 use causeway_tests_integration::cluster::wait_for;
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
 use causeway_rpc::wire::monitor::Event;
-use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
 use super::guests::Guests;

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use causeway_rpc::reason::Reason;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 #[derive(Debug)]
 pub(super) struct Ownership {

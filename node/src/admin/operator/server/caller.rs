@@ -12,7 +12,7 @@ const CLAIM_LEN_MAX: usize = 80;
 
 /// The sender of a request, which is stored in the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// The caller's role.
     pub role: Role,
     /// Whether the caller uses the Unix socket.
@@ -24,7 +24,7 @@ pub struct Caller {
 impl Caller {
     /// The sender of `request`. An unknown sender is a viewer.
     #[must_use]
-    pub fn of<T>(request: &tonic::Request<T>) -> Self {
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
         let unknown = || Self { role: Role::Viewer, local: false, who: "unknown".into() };
         request.extensions().get::<Self>().cloned().unwrap_or_else(unknown)
     }

@@ -29,7 +29,7 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Handles the connections of the operator TCP listener.
 #[derive(Clone, Debug)]
-pub struct OperatorPort {
+pub(crate) struct OperatorPort {
     /// The gRPC server that receives the authenticated connections.
     pub server: Arc<OperatorServer>,
     /// The node's own certificate.
@@ -44,7 +44,7 @@ pub struct OperatorPort {
 
 impl OperatorPort {
     /// Runs the TLS handshake of an accepted socket in a new task, and then passes the connection to the gRPC server.
-    pub fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
+    pub(crate) fn take(&self, socket: std::net::TcpStream, remote: SocketAddr) {
         let Ok(socket) = adopt(&self.runtime, socket) else {
             return self.server.metrics.refused(LABEL, RefusalReason::Reactor);
         };

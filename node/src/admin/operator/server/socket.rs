@@ -21,7 +21,7 @@ const SOCKET_PATH_LEN_MAX: usize = 107;
 
 /// The operator socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum SocketError {
+pub(crate) enum SocketError {
     /// The path is too long for a Unix socket.
     #[error("operator.socket: {} is longer than {SOCKET_PATH_LEN_MAX} bytes: choose a shorter path", .0.display())]
     PathTooLong(PathBuf),
@@ -43,7 +43,7 @@ pub enum SocketError {
 
 /// The bound operator socket; removed on drop.
 #[derive(Debug)]
-pub struct OperatorSocket {
+pub(crate) struct OperatorSocket {
     listener: UnixListener,
     path: PathBuf,
 }
@@ -53,7 +53,7 @@ impl OperatorSocket {
     ///
     /// # Errors
     /// [`SocketError`].
-    pub fn bind(path: &Path) -> Result<Self, SocketError> {
+    pub(crate) fn bind(path: &Path) -> Result<Self, SocketError> {
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         Self::check(path)?;
         clear_stale(path)?;
@@ -75,7 +75,7 @@ impl OperatorSocket {
     ///
     /// # Errors
     /// [`SocketError`].
-    pub fn check(path: &Path) -> Result<(), SocketError> {
+    pub(crate) fn check(path: &Path) -> Result<(), SocketError> {
         if path.as_os_str().len() > SOCKET_PATH_LEN_MAX {
             return Err(SocketError::PathTooLong(path.to_owned()));
         }
@@ -86,7 +86,7 @@ impl OperatorSocket {
     }
 
     /// Hands connections to the server until cancelled.
-    pub async fn run(self, server: Arc<OperatorServer>, cancel: CancellationToken) {
+    pub(crate) async fn run(self, server: Arc<OperatorServer>, cancel: CancellationToken) {
         loop {
             let accepted = tokio::select! {
                 () = cancel.cancelled() => return,

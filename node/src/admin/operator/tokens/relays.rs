@@ -5,8 +5,8 @@ use std::time::Duration;
 use causeway_proto::checks::{Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
 use causeway_proto::network::NetworkId;
+use causeway_rpc::v1::{Availability, DrainCall, NodeSummary};
 use causeway_rpc::wire::tokens::{Answer, NetworkClients, RelayFacts};
-use causeway_rpc::wire::v1::{Availability, DrainCall, NodeSummary};
 use futures::future::join_all;
 use tokio::time::timeout;
 

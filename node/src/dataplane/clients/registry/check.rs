@@ -5,7 +5,7 @@ use super::Registry;
 impl Registry {
     /// The number of keys with several local connections, and the number of those connections.
     #[must_use]
-    pub fn duplicates(&self) -> (usize, usize) {
+    pub(crate) fn duplicates(&self) -> (usize, usize) {
         let mut duplicates = (0, 0);
         for shard in &self.shards {
             for state in shard.lock().values().filter(|state| state.connections.len() > 1) {
@@ -17,7 +17,7 @@ impl Registry {
 
     /// Describes each inconsistency between the registry, its gauges and the owner log. Blocks logins while it scans all clients.
     #[must_use]
-    pub fn contradictions(&self) -> Vec<String> {
+    pub(crate) fn contradictions(&self) -> Vec<String> {
         let mut found = Vec::new();
         // Cannot deadlock: the shards are locked in order, and no other code holds two.
         let shards: Vec<_> = self.shards.iter().map(|shard| shard.lock()).collect();

@@ -35,7 +35,7 @@ impl Registry {
     ///
     /// # Errors
     /// Returns the packet otherwise.
-    pub fn keep_for_departed(&self, packet: Delivery) -> Result<(), NotKept> {
+    pub(crate) fn keep_for_departed(&self, packet: Delivery) -> Result<(), NotKept> {
         self.departed.keep(packet)
     }
 
@@ -48,12 +48,12 @@ impl Registry {
     }
 
     /// Waits until the entry of a drained client expires. Cancel safe.
-    pub async fn departed_due(&self) {
+    pub(crate) async fn departed_due(&self) {
         self.departed.due().await;
     }
 
     /// Removes the expired entries of drained clients, releases their claims and drops any packets still held.
-    pub fn forget_departed(&self, now: Instant) {
+    pub(crate) fn forget_departed(&self, now: Instant) {
         for Expired { key, kept, has_left } in self.departed.forget(now) {
             let shard = self.shard(&key).lock();
             // A client that reconnected to this node owns the claim now.
@@ -71,7 +71,7 @@ impl Registry {
     }
 
     /// Waits until every drained client has reconnected or expired. After `patience`, expires the rest.
-    pub async fn all_arrived(&self, patience: Duration) {
+    pub(crate) async fn all_arrived(&self, patience: Duration) {
         if timeout(patience, self.departed.all_arrived()).await.is_err() {
             self.forget_departed(now() + RECONNECT_TIMEOUT);
         }
@@ -79,7 +79,7 @@ impl Registry {
 
     /// As [`Self::all_arrived`] without a timeout, and then waits until no node routes their packets here. The node can then stop
     /// without loss.
-    pub async fn all_known_elsewhere(&self) {
+    pub(crate) async fn all_known_elsewhere(&self) {
         self.departed.all_arrived().await;
         sleep(PROPAGATION_DELAY).await;
     }

@@ -24,14 +24,14 @@ impl Registry {
     }
 
     /// Updates the watchers after other nodes' claims on `key` changed.
-    pub fn changed_elsewhere(&self, key: &NodePublic) {
+    pub(crate) fn changed_elsewhere(&self, key: &NodePublic) {
         if self.watchers.changed_elsewhere(*key, &self.elsewhere(), |key| self.is_here(key)) {
             self.metrics.not_announced.inc();
         }
     }
 
     /// As [`Self::changed_elsewhere`], for all keys: nodes joined or left, or events were missed.
-    pub fn all_changed_elsewhere(&self) {
+    pub(crate) fn all_changed_elsewhere(&self) {
         let not_announced = self.watchers.all_changed_elsewhere(&self.elsewhere(), |key| self.is_here(key));
         self.metrics.not_announced.inc_by(not_announced as u64);
     }
@@ -40,7 +40,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegisterError`]; the registry is unchanged.
-    pub fn derper_has(&self, key: NodePublic) -> Result<(), RegisterError> {
+    pub(crate) fn derper_has(&self, key: NodePublic) -> Result<(), RegisterError> {
         let shard = self.shard(&key).lock();
         let claimed_here = shard.get(&key).is_some_and(|state| state.rank.is_some());
         let added = self.behind_derpers.add(key, claimed_here, || self.claim_behind_derper(key));
@@ -48,7 +48,7 @@ impl Registry {
     }
 
     /// Releases the claim on `key` after the last watched derper lost it.
-    pub fn derper_lost(&self, key: NodePublic) {
+    pub(crate) fn derper_lost(&self, key: NodePublic) {
         let _shard = self.shard(&key).lock();
         if let Some(rank) = self.behind_derpers.remove(&key) {
             self.parts.owner_log.release(key.into(), rank, false);

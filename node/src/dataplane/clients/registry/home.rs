@@ -33,7 +33,7 @@ impl Registry {
     }
 
     /// Pings the home connections of `key`, without affecting routing.
-    pub fn probe_home(&self, key: &NodePublic) {
+    pub(crate) fn probe_home(&self, key: &NodePublic) {
         self.any_home(key, |connection| {
             connection.probe();
             false
@@ -42,7 +42,7 @@ impl Registry {
 
     /// Whether a home connection of `key` sent anything at `at` or later.
     #[must_use]
-    pub fn is_home_heard_since(&self, key: &NodePublic, at: Instant) -> bool {
+    pub(crate) fn is_home_heard_since(&self, key: &NodePublic, at: Instant) -> bool {
         self.any_home(key, |connection| connection.proof.is_heard_since(at))
     }
 

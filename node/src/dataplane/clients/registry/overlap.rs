@@ -52,7 +52,7 @@ impl Registry {
 
     /// Must be called before queueing a packet for `connection`. Pings it if it has been silent, and its key has a newer local
     /// connection or a connection to another node.
-    pub fn note_delivery(&self, connection: &Arc<ClientConnection>) {
+    pub(crate) fn note_delivery(&self, connection: &Arc<ClientConnection>) {
         let now = || tokio::time::Instant::now().into_std();
         let has_newer = connection.has_newer.load(Ordering::Relaxed);
         if connection.facts.can_ack_pings && connection.proof.must_ask(has_newer, now) && connection.ask(now()) {
@@ -61,12 +61,12 @@ impl Registry {
     }
 
     /// Sets the router that reroutes the packets held for suspect connections and drained clients.
-    pub fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
+    pub(crate) fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
         self.pending_checks.send_on(router);
     }
 
     /// Waits for the next deadline of a liveness check. Cancel safe.
-    pub async fn answer_due(&self) {
+    pub(crate) async fn answer_due(&self) {
         self.pending_checks.due().await;
     }
 

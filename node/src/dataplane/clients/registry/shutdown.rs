@@ -21,7 +21,7 @@ impl Registry {
     /// Sends each client a Restarting frame with a random delay (`derp.md` section 3.1), and closes its connection once the
     /// queues are flushed. The frames are spread evenly over `over`; zero sends all at once. Watching derpers see every
     /// disconnect before their own connections close.
-    pub async fn let_go(&self, over: Duration) {
+    pub(crate) async fn let_go(&self, over: Duration) {
         self.end_all(false, over).await;
         self.end_all(true, Duration::ZERO).await;
     }

@@ -5,7 +5,7 @@ use crate::dataplane::limits::config::Limits;
 
 /// The connection limits. Each comes from the node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionLimits {
+pub(crate) struct ConnectionLimits {
     /// All connections.
     pub total: usize,
     /// Connections that have not logged in.

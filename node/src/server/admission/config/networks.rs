@@ -69,7 +69,7 @@ impl Definition {
 
 /// What `[admission]` says about networks, apart from the sources of the default one.
 #[derive(Debug, Clone, Default)]
-pub struct NetworkList {
+pub(crate) struct NetworkList {
     /// The named networks, in the order in which they are asked about a client.
     pub(crate) named: Vec<NamedNetwork>,
     pub(crate) default: NetworkSettings,

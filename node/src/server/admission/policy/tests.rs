@@ -9,6 +9,7 @@ use causeway_proto::key::NodePrivate;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::TlsAcceptor;
 
+use super::super::Decision;
 use super::super::cache::Lifetimes;
 use super::super::config::AdmissionSource;
 use super::super::metrics::Came;

@@ -66,7 +66,7 @@ impl AcmeChallenge {
 
 /// The validated ACME settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Acme {
+pub(crate) struct Acme {
     /// URL of the directory.
     pub directory: String,
     /// The account's contact email address. Empty: none.
@@ -87,7 +87,7 @@ pub struct Acme {
 
 /// An external account (RFC 8555 section 7.3.4).
 #[derive(Clone, PartialEq, Eq)]
-pub struct ExternalAccount {
+pub(crate) struct ExternalAccount {
     /// The key identifier that the CA issued.
     pub key_id: String,
     /// The MAC key that the CA issued.

@@ -18,7 +18,7 @@ section! {
 
 /// Names that are resolved for clients whose DNS does not work.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BootstrapDns {
+pub(crate) struct BootstrapDns {
     /// The names that are returned to every client.
     pub names: Vec<String>,
     /// The names that are returned only on request.
@@ -29,7 +29,7 @@ pub struct BootstrapDns {
 
 /// A name that is rolled out to a share of the clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnpublishedName {
+pub(crate) struct UnpublishedName {
     /// The name.
     pub name: String,
     /// The name of the TXT record that holds the percentage. `None`: all clients.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use causeway_rpc::wire::v1::{self, PresenceChangeKind};
+use causeway_rpc::v1::{self, PresenceChangeKind};
 use futures::StreamExt;
 use serde::Serialize;
 

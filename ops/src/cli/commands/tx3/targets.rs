@@ -1,7 +1,7 @@
 //! `causeway tx3 ls`, `get` and `kick`: list, find and disconnect registered targets.
 
 use causeway_client::tx3::CertDigest;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;

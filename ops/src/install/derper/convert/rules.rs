@@ -6,7 +6,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::super::flags::{VARIABLES, known_flags, parse_duration, parse_float};
+use super::super::flags::{known_flags, parse_duration, parse_float};
+use super::super::known::VARIABLES;
 use super::{ConvertError, Fate, Work, list, read};
 use crate::install::config::key;
 

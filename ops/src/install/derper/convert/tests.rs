@@ -7,7 +7,8 @@ use std::fs;
 use causeway_proto::key::NodePrivate;
 use toml::{Table, Value};
 
-use super::super::flags::{VARIABLES, known_flags};
+use super::super::flags::known_flags;
+use super::super::known::VARIABLES;
 use super::*;
 
 struct Machine {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1::ClusterStatus;
+use causeway_rpc::v1::ClusterStatus;
 use futures::future::{join_all, try_join_all};
 
 use super::checks::{Checked, check};

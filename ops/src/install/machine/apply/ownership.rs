@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::scope::Scope;
 use super::server::{Server, Unreached};

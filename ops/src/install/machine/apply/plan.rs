@@ -1,7 +1,7 @@
 //! Plans a `causeway machine apply`: decides the step for each server, and lists the problems that prevent the apply. No I/O.
 
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 
 use super::desired::{Desired, DesiredNode};
 use super::key_history::Keys;

@@ -1,7 +1,7 @@
 //! One server as a command has found it: its files, and the fleet as its node sees it.
 
 use anyhow::anyhow;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use futures::future::join_all;
 
 use super::found::Found;

@@ -1,8 +1,8 @@
 //! Compares and applies the declared fleet-wide settings: the policy and the DERP map settings.
 
 use anyhow::anyhow;
+use causeway_rpc::v1;
 use causeway_rpc::wire::policy::{Draft, Revision};
-use causeway_rpc::wire::v1;
 
 use super::desired::{Desired, Headscale};
 use crate::base::failure::Failure;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_proto::checks::Code;
-use causeway_rpc::wire::v1;
+use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use super::plan::{Plan, Task};

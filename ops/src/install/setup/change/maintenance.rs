@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::wire::v1::DrainStage;
+use causeway_rpc::v1::DrainStage;
 use tokio::time::Instant;
 
 use crate::base::failure::Failure;

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use causeway_client::probe::check_port;
 use causeway_proto::time::unix_us;
+use causeway_rpc::v1::{ClusterStatus, NodeRecord, NodeStatus};
 use causeway_rpc::wire::monitor::MapLink;
-use causeway_rpc::wire::v1::{ClusterStatus, NodeRecord, NodeStatus};
 use tokio::time::Instant;
 
 use super::listener::uses_port_80;

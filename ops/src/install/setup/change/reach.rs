@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use causeway_client::{Endpoint, probe};
-use causeway_rpc::wire::v1::NodeStatus;
+use causeway_rpc::v1::NodeStatus;
 use futures::future::join_all;
 use rustls_pki_types::CertificateDer;
 
