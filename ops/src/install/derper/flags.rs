@@ -166,6 +166,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::known::VARIABLES;
     use super::*;
 
     fn parse(arguments: &[&str]) -> Result<Flags, String> {
