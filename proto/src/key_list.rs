@@ -8,6 +8,7 @@ mod comments;
 mod header;
 mod reader;
 mod remarks;
+mod row;
 
 use std::borrow::Cow;
 use std::ops::Range;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::oldest_release::TooOld;
 use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
 use data_encoding::HEXLOWER;
@@ -17,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::join::remember;
+use super::join::{check_releases, describe_all, remember};
 use super::votes::{VOTERS_MAX, count_for};
 use super::{CALL_TIMEOUT, Fleet, conflicts, within};
 use crate::base::discovery::{NodeEntry, NodeSet};
@@ -453,23 +452,6 @@ pub(super) async fn describe_transitively(
         nodes = known;
     }
     Err(AdminError::Unavailable("more nodes keep appearing: wait until all have started, and try again".to_owned()))
-}
-
-pub(super) async fn describe_all(fleet: &Fleet, nodes: &NodeSet) -> BTreeMap<NodeId, v1::DescribeResponse> {
-    let ask = |node: &NodeEntry| {
-        let id = node.id();
-        async move {
-            let mut client = fleet.client(id).ok()?;
-            let request = v1::DescribeRequest { caller: Some(fleet.introduction()) };
-            Some((id, within(CALL_TIMEOUT, client.describe(request)).await.ok()?))
-        }
-    };
-    futures::future::join_all(nodes.others().map(ask)).await.into_iter().flatten().collect()
-}
-
-/// Checks the releases that the answering nodes report for themselves.
-pub(super) fn check_releases<'a>(answers: impl Iterator<Item = &'a v1::DescribeResponse>) -> Result<(), TooOld> {
-    answers.filter_map(|answer| answer.node.as_ref()?.record.as_ref()).try_for_each(v1::NodeRecord::check_release)
 }
 
 /// Chooses 1, 3 or 5 voters among the eligible nodes: one from each region, ordered by region ID and name, then a

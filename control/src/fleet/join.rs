@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::oldest_release::TooOld;
 use causeway_rpc::v1;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use super::bootstrap::{check_releases, describe_all};
 use super::encounter::Standing;
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
 use crate::base::config::WallClock;
-use crate::base::discovery::{Discovery, NodeEntry};
+use crate::base::discovery::{Discovery, NodeEntry, NodeSet};
 use crate::base::peers::{ChannelUse, PeerChannels};
 use crate::base::reports::{Contact, DialError};
 use crate::fleet::directory::Directory;
@@ -95,6 +95,23 @@ pub(super) fn remember(directory: &Directory, answer: &v1::DescribeResponse) {
             tracing::debug!(reason, "ignoring an invalid node record from a peer");
         }
     }
+}
+
+pub(super) async fn describe_all(fleet: &Fleet, nodes: &NodeSet) -> BTreeMap<NodeId, v1::DescribeResponse> {
+    let ask = |node: &NodeEntry| {
+        let id = node.id();
+        async move {
+            let mut client = fleet.client(id).ok()?;
+            let request = v1::DescribeRequest { caller: Some(fleet.introduction()) };
+            Some((id, within(CALL_TIMEOUT, client.describe(request)).await.ok()?))
+        }
+    };
+    futures::future::join_all(nodes.others().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Checks the releases that the answering nodes report for themselves.
+pub(super) fn check_releases<'a>(answers: impl Iterator<Item = &'a v1::DescribeResponse>) -> Result<(), TooOld> {
+    answers.filter_map(|answer| answer.node.as_ref()?.record.as_ref()).try_for_each(v1::NodeRecord::check_release)
 }
 
 /// Repeatedly introduces this node to the seeds and to the nodes that they name, and requests admission, until `cancel`

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
-use super::bootstrap::describe_all;
+use super::join::describe_all;
 use crate::base::identity::{FleetCa, FleetTrust, MeshTls};
 use crate::base::reports::DialError;
 use crate::fleet::data_dir::DataDir;

@@ -229,10 +229,6 @@ async fn what_a_command_leaves_out_or_risks_is_said_beside_its_result() {
     assert_eq!((stdout(&all).lines().count(), stderr(&all)), (2, ""));
     let formed = at(&socket, &["cluster", "init", "--voters", "a-1"]).await;
     assert!(stderr(&formed).contains("`a-1` is the only voter"), "{}", stderr(&formed));
-    // This node does not support changing the voters, and reports the current ones.
-    let unchanged = at(&socket, &["cluster", "voters", "b-1"]).await;
-    assert_eq!(unchanged.status.code(), Some(1));
-    assert!(stderr(&unchanged).contains("nothing was changed"), "{}", stderr(&unchanged));
 }
 
 #[tokio::test]

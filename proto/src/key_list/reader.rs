@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::cells::{Splitter, continuation_len, has_key, has_name, is_separator, read_row, unquoted};
+use super::cells::{Splitter, continuation_len, has_key, is_separator, unquoted};
 use super::comments::{Commented, blocks, mark_of, starts_with_hash, without_empty_cells, without_padding};
 use super::header::Header;
+use super::row::{has_name, read_row};
 use super::{Entry, Kind, Purpose, Row, STORED_DOUBT, UNREADABLE};
 use crate::key::{KEY_LEN, NodePublic, TypedKeyError};
 use crate::network::{beside_key, hex_run};

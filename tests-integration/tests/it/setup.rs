@@ -302,7 +302,8 @@ async fn derper_images_move_over_and_init_avoids_their_ports() -> anyhow::Result
     let closed = "DERP_VERIFY_CLIENT_URL=http://127.0.0.1:1 DERP_VERIFY_CLIENT_URL_FAILOPEN=false";
     let (ip_only, _) = shell.start(&container(&format!("DERP_CERTS=certs {closed}")), "serving").await?;
     let node = format!(r#"{{"Name": "a", "RegionID": 900, "IPv4": "{ip}", "InsecureForTests": true}}"#);
-    shell.run(&format!("echo '{node}' | causeway doctor --expect-refusal -"), 0, "it refuses").await?;
+    let map = format!(r#"{{"Regions": {{"900": {{"RegionID": 900, "RegionCode": "a", "Nodes": [{node}]}}}}}}"#);
+    shell.run(&format!("echo '{map}' | causeway doctor --expect-refusal -"), 0, "it refuses").await?;
     let (beside, printed) = shell.start(&format!("causeway init {ip} --open --dir beside"), "foreground").await?;
     ensure!(printed.contains(VERIFIED) && printed.contains("8443/tcp and 3479/udp"), "{printed}");
     tokio::try_join!(shell.stop(beside), shell.stop(ip_only))?;

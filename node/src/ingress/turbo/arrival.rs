@@ -13,7 +13,6 @@ use causeway_proto::turbo::carrier::{PREFIX_LEN, SessionId, peek};
 use causeway_proto::turbo::dialect::take_hello;
 use causeway_proto::turbo::kcp::opens_session;
 use causeway_proto::turbo::mesh::{Hello, SessionName};
-use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -21,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use super::elsewhere::pass_on;
 use super::metrics::Refused;
 use super::sessions::Sessions;
-use super::websocket;
+use super::websocket::{self, read_more};
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::transport::{TlsSocket, Transport};
@@ -35,9 +34,6 @@ const OPENING_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a connection stays open while its session is not found. If it were closed at once, clients built on the Go modules
 /// kcp-go and smux would redial in an endless loop.
 const UNKNOWN_MAX: Duration = Duration::from_secs(60);
-
-/// Buffer space reserved for each read.
-const READ_LEN: usize = 2048;
 
 /// Accepts carrier connections.
 pub(super) struct Arrival {
@@ -182,9 +178,4 @@ async fn next_packet<'a>(io: &mut Box<dyn Io>, received: &'a mut BytesMut) -> Re
         read_more(io, received).await.map_err(|_| Refused::UnknownSession)?;
     }
     peek(received).ok().flatten().ok_or(Refused::Packet)
-}
-
-pub(super) async fn read_more(io: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<()> {
-    received.reserve(READ_LEN);
-    if io.read_buf(received).await? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }

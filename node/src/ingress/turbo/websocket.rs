@@ -1,15 +1,15 @@
 //! Accepts Turbo Tunnel connections (carriers) inside WebSockets, for clients behind a proxy that terminates TLS and forwards
 //! only HTTP.
 
+use std::io;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
 use causeway_proto::derp::upgrade::RequestHead;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::Handshake;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use super::arrival::read_more;
 use super::metrics::Refused;
 use crate::dataplane::transport::Transport;
 use crate::server::http::Site;
@@ -18,6 +18,9 @@ use crate::server::protocol::websocket::Upgrade;
 
 /// The first bytes of an HTTP request. No session identifier starts with them.
 const GET: &[u8] = b"GET ";
+
+/// Buffer space reserved for each read.
+const READ_LEN: usize = 2048;
 
 /// Returns the carrier's byte stream, the client's address and the bytes already read. The stream is a WebSocket if the
 /// client requests one, otherwise `io` itself. A trusted proxy may supply the address.
@@ -52,6 +55,11 @@ pub(super) async fn unwrap(
     let stream =
         Upgrade { io, buffered: received, head: Box::new(head), handshake }.accept("").await.map_err(|_| Refused::Http)?;
     Ok((Transport::WebSocket(Box::new(stream)), client, BytesMut::new()))
+}
+
+pub(super) async fn read_more(io: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<()> {
+    received.reserve(READ_LEN);
+    if io.read_buf(received).await? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }
 
 /// Sends an HTTP error response and closes the connection.

@@ -186,8 +186,9 @@ async fn an_invalid_variable_is_named_without_its_secret() {
     for (variables, message) in cases {
         setup.assert_refused(variables, message).await;
     }
-    setup.endpoint = setup.endpoint.replace("https", "http");
+    let https = setup.endpoint.clone();
+    setup.endpoint = https.replace("https", "http");
     setup.assert_refused(&[("HEADERS", SECRET)], "OTLP_HEADERS: entry 1").await;
-    setup.endpoint = setup.endpoint.replace("//", "//user:hunter2@");
+    setup.endpoint = https.replace("//", "//user:hunter2@");
     setup.assert_refused(&[], "put credentials in OTEL_EXPORTER_OTLP_HEADERS").await;
 }

@@ -8,7 +8,7 @@ use super::files;
 
 // Lowest first.
 const CONTROL_LAYERS: &[&str] = &["presence", "base", "watch", "raft", "fleet", "api"];
-const NODE_LAYERS: &[&str] = &["base", "dataplane", "server", "ingress", "admin", "app", "embed"];
+const NODE_LAYERS: &[&str] = &["base", "dataplane", "server", "ingress", "admin", "app", "embed", "internals"];
 const OPS_LAYERS: &[&str] = &["base", "client", "tunnels", "observe", "publish", "operate", "install", "sandbox", "cli", "fuzz"];
 
 /// The directory of a crate, and then the names of a module or an item in it.

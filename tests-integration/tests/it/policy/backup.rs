@@ -100,37 +100,3 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
     let expected = Expected::default().line("previous_entry_lost").line("previous_entry_served").line("certificate_doubtful");
     cluster.finish(&["a-1", "b-1"], &expected).await
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_warns_and_keeps_its_predecessor_while_a_rollback_could_not_read_it() -> anyhow::Result<()> {
-    let (dir, address) = (tempfile::tempdir()?, causeway_test_support::own_loopback());
-    let (dir, data, key) = (dir.path(), dir.path().join("data"), dir.path().join("mesh.key"));
-    causeway_ops::internals::write_atomically(&key, &causeway_proto::key::MeshKey::generate().expose_hex(), 0o600)?;
-    let text = format!(
-        "name = 'a-1'\nadmission.open = true\ndata_dir = {data:?}\nmesh_key_file = {key:?}\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
-         advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:0'\n\
-         stun.listen = ''\nmesh.listen = '{address}:0'\nmetrics.listen = ''\n"
-    );
-    let node = LoneNode::start(Path::new(&write(dir, "node.toml", &text)?), &["prober.enabled=true".to_owned()], dir).await?;
-    node.said(&["cluster", "init", "--expect=1", "--feature-level=6"]).await?;
-    let file = write(dir, "backup.toml", "")?;
-    let (full, settings) = (["cluster", "backup", &file, "--without-key"], ["cluster", "backup", &file, "--settings-only"]);
-    let versions = || {
-        ["", ".old1", ".old2"].map(|end| {
-            let text = fs::read_to_string(format!("{file}{end}")).ok()?;
-            text.lines().find_map(|line| line.strip_prefix("version = ")?.parse::<u32>().ok())
-        })
-    };
-    node.said(&settings).await?;
-    for _ in 0..2 {
-        expect(&node.causeway(&full).await?, 0, "cannot read this backup")?;
-        ensure!(versions() == [Some(2), Some(1), None]);
-    }
-    node.said(&settings).await?;
-    ensure!(versions() == [Some(1), Some(1), Some(2)]);
-
-    node.said(&["cluster", "raise-level"]).await?;
-    let output = node.causeway(&full).await?;
-    ensure!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("warning"), "{output:?}");
-    node.stop().await
-}

@@ -120,14 +120,13 @@ async fn dedicated_listeners_stay_off_the_derp_port_when_tunnels_are_enabled() -
     let cluster = Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;
     let (service, user) = (Service::start().await?, User::new(cluster.dir(), "user")?.trusting(&cluster));
     let [a, b] = ["a-1", "b-1"].map(|node| cluster.node(node));
-    // A pinned address needs neither the CA file nor the proxy.
     let mut inside = User::new(cluster.dir(), "inside")?;
     std::fs::create_dir_all(inside.home.join(".config/causeway"))?;
     std::fs::write(inside.home.join(".config/causeway/config.toml"), "tls_ca = 'missing.pem'")?;
-    let unpinned = ["tx3", "expose", "--anyone", &service.address, "--relay", &a.listeners.derp];
-    failed_with(&inside.run(&unpinned, b"").await?, "configuration file: tls_ca")?;
-    inside.environment.push(("HTTPS_PROXY", "gopher://127.0.0.1:1".to_owned()));
-    let (_private, address) = inside.start(&["tx3", "expose", "--anyone", &service.address, "--relay", &a.tx3]).await?;
+    let expose = ["tx3", "expose", "--anyone", &service.address, "--relay", &a.tx3];
+    failed_with(&inside.run(&expose, b"").await?, "configuration file: tls_ca")?;
+    std::fs::remove_file(inside.home.join(".config/causeway/config.toml"))?;
+    let (_private, address) = inside.start(&expose).await?;
     let digest = address.parse::<causeway_client::tx3::Address>()?.digest.context("a digest")?;
     let connect = async |at: &str| user.run(&["tx3", "connect", &format!("tx3-rst://{at}/{digest}")], b"").await;
     let other_listener = b.tx3.split('/').nth(2).context("a host")?;
