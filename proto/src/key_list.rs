@@ -13,7 +13,7 @@ mod row;
 use std::borrow::Cow;
 use std::ops::Range;
 
-use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::derp::info::is_app_name;
 use crate::key::{NodePublic, TypedKeyError};
@@ -94,6 +94,22 @@ impl Row<'_> {
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     // A byte-order mark overrides this. Read as UTF-8, one byte of a UTF-16 letter could be a `#` that hides a denied key.
     let encoding = [UTF_16BE, UTF_16LE].into_iter().zip(bytes).find(|(_, byte)| **byte == 0).map_or(UTF_8, |(wide, _)| wide);
+    let is_wide = Encoding::for_bom(bytes).map_or(encoding, |(marked, _)| marked) != UTF_8;
+    match is_wide.then(|| appended_at(bytes)).flatten() {
+        Some(at) => Ok(format!("{}{}", decode_as(encoding, &bytes[..at])?, decode_as(UTF_8, &bytes[at..])?).into()),
+        None => decode_as(encoding, bytes),
+    }
+}
+
+/// Where a list in UTF-16 continues in UTF-8, as after `echo KEY >>list`. Read as UTF-16, that key would be lost.
+fn appended_at(bytes: &[u8]) -> Option<usize> {
+    let has_entry = |run: &&[u8]| run.len() > 4 && String::from_utf8_lossy(run).lines().any(reader::is_entry);
+    let run = bytes.split(|byte| *byte == 0).find(has_entry)?;
+    // The byte-order mark, or the rest of the last character, is still UTF-16.
+    Some((run.as_ptr().addr() - bytes.as_ptr().addr()).max(1).next_multiple_of(2))
+}
+
+fn decode_as<'a>(encoding: &'static Encoding, bytes: &'a [u8]) -> Result<Cow<'a, str>, NotText> {
     match encoding.decode(bytes) {
         (text, ..) if text.contains("\0\0") => Err(NotText::Binary),
         (text, _, false) if !text.contains('\0') => Ok(text),

@@ -49,6 +49,14 @@ pub(super) fn mark_of(line: &str) -> Commented {
     if cell.contains(" //") { Commented::Yes } else { leading(if before.is_empty() { line } else { before }).max(leading(cell)) }
 }
 
+/// Whether another key follows the first behind a comment mark, as in `KEY // was KEY`.
+pub(super) fn hides_second_key(line: &str) -> bool {
+    let [_, after] = beside_key(line);
+    let [between, _] = beside_key(after);
+    let mut marks = MARKS.into_iter().chain(SIGNS).chain(BLOCKS.map(|(open, _)| open)).chain([" ;"]);
+    marks.any(|mark| between.contains(mark))
+}
+
 /// Returns a function that is called with each line of `text` in turn, and says whether a block comment holds the line's key.
 pub(super) fn blocks(text: &str) -> impl FnMut(&str) -> Commented + Clone {
     let used = BLOCKS.into_iter().filter(|(open, _)| text.contains(open)).map(|(open, close)| {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::cells::{Splitter, continuation_len, has_key, is_separator, unquoted};
-use super::comments::{Commented, blocks, mark_of, starts_with_hash, without_empty_cells, without_padding};
+use super::comments::{Commented, blocks, hides_second_key, mark_of, starts_with_hash, without_empty_cells, without_padding};
 use super::header::Header;
 use super::row::{has_name, read_row};
 use super::{Entry, Kind, Purpose, Row, STORED_DOUBT, UNREADABLE};
@@ -53,7 +53,7 @@ fn is_blank(line: &str) -> bool {
 }
 
 /// Whether `text` contains a key or a fragment of one, or is an `app:` entry.
-fn is_entry(text: &str) -> bool {
+pub(super) fn is_entry(text: &str) -> bool {
     text.contains("key:")
         || text == "nodekey"
         || hex_run(text, KEY_LEN / 2).is_some()
@@ -163,7 +163,8 @@ pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> 
         let row = Row { line, text, key, names, is_last };
         // Any punctuation at the start of a line is a comment mark if it makes the line's key invalid.
         let is_odd = key == Err(TypedKeyError::NoKey) && !without_padding(&row.text).starts_with(char::is_alphanumeric);
-        let hidden = if key.is_err() && (is_odd || mark != Commented::No) { keys_in(&row.text) } else { Vec::new() };
+        let is_marked = || is_odd || mark != Commented::No || hides_second_key(&row.text);
+        let hidden = if key.is_err() && is_marked() { keys_in(&row.text) } else { Vec::new() };
         let listed = |row| entry(Kind::StillListed, Some(row));
         match purpose {
             Purpose::Deny if row.app().is_some() => vec![entry(Kind::Row, Some(row))],

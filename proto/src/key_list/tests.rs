@@ -160,6 +160,31 @@ fn the_header_is_found_above_the_first_key() {
 }
 
 #[test]
+fn a_second_key_behind_a_mark_admits_neither_and_denies_both() {
+    for mark in ["//", "--", ";", "/*", "REM"] {
+        let text = with_keys(&format!("KEY {mark} was KEY\n"));
+        for text in [&to_stored(&text, Purpose::Allow), &text] {
+            assert!(read(text).is_empty() && remarks(text, Purpose::Allow).contains("not admitted"), "{text}");
+        }
+        assert_eq!([denied(&text), denied(&to_stored(&text, Purpose::Deny))], [[true; 2]; 2], "{text}");
+    }
+}
+
+#[test]
+fn lines_that_are_appended_in_another_encoding_apply() {
+    let line = with_keys("KEY\r\n");
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let wide = |text: &str| text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>();
+        for start in ["\u{feff}".to_owned(), format!("\u{feff}{line}"), line.clone()] {
+            for added in [line.clone(), line.replace('\r', ""), "# spam\napp:spam\n".to_owned()] {
+                let bytes = [wide(&start), added.clone().into_bytes(), wide(&line)].concat();
+                assert_eq!(decode(&bytes).unwrap(), format!("{start}{added}{line}").trim_start_matches('\u{feff}'));
+            }
+        }
+    }
+}
+
+#[test]
 fn a_header_alone_confirms_no_empty_list() {
     assert_eq!(["", "name;key\n;\n", "name,key\n# nobody", "x"].map(is_vacant), [true, true, false, false]);
 }
