@@ -9,6 +9,7 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::wire::policy::Content;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
+use url::Url;
 
 use super::{Removal, Subject};
 
@@ -20,7 +21,7 @@ const SOURCES: [(&str, &str); 4] = [
     ("tailscale_api", "tailscale_client_id"),
 ];
 
-/// The digest of a verify URL without its query, or of the address of another service that a network asks. A URL may hold a secret.
+/// The digest of a verify URL's origin and path, or of the address of another service that a network asks. A URL may hold a secret.
 pub(super) type Service = [u8; 32];
 
 /// An entry of a list.
@@ -130,8 +131,10 @@ impl Access {
             if is_default { named().any(|name| name == *kind) } else { !text_of(table, key).is_empty() }
         };
         let service = |(kind, key): (&str, &str)| -> Service {
-            let address = text_of(table, key).split('?').next().unwrap_or_default().trim_end_matches('/');
-            Sha256::digest(format!("{kind} {address}")).into()
+            let text = text_of(table, key);
+            let normal = |url: Url| url.origin().ascii_serialization() + url.path();
+            let address = Url::parse(text).ok().filter(Url::has_host).map_or_else(|| text.to_owned(), normal);
+            Sha256::digest(format!("{kind} {}", address.trim_end_matches('/'))).into()
         };
         let mut network = Network {
             allowed: list("allow_file", Purpose::Allow),

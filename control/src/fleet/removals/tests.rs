@@ -115,9 +115,11 @@ fn a_key_is_kept_out_only_of_the_network_that_it_was_removed_from() {
 fn a_removed_url_is_recognised_with_another_query_and_is_not_stored() {
     let removed = after(&["! /a ?secret", "!"]);
     assert!(!String::from_utf8_lossy(&removed.ledger.encode_after(&removed.content)).contains("secret"));
-    let mut content = policy("! /b ?secret");
-    content.toml = content.toml.replace("/verify", "/verify?fleet:b.query");
-    assert_eq!(follow(&removed, content, true).readmitted, ["network:a"]);
+    for spelling in ["https://hsecret/verify?fleet:b.query", "HTTPS://HSecret:443/./verify/", "https://user@hsecret/verify#a"] {
+        let mut content = policy("! /b ?secret");
+        content.toml = content.toml.replace("https://hsecret/verify", spelling);
+        assert_eq!(follow(&removed, content, true).readmitted, ["network:a"], "{spelling}");
+    }
 }
 
 #[test]
