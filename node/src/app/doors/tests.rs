@@ -55,19 +55,20 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     (node, pigeons)
 }
 
-/// Sends `datagram` to `door` repeatedly, until `receiver` receives a datagram.
-async fn until_answered(sender: &UdpSocket, door: SocketAddr, datagram: &[u8], receiver: &UdpSocket) -> Vec<u8> {
+/// Sends `datagram` to `door` repeatedly, until `receiver` receives it.
+async fn until_received(sender: &UdpSocket, door: SocketAddr, datagram: &[u8], receiver: &UdpSocket) {
     let mut answer = [0; 100];
-    let answered = async {
+    let received = async {
         loop {
             sender.send_to(datagram, door).await.expect("sent");
-            if let Ok(received) = timeout(PATIENCE, receiver.recv(&mut answer)).await {
-                return received.expect("a datagram");
+            // Answers to the repeats of an earlier datagram may still arrive.
+            if timeout(PATIENCE, receiver.recv(&mut answer)).await.is_ok_and(|len| answer[..len.expect("received")] == *datagram)
+            {
+                return;
             }
         }
     };
-    let len = timeout(DEADLINE, answered).await.expect("an answer");
-    answer[..len].to_vec()
+    timeout(DEADLINE, received).await.expect("the datagram arrives");
 }
 
 #[test]
@@ -85,9 +86,9 @@ fn a_door_of_one_folder_and_one_line_reaches_a_client_on_another_node() {
         first.control.admin.form_fleet(request).await.expect("a fleet of two");
 
         let [holder, sender] = [UdpSocket::bind("127.0.0.1:0").await, UdpSocket::bind("127.0.0.1:0").await].map(Result::unwrap);
-        assert_eq!(until_answered(&holder, door, &KEY, &holder).await, KEY, "the key is claimed");
+        until_received(&holder, door, &KEY, &holder).await;
         let letter = [&KEY[..], b"hello"].concat();
-        assert_eq!(until_answered(&sender, other_door, &letter, &holder).await, letter);
+        until_received(&sender, other_door, &letter, &holder).await;
         tasks.end(DEADLINE).await.expect("everything ends");
     });
     runtimes.stop();

@@ -170,7 +170,10 @@ async fn await_admission(request: &Request, operator: &mut Operator, record: &No
     let approved = request.fleet.approve(record, true, request.timeout).await;
     // An open fleet admits the node even if the approval has failed.
     let admitted = await_fleet(operator, |id| request.fleet.ticket.is_of_fleet(id)).await;
-    admitted.or_else(|late| approved.and(Err(late)))
+    match (admitted, approved) {
+        (Err(Failure::Failed(_)), Err(refused)) => Err(refused),
+        (admitted, _) => admitted,
+    }
 }
 
 /// Starts an installed node, and has the fleet admit it if it is outside: its data directory was emptied, or an earlier run was

@@ -57,6 +57,9 @@ pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str
         if !status.fleet_id.is_empty() && is_wanted(&status.fleet_id) && status.leader != 0 {
             return Ok(Polled::Done(()));
         }
+        if status.fleet_id.is_empty() {
+            status.check_releases()?;
+        }
         let late = anyhow!("the node is not in a working fleet: {}", status.problems.join("; "));
         Ok(Polled::pending_until(deadline, Err(late.into())))
     })

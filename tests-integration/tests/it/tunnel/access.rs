@@ -120,7 +120,7 @@ async fn dedicated_listeners_stay_off_the_derp_port_when_tunnels_are_enabled() -
     let cluster = Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;
     let (service, user) = (Service::start().await?, User::new(cluster.dir(), "user")?.trusting(&cluster));
     let [a, b] = ["a-1", "b-1"].map(|node| cluster.node(node));
-    let mut inside = User::new(cluster.dir(), "inside")?;
+    let inside = User::new(cluster.dir(), "inside")?;
     std::fs::create_dir_all(inside.home.join(".config/causeway"))?;
     std::fs::write(inside.home.join(".config/causeway/config.toml"), "tls_ca = 'missing.pem'")?;
     let expose = ["tx3", "expose", "--anyone", &service.address, "--relay", &a.tx3];

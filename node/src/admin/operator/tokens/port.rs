@@ -219,6 +219,11 @@ impl TokenPort {
         if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
             return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));
         }
+        self.parts
+            .status
+            .cluster_status()
+            .check_releases()
+            .map_err(|too_old| Status::failed_precondition(too_old.to_string()))?;
         let admin = &self.parts.admin;
         let links = self.parts.handle::<Links>()?;
         if join.region_id_is_hint && admin.has_used_region_id(wanted.region_id) {
